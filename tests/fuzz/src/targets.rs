@@ -12,6 +12,7 @@ pub mod nbd_reply;
 pub mod nbd_request;
 pub mod nfs_call;
 pub mod nfs_reply;
+pub mod qmp;
 pub mod rpc;
 pub mod snapshot;
 pub mod stored_file;
@@ -29,6 +30,7 @@ pub const TARGETS: &[Target] = &[
     nbd_request::TARGET,
     nfs_call::TARGET,
     nfs_reply::TARGET,
+    qmp::TARGET,
     rpc::TARGET,
     snapshot::TARGET,
     stored_file::TARGET,

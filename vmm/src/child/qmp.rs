@@ -2,23 +2,30 @@
 //!
 //! It waits on threads of its own and not on the runtime: the thread that stops a machine at its deadline asks it, too. What QEMU
 //! says is bounded and never trusted with more than its own guest.
+//!
+//! To give a command never waits. The socket holds hundreds of them, so it is full only when QEMU has long ceased to read, and then
+//! whoever asks has better things to do than to wait: to stop it by a signal.
 
 use std::collections::HashMap;
-use std::io::{BufRead, BufReader, IoSlice, Read, Write};
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::io::{BufRead, BufReader, IoSlice, Read};
+use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::net::UnixStream;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
+use nix::errno::Errno;
+use nix::sys::socket::{ControlMessage, MsgFlags, send, sendmsg};
 use serde_json::{Value, json};
 
 /// The longest line that is read.
 const LINE_BYTES_MAX: u64 = 1 << 20;
 /// Of what QEMU says goes into errors and logs.
 const SAID_BYTES_MAX: usize = 300;
+/// Answers that are waited for at one time; a monitor has a handful of threads that ask.
+const WAITING_MAX: usize = 64;
+/// The greeting is waited for like the answer to a command before the first.
+const GREETING_ID: u64 = 0;
 
 /// Why a command was not done.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,7 +38,7 @@ pub enum QmpError {
         /// Its words.
         said: String,
     },
-    /// It does not answer in time: it may yet do it.
+    /// It does not answer in time, or does not even take the command: it may yet do it, or never.
     #[error("QEMU has not answered `{command}` within {} ms", waited.as_millis())]
     Silent {
         /// Which.
@@ -54,21 +61,38 @@ pub enum Said {
 }
 
 type Answer = Result<Value, String>;
-type Waiting = Arc<Mutex<HashMap<u64, SyncSender<Answer>>>>;
+
+/// Who waits for an answer.
+#[derive(Debug, Default)]
+struct Waiting {
+    by_id: HashMap<u64, SyncSender<Answer>>,
+    next_id: u64,
+    /// No answer comes any more.
+    ended: bool,
+}
+
+/// The way to QEMU.
+#[derive(Debug)]
+struct Outlet {
+    socket: UnixStream,
+    /// The rest of a line of which the socket took a part. It goes before the next, or QEMU would understand neither.
+    unsent: Vec<u8>,
+}
 
 /// A connection to a QEMU.
 #[derive(Debug)]
 pub struct Qmp {
-    socket: Mutex<UnixStream>,
-    waiting: Waiting,
-    next: AtomicU64,
+    outlet: Mutex<Outlet>,
+    waiting: Arc<Mutex<Waiting>>,
 }
 
-/// A command that was given.
+/// A command that was given. Its answer is waited for as long as this is kept.
 #[derive(Debug)]
 pub struct Given {
     command: &'static str,
+    id: u64,
     answer: Receiver<Answer>,
+    waiting: Arc<Mutex<Waiting>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -77,6 +101,19 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 fn clip(text: &str) -> String {
     text.chars().take(SAID_BYTES_MAX).collect()
+}
+
+fn not_taken(command: &'static str) -> QmpError {
+    QmpError::Silent {
+        command,
+        waited: Duration::ZERO,
+    }
+}
+
+impl Drop for Given {
+    fn drop(&mut self) {
+        lock(&self.waiting).by_id.remove(&self.id);
+    }
 }
 
 impl Given {
@@ -110,27 +147,27 @@ impl Qmp {
     ) -> Result<Qmp, QmpError> {
         let ended = |_| QmpError::Ended;
         let reader = socket.try_clone().map_err(ended)?;
-        let waiting = Waiting::default();
         let qmp = Qmp {
-            socket: Mutex::new(socket),
-            waiting: waiting.clone(),
-            next: AtomicU64::new(1),
+            outlet: Mutex::new(Outlet {
+                socket,
+                unsent: Vec::new(),
+            }),
+            waiting: Arc::default(),
         };
-        let (greeted, greeting) = sync_channel(1);
-        lock(&waiting).insert(0, greeted);
+        let greeting = qmp.wait_for("greeting")?;
+        let waiting = qmp.waiting.clone();
         std::thread::Builder::new()
             .name("qmp".into())
             .spawn(move || {
                 let why = listen(reader, &waiting, &hears);
                 // Whoever still waits hears that there is nobody.
-                lock(&waiting).clear();
+                *lock(&waiting) = Waiting {
+                    ended: true,
+                    ..Waiting::default()
+                };
                 hears(Said::Ended(why));
             })
             .map_err(ended)?;
-        let greeting = Given {
-            command: "greeting",
-            answer: greeting,
-        };
         greeting.answer(patience)?;
         qmp.ask("qmp_capabilities", Value::Null, patience)?;
         Ok(qmp)
@@ -139,24 +176,49 @@ impl Qmp {
     /// Gives a command; its answer can be waited for, or not.
     ///
     /// # Errors
-    /// When QEMU has ended.
+    /// At once, when QEMU has ended or takes no more.
     pub fn give(&self, command: &'static str, arguments: Value) -> Result<Given, QmpError> {
-        let (given, line) = self.prepare(command, arguments);
-        let sent = lock(&self.socket).write_all(line.as_bytes());
-        sent.map_err(|_| QmpError::Ended)?;
-        Ok(given)
+        self.give_with(command, arguments, &[])
     }
 
-    /// A command's line, whose answer is waited for from now on.
-    fn prepare(&self, command: &'static str, arguments: Value) -> (Given, String) {
-        let id = self.next.fetch_add(1, Ordering::Relaxed);
-        let mut message = json!({ "execute": command, "id": id });
+    fn give_with(
+        &self,
+        command: &'static str,
+        arguments: Value,
+        files: &[RawFd],
+    ) -> Result<Given, QmpError> {
+        let given = self.wait_for(command)?;
+        let mut message = json!({ "execute": command, "id": given.id });
         if !arguments.is_null() {
             message["arguments"] = arguments;
         }
+        let line = format!("{message}\n");
+        match lock(&self.outlet).put(line.as_bytes(), files) {
+            Ok(()) => Ok(given),
+            Err(Errno::EPIPE | Errno::ECONNRESET) => Err(QmpError::Ended),
+            Err(_) => Err(not_taken(command)),
+        }
+    }
+
+    /// Takes the next id, whose answer is waited for from now on.
+    fn wait_for(&self, command: &'static str) -> Result<Given, QmpError> {
+        let mut waiting = lock(&self.waiting);
+        if waiting.ended {
+            return Err(QmpError::Ended);
+        }
+        if waiting.by_id.len() >= WAITING_MAX {
+            return Err(not_taken(command));
+        }
+        let id = waiting.next_id;
+        waiting.next_id += 1;
         let (answers, answer) = sync_channel(1);
-        lock(&self.waiting).insert(id, answers);
-        (Given { command, answer }, format!("{message}\n"))
+        waiting.by_id.insert(id, answers);
+        Ok(Given {
+            command,
+            id,
+            answer,
+            waiting: self.waiting.clone(),
+        })
     }
 
     /// Gives QEMU a file, which it knows by that name from then on (`getfd`); it comes with the command, as unix(7) says.
@@ -169,20 +231,7 @@ impl Qmp {
         file: BorrowedFd<'_>,
         patience: Duration,
     ) -> Result<(), QmpError> {
-        let (given, line) = self.prepare("getfd", json!({ "fdname": name }));
-        let files = [file.as_raw_fd()];
-        let socket = lock(&self.socket);
-        let sent = sendmsg::<()>(
-            socket.as_raw_fd(),
-            &[IoSlice::new(line.as_bytes())],
-            &[ControlMessage::ScmRights(&files)],
-            MsgFlags::empty(),
-            None,
-        );
-        let rest = sent.map_err(|_| QmpError::Ended)?;
-        let rest = (&*socket).write_all(&line.as_bytes()[rest..]);
-        drop(socket);
-        rest.map_err(|_| QmpError::Ended)?;
+        let given = self.give_with("getfd", json!({ "fdname": name }), &[file.as_raw_fd()])?;
         given.answer(patience).map(drop)
     }
 
@@ -200,8 +249,38 @@ impl Qmp {
     }
 }
 
+impl Outlet {
+    /// Sends a line without waiting; `EAGAIN` unless all of it is taken.
+    fn put(&mut self, line: &[u8], files: &[RawFd]) -> nix::Result<()> {
+        self.flush()?;
+        let taken = self.offer(line, files)?;
+        self.unsent = line[taken..].to_vec();
+        self.flush()
+    }
+
+    fn flush(&mut self) -> nix::Result<()> {
+        while !self.unsent.is_empty() {
+            let taken = self.offer(&self.unsent, &[])?;
+            self.unsent.drain(..taken);
+        }
+        Ok(())
+    }
+
+    fn offer(&self, bytes: &[u8], files: &[RawFd]) -> nix::Result<usize> {
+        // A flag of the call and not of the socket, on which the listening thread does wait.
+        let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
+        let socket = self.socket.as_raw_fd();
+        if files.is_empty() {
+            // The deadline's thread may call sendto(2), and not sendmsg(2).
+            return send(socket, bytes, flags);
+        }
+        let rights = [ControlMessage::ScmRights(files)];
+        sendmsg::<()>(socket, &[IoSlice::new(bytes)], &rights, flags, None)
+    }
+}
+
 /// Hands on what comes, until nothing does; answers why.
-fn listen(socket: UnixStream, waiting: &Waiting, hears: &impl Fn(Said)) -> String {
+fn listen(socket: UnixStream, waiting: &Mutex<Waiting>, hears: &impl Fn(Said)) -> String {
     let mut lines = BufReader::new(socket);
     let mut line = Vec::new();
     loop {
@@ -215,9 +294,9 @@ fn listen(socket: UnixStream, waiting: &Waiting, hears: &impl Fn(Said)) -> Strin
             Ok(_) => {}
             Err(error) => return error.to_string(),
         }
-        let Ok(mut message) = serde_json::from_slice::<Value>(&line) else {
+        let Ok(mut message @ Value::Object(_)) = serde_json::from_slice(&line) else {
             return format!(
-                "it says what is no JSON: {}",
+                "it says what is no JSON object: {}",
                 clip(&String::from_utf8_lossy(&line))
             );
         };
@@ -226,75 +305,27 @@ fn listen(socket: UnixStream, waiting: &Waiting, hears: &impl Fn(Said)) -> Strin
             hears(Said::Event(event, message["data"].take()));
             continue;
         }
-        let answer = match message.get("error") {
-            Some(error) => Err(clip(error["desc"].as_str().unwrap_or("no reason"))),
-            None => Ok(message["return"].take()),
-        };
-        // The greeting has no id; what nobody waits for is dropped.
-        let id = message["id"].as_u64().unwrap_or(0);
-        if let Some(waits) = lock(waiting).remove(&id) {
+        // What answers nothing, and what nobody waits for, is dropped.
+        if let Some((id, answer)) = answer_in(message)
+            && let Some(waits) = lock(waiting).by_id.remove(&id)
+        {
             let _ = waits.try_send(answer);
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::sync::mpsc::channel;
-
-    use super::*;
-
-    const SOON: Duration = Duration::from_secs(5);
-
-    /// A QEMU that answers every line with these, `ID` being the line's id.
-    fn scripted(answers: &'static [&'static str]) -> UnixStream {
-        let (near, far) = UnixStream::pair().unwrap();
-        std::thread::spawn(move || {
-            let mut says = far.try_clone().unwrap();
-            let mut asked = BufReader::new(far).lines();
-            writeln!(
-                says,
-                r#"{{"QMP": {{"version": {{}}, "capabilities": []}}}}"#
-            )
-            .unwrap();
-            let capabilities = [r#"{"return": {}, "id": ID}"#];
-            for answer in capabilities.iter().chain(answers) {
-                let Some(Ok(line)) = asked.next() else { return };
-                let line: Value = serde_json::from_str(&line).unwrap();
-                writeln!(says, "{}", answer.replace("ID", &line["id"].to_string())).unwrap();
-            }
-        });
-        near
+/// Which command a message answers, and how. Only `return` says that one is done.
+fn answer_in(mut message: Value) -> Option<(u64, Answer)> {
+    if let Some(greeting) = message.get_mut("QMP") {
+        return Some((GREETING_ID, Ok(greeting.take())));
     }
-
-    #[test]
-    fn answers_find_who_asked_and_events_are_told_between_them() {
-        let (tell, told) = channel();
-        let socket = scripted(&[
-            "{\"event\": \"STOP\", \"timestamp\": {}}\n{\"return\": {\"running\": false}, \"id\": ID}",
-            r#"{"error": {"class": "GenericError", "desc": "no such thing"}, "id": ID}"#,
-        ]);
-        let qmp = Qmp::start(socket, SOON, move |said| drop(tell.send(said))).unwrap();
-        let status = qmp.ask("query-status", Value::Null, SOON).unwrap();
-        assert_eq!(status["running"], false);
-        assert_eq!(
-            told.recv().unwrap(),
-            Said::Event("STOP".into(), Value::Null)
-        );
-        let refused = qmp.ask("cont", Value::Null, SOON).unwrap_err();
-        assert_eq!(refused.to_string(), "QEMU refuses `cont`: no such thing");
-        // The script is over.
-        assert!(matches!(told.recv().unwrap(), Said::Ended(_)));
-        assert!(qmp.ask("cont", Value::Null, SOON).is_err());
-    }
-
-    #[test]
-    fn nonsense_ends_the_conversation_and_whoever_waits_hears_of_it() {
-        let (tell, told) = channel();
-        let socket = scripted(&["no JSON, ID"]);
-        let qmp = Qmp::start(socket, SOON, move |said| drop(tell.send(said))).unwrap();
-        let asked = qmp.ask("stop", Value::Null, SOON);
-        assert_eq!(asked, Err(QmpError::Ended));
-        assert!(matches!(told.recv().unwrap(), Said::Ended(why) if why.contains("no JSON")));
-    }
+    let id = message["id"].as_u64().filter(|id| *id != GREETING_ID)?;
+    let answer = match message.get("error") {
+        Some(error) => Err(clip(error["desc"].as_str().unwrap_or("no reason"))),
+        None => Ok(message.get_mut("return")?.take()),
+    };
+    Some((id, answer))
 }
+
+#[cfg(test)]
+mod tests;

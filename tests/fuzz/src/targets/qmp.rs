@@ -1,0 +1,102 @@
+//! What QEMU says on its monitor: whoever waits gets an answer or hears of the end, and the end is told once, last.
+//!
+//! The input is said twice: in the place of the greeting, and after a good one, to commands that wait.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
+
+use serde_json::Value;
+use vmm::child::qmp::{Qmp, QmpError, Said};
+
+use crate::target::{MemoryBound, Target};
+
+/// The target.
+pub const TARGET: Target = Target {
+    name: "qmp",
+    run,
+    seeds,
+    input_bytes_max: 4096,
+    // An object of five bytes takes a whole node of a tree.
+    memory: MemoryBound {
+        base: 1 << 20,
+        each: 256,
+    },
+};
+
+/// Commands that wait, with the ids from 2 on.
+const COMMANDS: usize = 8;
+/// Never used up: the stream ends behind the input.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn run(input: &[u8]) {
+    as_greeting(input);
+    as_answers(input);
+}
+
+fn as_greeting(input: &[u8]) {
+    let (near, far) = UnixStream::pair().expect("sockets");
+    say_last(&far, input);
+    let (started, told) = start(near);
+    assert!(!matches!(started, Err(QmpError::Silent { .. })));
+    ends_once(&told);
+}
+
+fn as_answers(input: &[u8]) {
+    let (near, far) = UnixStream::pair().expect("sockets");
+    let (started, told) = std::thread::scope(|scope| {
+        scope.spawn(|| greet(&far).expect("a greeting"));
+        start(near)
+    });
+    let qmp = started.expect("a good greeting is taken");
+    let give = || qmp.give("stop", Value::Null);
+    let given = [(); COMMANDS].map(|()| give().expect("room for a command"));
+    say_last(&far, input);
+    ends_once(&told);
+    for given in given {
+        let answer = given.answer(Duration::ZERO);
+        assert!(!matches!(answer, Err(QmpError::Silent { .. })));
+    }
+    assert_eq!(give().err(), Some(QmpError::Ended));
+}
+
+fn start(socket: UnixStream) -> (Result<Qmp, QmpError>, Receiver<Said>) {
+    let (tell, told) = channel();
+    let started = Qmp::start(socket, PATIENCE, move |said| drop(tell.send(said)));
+    (started, told)
+}
+
+fn greet(mut far: &UnixStream) -> std::io::Result<()> {
+    far.write_all(b"{\"QMP\": {}}\r\n")?;
+    BufReader::new(far).skip_until(b'\n')?;
+    far.write_all(b"{\"return\": {}, \"id\": 1}\r\n")
+}
+
+/// Says as much as the socket holds, which is more than any input that is tried.
+fn say_last(mut far: &UnixStream, input: &[u8]) {
+    far.set_nonblocking(true).expect("a socket");
+    let _ = far.write_all(input);
+    far.shutdown(Shutdown::Write).expect("a socket");
+}
+
+fn ends_once(told: &Receiver<Said>) {
+    let from_the_end = told
+        .iter()
+        .skip_while(|said| matches!(said, Said::Event(..)));
+    assert_eq!(from_the_end.count(), 1);
+}
+
+fn seeds() -> Vec<Vec<u8>> {
+    let transcripts = [
+        include_str!("../../../../vmm/tests/transcripts/7.2-life.txt"),
+        include_str!("../../../../vmm/tests/transcripts/10.0-source.txt"),
+    ];
+    let said = |transcript: &str| {
+        let lines = transcript.split_inclusive('\n');
+        let said = lines.filter_map(|line| line.strip_prefix("< "));
+        said.flat_map(str::bytes).collect()
+    };
+    transcripts.map(said).into()
+}
