@@ -63,6 +63,7 @@ fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
             all("channels", 1),
             all("confinement", 1),
             all("storage", 1),
+            some("taps", &["vlan"], 1),
         ],
         "lifecycle" => vec![
             some("lifecycle", &["back_and_forth"], 9),

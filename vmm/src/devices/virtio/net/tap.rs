@@ -6,6 +6,8 @@
 //! a second, and meanwhile the other side's announcement decides).
 #![allow(unsafe_code)]
 
+mod vlan;
+
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -15,6 +17,7 @@ use std::path::Path;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+pub use self::vlan::VlanError;
 use crate::confine::TUNSETCARRIER;
 use crate::devices::virtio::ready::watch_file;
 
@@ -60,6 +63,16 @@ pub enum TapError {
         /// Why not.
         source: io::Error,
     },
+    /// It would not be in its VLAN.
+    #[error("cannot put {name} into VLAN {vlan}: {source}")]
+    Vlan {
+        /// The tap.
+        name: String,
+        /// The VLAN.
+        vlan: u16,
+        /// Why not.
+        source: VlanError,
+    },
     /// The host refused.
     #[error("cannot {doing} {name}: {source}; it needs CAP_NET_ADMIN, and the tun module")]
     Refused {
@@ -79,6 +92,15 @@ impl PluggedTap {
     /// # Errors
     /// See [`TapError`].
     pub fn open(name: &str, bridge: &str) -> Result<Self, TapError> {
+        Self::open_in_vlan(name, bridge, None)
+    }
+
+    /// As [`PluggedTap::open`]. With a `vlan` the tap is an access port of it: the guest's frames bear no tag, and it
+    /// neither hears nor reaches any other VLAN of the bridge.
+    ///
+    /// # Errors
+    /// See [`TapError`]; a bridge that does not keep VLANs apart is refused.
+    pub fn open_in_vlan(name: &str, bridge: &str, vlan: Option<u16>) -> Result<Self, TapError> {
         let refused = |doing, source| TapError::Refused {
             doing,
             name: name.into(),
@@ -87,16 +109,23 @@ impl PluggedTap {
         let mut interface = request(name)?;
         let file = make(&mut interface).map_err(|source| refused("make the tap", source))?;
         let control = socket().map_err(|source| refused("open a control socket for", source))?;
+        // A new port is in the bridge's default VLAN at first; without a carrier no frame passes meanwhile.
+        set_carrier(&file, false).map_err(|source| refused("take the carrier from", source))?;
         plug(&control, interface, bridge).map_err(|source| TapError::Bridge {
             name: name.into(),
             bridge: bridge.into(),
             source,
         })?;
+        if let Some(vlan) = vlan {
+            vlan::make_access_port(name, bridge, vlan).map_err(|source| TapError::Vlan {
+                name: name.into(),
+                vlan,
+                source,
+            })?;
+        }
         // The interface is up for good, its carrier comes and goes: a bridge looks at both, and only the first
         // takes a privilege.
-        set_carrier(&file, false)
-            .and_then(|()| take_up(&control, name))
-            .map_err(|source| refused("take up", source))?;
+        take_up(&control, name).map_err(|source| refused("take up", source))?;
         Ok(PluggedTap {
             name: name.into(),
             file,

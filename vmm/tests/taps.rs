@@ -1,6 +1,6 @@
 //! Taps on a real bridge, in a network namespace of the test's own.
 
-use std::io;
+use std::io::{self, Read, Write};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -117,4 +117,78 @@ fn a_tap_without_its_bridge_or_with_an_impossible_name_is_refused() {
         });
         },
     );
+}
+
+#[test]
+fn a_tap_that_would_not_be_in_its_vlan_is_refused() {
+    in_namespace("a_tap_that_would_not_be_in_its_vlan_is_refused", || {
+        run("ip link add br0 type bridge");
+        run("ip link add br1 type bridge");
+        run("ip tuntap add old mode tap");
+        run("ip link set old master br1");
+        for (tap, vlan, words) in [
+            ("tap-x", 30, "ip link set br0 type bridge vlan_filtering 1"),
+            ("tap-x", 0, "1 to 4094"),
+            ("tap-x", 4095, "1 to 4094"),
+            ("old", 30, "another bridge"),
+        ] {
+            let refused = PluggedTap::open_in_vlan(tap, "br0", Some(vlan)).unwrap_err();
+            assert!(refused.to_string().contains(words), "{refused}");
+        }
+    });
+}
+
+/// A frame to everybody, of the type that is kept for experiments.
+fn broadcast(vlan: Option<u8>) -> Vec<u8> {
+    let tag = vlan.map_or(Vec::new(), |vlan| vec![0x81, 0, 0, vlan]);
+    [&[0xff; 6][..], &SENDER, &tag, &[0x88, 0xb5], &[7; 64]].concat()
+}
+
+/// Tells those from what the host says by itself.
+const SENDER: [u8; 6] = [0x52, 0x54, 0, 1, 2, 3];
+
+/// The broadcast that has come to a tap. A bridge has passed a frame on when its write returns.
+fn heard(tap: &PluggedTap) -> Option<Vec<u8>> {
+    let mut frame = [0; 2048];
+    loop {
+        let length = tap.file().read(&mut frame).ok()?;
+        if frame[6..12] == SENDER {
+            return Some(frame[..length].to_vec());
+        }
+    }
+}
+
+#[test]
+#[ignore = "not every kernel has 802.1Q: `cargo xtask emulated machine` runs it on Debian's"]
+fn a_tap_hears_and_reaches_its_vlan_alone() {
+    in_namespace("a_tap_hears_and_reaches_its_vlan_alone", || {
+        run("ip link add br0 up type bridge vlan_filtering 1 vlan_default_pvid 5");
+        let ports = [
+            ("own", Some(30)),
+            ("peer", Some(30)),
+            ("other", Some(40)),
+            ("uplink", None),
+        ];
+        let taps = ports.map(|(name, vlan)| PluggedTap::open_in_vlan(name, "br0", vlan).unwrap());
+        run("bridge vlan add dev uplink vid 30");
+        for tap in &taps {
+            tap.set_link(true).unwrap();
+        }
+        let deadline = Instant::now() + Duration::from_secs(10);
+        while run("bridge link").matches("state forwarding").count() < taps.len() {
+            assert!(Instant::now() < deadline, "the ports do not forward");
+        }
+        let [own, _, _, uplink] = &taps;
+        let (plain, tagged) = (|| Some(broadcast(None)), || Some(broadcast(Some(30))));
+        for (from, tag, expected) in [
+            (own, None, [None, plain(), None, tagged()]),
+            (own, Some(40), [None, None, None, None]),
+            (own, Some(5), [None, None, None, None]),
+            (uplink, None, [None, None, None, None]),
+            (uplink, Some(30), [plain(), plain(), None, None]),
+        ] {
+            from.file().write_all(&broadcast(tag)).unwrap();
+            assert_eq!(taps.each_ref().map(heard), expected, "{from:?}, {tag:?}");
+        }
+    });
 }
