@@ -19,6 +19,8 @@ pub struct Bounds {
     /// Whether a node is declared lost only when its lease has run out. Without it a host that stood still,
     /// or a guest that runs until it is fenced, goes on beside its successor: the disk must be safe all the same.
     pub leases_hold: bool,
+    /// Whether the hypervisor is not ours, and may let a guest that should stand still run at any moment, as often as it likes.
+    pub runs_by_itself: bool,
 }
 
 /// WRITEs that a state has room for.
@@ -39,6 +41,7 @@ const fn leases_hold(
         faults,
         writes: 2,
         leases_hold: true,
+        runs_by_itself: false,
     }
 }
 
@@ -55,17 +58,26 @@ const fn leases_fail(migrations: u8, rekeys: u8, renewals: u8, faults: u8) -> Bo
     }
 }
 
+const fn runs_by_itself(migrations: u8, rekeys: u8, renewals: u8, faults: u8) -> Bounds {
+    let name = "a hypervisor that runs by itself";
+    Bounds {
+        runs_by_itself: true,
+        ..leases_hold(name, migrations, rekeys, renewals, faults)
+    }
+}
+
 /// Small enough for every run of the tests.
 pub const SMALL: [Bounds; 2] = [leases_hold("small", 1, 1, 1, 1), leases_fail(1, 1, 0, 1)];
 
 /// What a run without flags counts out.
-pub const USUAL: [Bounds; 6] = [
+pub const USUAL: [Bounds; 7] = [
     leases_hold("migrations", 2, 2, 2, 0),
     leases_hold("takeovers", 0, 1, 0, 2),
     leases_hold("migration with one fault", 1, 2, 1, 1),
     leases_hold("two migrations with one fault", 2, 1, 1, 1),
     leases_hold("migration with two faults", 1, 1, 0, 2),
     leases_fail(1, 0, 0, 2),
+    runs_by_itself(1, 1, 0, 1),
 ];
 
 /// What `--deep` counts out.

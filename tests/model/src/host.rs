@@ -35,6 +35,19 @@ pub enum Guest {
     Quiet,
 }
 
+/// What the hypervisor does with a guest that has no permit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Hypervisor {
+    /// It keeps it still.
+    Obeys,
+    /// It lets it run, by a fault of its own.
+    Faulty,
+    /// It was told `cont` while it received: it will let it run when all has arrived.
+    Armed,
+    /// It lets it run, as it is known to after what its monitor did.
+    Provoked,
+}
+
 /// How far the claim of one token has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Flow {
@@ -59,6 +72,8 @@ pub struct Host {
     pub lease: bool,
     /// The copy of the machine.
     pub guest: Guest,
+    /// Whether that executes although its monitor has not let it.
+    pub hypervisor: Hypervisor,
     /// The token that the monitor stands under; 0 without one.
     pub token: Token,
     /// The grant that began the monitor's image of memory; 0 without one.
@@ -81,6 +96,7 @@ impl Host {
         up: true,
         lease: true,
         guest: Guest::None,
+        hypervisor: Hypervisor::Obeys,
         token: 0,
         image: 0,
         flow: Flow::Idle,

@@ -19,6 +19,9 @@
 //! any later time. Messages between the two sides need no channel of their own: all that they carry (*quiet*)
 //! is true for ever once it is said, and whoever hears it late is whoever acts late.
 //!
+//! **A hypervisor that is not ours** ([`Bounds::runs_by_itself`]) lets guests run without a permit. What must hold then
+//! is said of their effects: of WRITEs and of frames.
+//!
 //! **What time is.** Only its consequences: a lease is valid or not, and the leader proposes a loss only when it is
 //! not; a settle step comes after the landing of what the server had let in. [`Bounds::leases_hold`] takes the
 //! first away: then two copies may execute, and the disk must still be safe.

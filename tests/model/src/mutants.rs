@@ -58,6 +58,14 @@ pub enum Mutant {
     /// A run permit takes the lease of the moment at which it is used, and not the lease under which the log was
     /// read for it.
     PermitOutlivesLease,
+    /// A stream that breaks after *quiet* is not swallowed: the source's hypervisor sees it fail, and resumes its guest.
+    NoSwallow,
+    /// The taps of a guest that was stopped keep their carrier.
+    CarrierLeftOn,
+    /// The destination is let go (gates, carrier, `cont`) before its hypervisor says *completed*.
+    ContBeforeCompleted,
+    /// The disks of a guest that was stopped take its writes.
+    DisksLeftOpen,
     /// A quiet source thaws after the applied abort under the token that it had, without a re-key.
     ///
     /// Not caught, and listed apart: the destination never ran, so the worst that its claim can do is to have the
@@ -71,7 +79,7 @@ impl Mutant {
     pub const SPARE: [Mutant; 1] = [Mutant::ThawAfterAbortWithoutRekey];
 
     /// Every one of the others: each breaks something.
-    pub const ALL: [Mutant; 24] = [
+    pub const ALL: [Mutant; 28] = [
         Mutant::NoSettle,
         Mutant::RekeyWithoutSettle,
         Mutant::NoDrain,
@@ -96,6 +104,10 @@ impl Mutant {
         Mutant::LeaseWhileCondemned,
         Mutant::LeaseBeforeCaughtUp,
         Mutant::PermitOutlivesLease,
+        Mutant::NoSwallow,
+        Mutant::CarrierLeftOn,
+        Mutant::ContBeforeCompleted,
+        Mutant::DisksLeftOpen,
     ];
 
     /// The property that its history breaks: the harm itself where there is one, not the rule's own shadow. For a
@@ -111,6 +123,7 @@ impl Mutant {
             | Mutant::SameTokenSentAgain
             | Mutant::RestartForgetsClaims
             | Mutant::TokenPerNode
+            | Mutant::DisksLeftOpen
             | Mutant::ActivateBeforeFencing => properties::NO_LATE_LANDING,
             Mutant::CutoverBeforeQuiet
             | Mutant::InDoubtResolvedByReadOnly
@@ -127,6 +140,9 @@ impl Mutant {
             | Mutant::ThawAfterAbortWithoutRekey => properties::ONE_RUNS,
             Mutant::RekeyLeavesReserved => properties::TOKENS_GROW,
             Mutant::VoidImageRuns => properties::OWNER_RUNS,
+            Mutant::CarrierLeftOn | Mutant::ContBeforeCompleted => properties::OWNER_SENDS,
+            // Nothing gets out by it alone, but every broken link then leaves all to the gates.
+            Mutant::NoSwallow => properties::GATES_ARE_SECOND,
         }
     }
 
@@ -146,6 +162,10 @@ impl Mutant {
             Mutant::ThawAfterAbortWithoutRekey => (1, 1, 1, 1),
             Mutant::NoDrain
             | Mutant::CutoverBeforeQuiet
+            | Mutant::NoSwallow
+            | Mutant::CarrierLeftOn
+            | Mutant::ContBeforeCompleted
+            | Mutant::DisksLeftOpen
             | Mutant::InDoubtResolvedByReadOnly
             | Mutant::ResumeAfterFinalWithoutAbort => (1, 0, 0, 0),
             Mutant::PrepTokenIsNext => (1, 2, 0, 0),
@@ -164,6 +184,13 @@ impl Mutant {
             faults,
             writes: 2,
             leases_hold: true,
+            runs_by_itself: matches!(
+                self,
+                Mutant::NoSwallow
+                    | Mutant::CarrierLeftOn
+                    | Mutant::ContBeforeCompleted
+                    | Mutant::DisksLeftOpen
+            ),
         }
     }
 }

@@ -22,10 +22,14 @@ pub const TOKENS_GROW: &str = "tokens only grow and are never reused";
 pub const RESERVED_ABOVE: &str = "a reserved token is above the owner's";
 /// No SETATTR of a token under which a guest runs is still under way.
 pub const CLAIM_IS_OVER: &str = "nobody runs under a token whose claim may still be executed";
+/// Whatever executes, the network hears the owner alone, in the machine's present image.
+pub const OWNER_SENDS: &str = "only the owner's frames reach the network";
+/// The gates are the second line: it takes a fault of the hypervisor's own for anything to depend on them.
+pub const GATES_ARE_SECOND: &str = "only a faulty hypervisor's effects meet a closed gate";
 
 type Condition = fn(&Protocol, &State) -> bool;
 
-const ALWAYS: [(&str, Condition); 7] = [
+const ALWAYS: [(&str, Condition); 9] = [
     (ONE_RUNS, |protocol, state| {
         state.running() <= 1 || !protocol.bounds.leases_hold
     }),
@@ -40,6 +44,10 @@ const ALWAYS: [(&str, Condition); 7] = [
             })
     }),
     (NO_LATE_LANDING, |_, state| !state.landed_late),
+    (OWNER_SENDS, |protocol, state| {
+        !state.stray_frame || !protocol.bounds.leases_hold
+    }),
+    (GATES_ARE_SECOND, |_, state| !state.gates_alone),
     (ONE_END, |_, state| {
         let migration = &state.log.migration;
         !(migration.cutover_applied && migration.abort_applied)
@@ -65,7 +73,7 @@ struct Reached {
     condition: Condition,
 }
 
-const SOMETIMES: [Reached; 13] = [
+const SOMETIMES: [Reached; 15] = [
     Reached {
         name: "a migration completes",
         possible: |bounds| bounds.migrations > 0,
@@ -170,6 +178,20 @@ const SOMETIMES: [Reached; 13] = [
         possible: |bounds| bounds.rekeys > 1,
         condition: |_, state| {
             state.storage.stray.contains(state.storage.group) && state.running() == 1
+        },
+    },
+    Reached {
+        name: "the source runs by itself beside its successor",
+        possible: |bounds| bounds.runs_by_itself && bounds.migrations > 0,
+        condition: |_, state| state.runs_by_itself(Node::Source) && state.runs(Node::Destination),
+    },
+    Reached {
+        name: "a frozen guest runs by itself after a takeover",
+        possible: |bounds| bounds.runs_by_itself && bounds.faults > 0,
+        condition: |_, state| {
+            state.host(Node::Source).guest == Guest::Frozen
+                && state.runs_by_itself(Node::Source)
+                && state.runs(Node::Third)
         },
     },
 ];

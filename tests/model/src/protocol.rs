@@ -1,6 +1,7 @@
 //! The protocol as a model: from each state, what may happen, and what comes of it.
 
 mod grants;
+mod hypervisor;
 mod io;
 mod leases;
 mod migration;
@@ -8,7 +9,7 @@ mod migration;
 use stateright::{Model, Property};
 
 use crate::bounds::Bounds;
-use crate::host::{Flow, Guest, Node};
+use crate::host::{Flow, Guest, Hypervisor, Node};
 use crate::log::Token;
 use crate::mutants::Mutant;
 use crate::properties;
@@ -53,6 +54,7 @@ impl Model for Protocol {
         grants::offer(self, state, steps);
         leases::offer(self, state, steps);
         io::offer(self, state, steps);
+        hypervisor::offer(self, state, steps);
     }
 
     fn next_state(&self, last: &State, step: Step) -> Option<State> {
@@ -91,7 +93,14 @@ impl Model for Protocol {
             Step::WriteSent(node) => io::sent(self, state, node),
             Step::WriteChecked(write) => io::checked(state, write),
             Step::WriteLands(write) => io::lands(state, write),
+            Step::FrameSent(node) => hypervisor::frame_sent(self, state, node),
+            Step::RunsByItself(node) => state.host_mut(node).hypervisor = Hypervisor::Faulty,
+            Step::StoppedAgain(node) => state.host_mut(node).hypervisor = Hypervisor::Obeys,
+            Step::StreamBreaks => hypervisor::stream_breaks(self, state),
+            Step::ContSentEarly => hypervisor::cont_sent_early(state),
+            Step::StartsOnArrival => hypervisor::starts_on_arrival(state),
         }
+        hypervisor::follow_monitors(state);
         (next != *last).then_some(next)
     }
 

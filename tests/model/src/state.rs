@@ -1,6 +1,6 @@
 //! One state of the whole: the log, the three nodes and the storage server.
 
-use crate::host::{Guest, Host, Node};
+use crate::host::{Guest, Host, Hypervisor, Node};
 use crate::log::{Log, Phase, Token};
 use crate::storage::{Group, Storage};
 
@@ -17,6 +17,10 @@ pub struct State {
     pub newest_run: Token,
     /// A WRITE landed after a guest had begun to run under a newer token.
     pub landed_late: bool,
+    /// A frame reached the network from a copy that is not the machine.
+    pub stray_frame: bool,
+    /// Nothing but its closed gates kept an effect of a guest in, and its hypervisor was without fault.
+    pub gates_alone: bool,
     /// Faults so far.
     pub faults: u8,
 }
@@ -38,6 +42,8 @@ impl State {
             storage: Storage::new(group),
             newest_run: 1,
             landed_late: false,
+            stray_frame: false,
+            gates_alone: false,
             faults: 0,
         }
     }
@@ -52,12 +58,20 @@ impl State {
         &mut self.hosts[node as usize]
     }
 
-    /// Whether the guest on `node` executes.
+    /// Whether the guest on `node` executes under a permit.
     pub fn runs(&self, node: Node) -> bool {
         self.host(node).guest == Guest::Running
     }
 
-    /// How many copies execute.
+    /// Whether it executes without one.
+    pub fn runs_by_itself(&self, node: Node) -> bool {
+        matches!(
+            self.host(node).hypervisor,
+            Hypervisor::Faulty | Hypervisor::Provoked
+        )
+    }
+
+    /// How many copies execute under a permit.
     pub fn running(&self) -> usize {
         Node::ALL
             .into_iter()

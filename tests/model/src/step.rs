@@ -72,6 +72,18 @@ pub enum Step {
     WriteChecked(Write),
     /// A WRITE that was let in changes the file.
     WriteLands(Write),
+    /// The guest sends a frame.
+    FrameSent(Node),
+    /// The hypervisor lets a guest run that has no permit.
+    RunsByItself(Node),
+    /// Its monitor has noticed, and stops it.
+    StoppedAgain(Node),
+    /// The link to the destination breaks after *quiet*.
+    StreamBreaks,
+    /// The destination's guest is let go while it arrives; only a broken protocol does that.
+    ContSentEarly,
+    /// The destination's hypervisor, which was told so, has all of the machine and starts it.
+    StartsOnArrival,
 }
 
 impl Node {
@@ -125,6 +137,12 @@ impl fmt::Display for Step {
             Step::WriteSent(node) => write!(f, "{}'s guest writes", node.name()),
             Step::WriteChecked(write) => write!(f, "server: checks the {write}"),
             Step::WriteLands(write) => write!(f, "server: the {write} lands"),
+            Step::FrameSent(node) => write!(f, "{}'s guest sends a frame", node.name()),
+            Step::RunsByItself(node) => write!(f, "{}'s hypervisor runs by itself", node.name()),
+            Step::StoppedAgain(node) => write!(f, "{}'s hypervisor is stopped again", node.name()),
+            Step::StreamBreaks => write!(f, "the stream from S to D breaks"),
+            Step::ContSentEarly => write!(f, "D is told `cont` while it receives"),
+            Step::StartsOnArrival => write!(f, "D has received all and starts its guest"),
         }
     }
 }

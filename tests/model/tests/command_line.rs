@@ -46,13 +46,13 @@ fn every_rule_is_missed_when_it_is_left_out_and_table_and_figures_say_so() {
     let output = protocol_model(&["--mutants", "--json"]);
     assert!(output.status.success());
     let table = text(&output.stderr);
-    assert_eq!(table.lines().last(), Some("24 of 24 mutants caught"));
+    assert_eq!(table.lines().last(), Some("28 of 28 mutants caught"));
     let said: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one object");
     let figures = said["figures"].as_array().expect("figures");
     let caught = figures
         .iter()
         .find(|figure| figure["name"] == "mutants_caught");
-    assert_eq!(caught.map(|figure| &figure["value"]), Some(&24.into()));
+    assert_eq!(caught.map(|figure| &figure["value"]), Some(&28.into()));
     let mutants = said["mutants"].as_array().expect("mutants");
     assert_eq!(mutants.len(), Mutant::ALL.len());
     for (rule, said) in Mutant::ALL.into_iter().zip(mutants) {

@@ -8,6 +8,7 @@ mod discarded;
 mod drained;
 mod evidence;
 mod fit;
+pub mod frames;
 mod leases;
 mod log_grows;
 mod one_end;

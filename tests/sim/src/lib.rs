@@ -20,6 +20,7 @@ mod drills;
 mod event;
 mod faults;
 mod flows;
+mod hypervisor;
 mod invariants;
 mod leader;
 mod leases;

@@ -459,6 +459,7 @@ impl World {
     /// A hypervisor that is not ours lets its guest run for a moment, on nobody's word, where it was stopped. What the guest writes then
     /// waits at its monitor for a permit. Every fourth one does so, each time.
     fn runs_by_itself(&mut self, node: usize, nonce: u64) {
+        self.hypervisor_fails(node, nonce);
         let Some(monitor) = self.hosts[node].monitors.get_mut(&nonce) else {
             return;
         };
@@ -466,7 +467,7 @@ impl World {
             && monitor.again.is_empty()
             && monitor.calls.is_empty()
             && monitor.guest.uncommitted.len() < 2;
-        if !nonce.is_multiple_of(4) || !monitor.guest.booted || !has_room {
+        if !crate::hypervisor::is_foreign(nonce) || !monitor.guest.booted || !has_room {
             return;
         }
         monitor.guest.written += 1;
@@ -657,6 +658,7 @@ impl World {
                             self.at(now, Event::MissesMemory { node, nonce });
                         }
                     }
+                    self.hypervisor_has_received(node, nonce);
                     if self.mutant == Some(Mutant::RunWithoutCutover) {
                         self.run_without_cutover(node, nonce);
                     }
@@ -673,6 +675,7 @@ impl World {
                     && (part.side == Side::Source || monitor.phase == Phase::Incoming)
                 {
                     part.failed = Some(why);
+                    self.hypervisor_loses_stream(node, nonce);
                     self.give_up_cutover(node, nonce);
                 }
                 self.publish(node, nonce);

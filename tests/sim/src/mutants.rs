@@ -39,6 +39,12 @@ pub enum Mutant {
     QuietWhileRunning,
     /// What a guest writes that its hypervisor lets run by itself reaches the storage.
     EffectsUngated,
+    /// A stream that breaks after *quiet* is not swallowed: the source's hypervisor sees it fail, and resumes its guest.
+    NoSwallow,
+    /// The taps of a guest that was stopped keep their carrier.
+    CarrierLeftOn,
+    /// The destination is let go (gates, carrier, `cont`) before its hypervisor says *completed*.
+    ContBeforeCompleted,
     /// A takeover does not wait for what is under way in the server.
     NoSettle,
     /// A takeover does not have the server write down what it holds.
@@ -113,7 +119,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// Every one of them.
-    pub const ALL: [Mutant; 51] = [
+    pub const ALL: [Mutant; 54] = [
         Mutant::NoConfirm,
         Mutant::PermitOutlivesLease,
         Mutant::ConfirmIsLocal,
@@ -130,6 +136,9 @@ impl Mutant {
         Mutant::CopyMissesWrites,
         Mutant::QuietWhileRunning,
         Mutant::EffectsUngated,
+        Mutant::NoSwallow,
+        Mutant::CarrierLeftOn,
+        Mutant::ContBeforeCompleted,
         Mutant::NoSettle,
         Mutant::NoCommitOnTakeover,
         Mutant::RunBeforeClaim,
@@ -201,6 +210,8 @@ impl Mutant {
             | Mutant::EntersPastDeadline
             | Mutant::RunWithoutCutover
             | Mutant::RecoversAtOnce => &TWO,
+            Mutant::CarrierLeftOn | Mutant::ContBeforeCompleted => &["only the owner sends"],
+            Mutant::NoSwallow => &["gates are the second line"],
             Mutant::SourceEndsAtCutover => &["memory is served to the end"],
             Mutant::VoidMonitorsStay => &["void monitors end", "a drained node has no process"],
             Mutant::ConfirmIsLocal | Mutant::LeaseWithoutQuorum => &["who answers leads"],

@@ -1,6 +1,7 @@
 //! The guest's WRITEs, and what the server makes of them.
 
 use super::Protocol;
+use super::hypervisor::{self, Gate};
 use crate::host::{Guest, Node};
 use crate::state::State;
 use crate::step::Step;
@@ -11,7 +12,8 @@ pub fn offer(protocol: &Protocol, state: &State, steps: &mut Vec<Step>) {
     let under_way = state.storage.writes().count();
     for node in Node::ALL {
         let room = under_way < usize::from(protocol.bounds.writes);
-        if state.runs(node) && room && !state.unanswered(node) {
+        let executes = state.runs(node) || state.runs_by_itself(node);
+        if executes && room && !state.unanswered(node) {
             steps.push(Step::WriteSent(node));
         }
     }
@@ -24,8 +26,11 @@ pub fn offer(protocol: &Protocol, state: &State, steps: &mut Vec<Step>) {
     }
 }
 
-/// A WRITE leaves under the guest's token.
+/// A WRITE leaves under the guest's token. One that is held leaves after the next permit, like one that is written then.
 pub fn sent(protocol: &Protocol, state: &mut State, node: Node) {
+    if !hypervisor::passes(protocol, state, node, Gate::Disks) {
+        return;
+    }
     let token = state.host(node).token;
     state.storage.send(Write {
         node,
