@@ -1,5 +1,7 @@
 //! Brings a disk's content to a volume: from a file here, or from a machine's disk at a snapshot.
 
+mod vmdk;
+
 use std::path::{Path, PathBuf};
 
 use disk_image::{DiskImage, ImageError};
@@ -84,7 +86,11 @@ fn convert(path: &Path, (name, driver): (&str, &str)) -> Result<tempfile::TempPa
         "file": { "driver": "file", "filename": path },
     });
     let from = match driver {
-        "vmdk" => from,
+        "vmdk" => {
+            vmdk::is_whole(&path)
+                .map_err(|why| CliError::Local(format!("{}: {why}", path.display())))?;
+            from
+        }
         _ => serde_json::json!({ "driver": driver, "file": from["file"] }),
     };
     eprintln!("{} is {name}: qemu-img converts it", path.display());
@@ -370,16 +376,30 @@ mod tests {
             local.image.read(&mut read, 0).unwrap();
             assert!(read == content, "{driver}");
         }
-        // One that is based on another holds only what is its own.
-        let made = qemu_img(&[
-            "create", "-f", "vmdk", "-b", "vmdk", "-F", "vmdk", "leads-on",
-        ]);
-        assert!(made.unwrap().status.success());
-        let read = Local::open(&path("leads-on")).map(|local| {
-            let mut read = vec![1; content.len()];
-            local.image.read(&mut read, 0).unwrap();
-            read
-        });
-        assert!(read.is_err() || read.is_ok_and(|read| read.iter().all(|byte| *byte == 0)));
+        std::fs::create_dir(path("in")).unwrap();
+        let outside = path("raw").display().to_string();
+        for (create, words) in [
+            ("vmdk -b ../vmdk -F vmdk", "based on another"),
+            ("vmdk -o subformat=monolithicFlat", "several files"),
+            ("qcow2 -b ../raw -F raw", "not beside it"),
+            (&format!("qcow2 -b {outside} -F raw"), "not beside it"),
+            (&format!("qcow2 -o data_file={outside}"), "not beside it"),
+        ] {
+            let create = format!("create -f {create} in/leads-on 1M");
+            let made = qemu_img(&create.split(' ').collect::<Vec<_>>()).unwrap();
+            assert!(made.status.success(), "{made:?}");
+            let refused = Local::open(&path("in/leads-on")).unwrap_err().to_string();
+            assert!(refused.contains(words), "{create}: {refused}");
+        }
+        // Without a size of its own it is what the descriptor in it names.
+        let mut hollow = std::fs::read(path("vmdk")).unwrap();
+        hollow[12..20].fill(0);
+        let descriptor = format!(
+            "CID=1\nparentCID=ffffffff\ncreateType=\"monolithicFlat\"\nRW 2048 FLAT \"{outside}\" 0\n\0"
+        );
+        hollow[512..][..descriptor.len()].copy_from_slice(descriptor.as_bytes());
+        std::fs::write(path("in/hollow"), hollow).unwrap();
+        let refused = Local::open(&path("in/hollow")).unwrap_err().to_string();
+        assert!(refused.contains("in other files"), "{refused}");
     }
 }
