@@ -100,7 +100,7 @@ pub enum Command {
     Export(export::ExportArgs),
     /// Make another machine, as one is now; it may run meanwhile.
     Clone(clone::CloneArgs),
-    /// Make a machine that libvirt or Proxmox VE has, by the file that describes it and its disks' files.
+    /// Make a machine that libvirt or Proxmox VE has, by the file that describes it and its disks' files; or one of an OVA.
     Import(import::ImportArgs),
     /// Make a machine from a backup.
     Restore(backup::RestoreArgs),

@@ -9,6 +9,7 @@ mod exports;
 mod fences;
 mod guests;
 mod images;
+mod imports;
 mod members;
 mod moves;
 mod post_copy;

@@ -1,16 +1,28 @@
-//! `clusterctl vm import`: machines of libvirt and Proxmox VE, by the files that describe them.
+//! `clusterctl vm import`: machines of libvirt, Proxmox VE, VMware and VirtualBox, by the files that describe them.
+//!
+//! ```text
+//!  libvirt ───────────────┐
+//!  proxmox ───────────────┼─► Found ─► what is kept, changed and dropped ─► disks go to a volume ─► the machine
+//!  ova (its files) ─► ovf ┘
+//! ```
 
+mod found;
 mod libvirt;
+mod ova;
+mod ovf;
 mod proxmox;
+mod xml;
 
-use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use proto::admin::vm_spec::Boot;
-use proto::admin::{DiskBoot, DiskSpec, Firmware, NicSpec, VmSpec};
-use serde::Serialize;
+use proto::admin::{DiskBoot, DiskSpec, Firmware, ImageView, NicSpec, VmSpec};
 
+use self::found::{Content, Found, Nic, is_there, printable};
+use self::ova::Package;
 use super::{clone, create, find};
 use crate::Context;
 use crate::client::CliError;
@@ -18,12 +30,15 @@ use crate::commands::volume;
 use crate::output::{self, Format};
 use crate::upload;
 
+/// The longest description. One with its licence in a dozen languages has a tenth of it.
+const DESCRIPTION_BYTES_MAX: u64 = 4 << 20;
+
 /// `vm import`.
 #[derive(Debug, clap::Args)]
 pub struct ImportArgs {
     /// What describes it.
     from: System,
-    /// The description: what `virsh dumpxml VM` prints, or /etc/pve/qemu-server/ID.conf.
+    /// The description: what `virsh dumpxml VM` prints, /etc/pve/qemu-server/ID.conf, an .ova, or an .ovf beside its disks.
     file: PathBuf,
     /// What it is to be called. Left out: as it was.
     #[arg(long, value_name = "NAME")]
@@ -37,7 +52,7 @@ pub struct ImportArgs {
     /// A bridge or network of its old host, and the bridge here, as vmbr0=lan; may be repeated [the same].
     #[arg(long, value_name = "OLD=NEW", value_parser = pair)]
     bridge: Vec<(String, String)>,
-    /// Only say what is kept, what is otherwise and what is left out.
+    /// Only say what is kept, what is changed and what is dropped.
     #[arg(long)]
     dry_run: bool,
     /// Only record it.
@@ -52,6 +67,9 @@ enum System {
     Libvirt,
     /// A .conf file.
     Proxmox,
+    /// An .ova or .ovf file, as VMware and VirtualBox export them. Its disks are unpacked into $TMPDIR.
+    #[value(alias = "ovf")]
+    Ova,
 }
 
 fn pair(text: &str) -> Result<(String, String), String> {
@@ -62,110 +80,90 @@ fn pair(text: &str) -> Result<(String, String), String> {
     Ok((old.to_owned(), new.to_owned()))
 }
 
-/// A machine as another system describes it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-struct Found {
-    name: String,
-    vcpus: u32,
-    memory_mib: u64,
-    uefi: bool,
-    /// Files of its disks; it boots from the first.
-    disks: Vec<PathBuf>,
-    /// Its network interfaces: bridge, and MAC address where it is given.
-    nics: Vec<(String, Option<String>)>,
-    tags: Vec<String>,
-    /// What is otherwise here.
-    changed: Vec<String>,
-    /// What is left out.
-    dropped: Vec<String>,
+/// The text of a description.
+fn text_of(from: impl Read) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    let read = from.take(DESCRIPTION_BYTES_MAX + 1).read_to_end(&mut bytes);
+    if read.map_err(|error| error.to_string())? as u64 > DESCRIPTION_BYTES_MAX {
+        let most = output::bytes(DESCRIPTION_BYTES_MAX);
+        return Err(format!(
+            "it is larger than any description of a machine ({most})"
+        ));
+    }
+    String::from_utf8(bytes).map_err(|_| "it is no text in UTF-8".into())
 }
 
-impl Found {
-    fn read(system: System, file: &Path) -> Result<Found, CliError> {
-        let refused = |why: String| CliError::Local(format!("{}: {why}", file.display()));
-        let text = std::fs::read_to_string(file).map_err(|error| refused(error.to_string()))?;
-        let found = match system {
-            System::Libvirt => libvirt::parse(&text),
-            System::Proxmox => proxmox::parse(&text),
-        };
-        found.map_err(refused)
-    }
-
-    /// Names its networks as they are called here, and looks for its disks where they were copied to.
-    fn settle(&mut self, bridges: &[(String, String)], folder: Option<&Path>) {
-        let bridges: BTreeMap<&String, &String> =
-            bridges.iter().map(|(old, new)| (old, new)).collect();
-        for (bridge, _) in &mut self.nics {
-            if let Some(new) = bridges.get(&*bridge) {
-                *bridge = (*new).clone();
-            }
+/// The machine that a file describes, and the package that has its disks, if it is one.
+fn read(args: &ImportArgs) -> Result<(Found, Option<Package>), String> {
+    let text = || text_of(File::open(&args.file).map_err(|error| error.to_string())?);
+    let (mut found, package) = match args.from {
+        System::Libvirt => (libvirt::parse(&text()?)?, None),
+        System::Proxmox => (proxmox::parse(&text()?)?, None),
+        System::Ova => {
+            let (found, package) = Package::open(&args.file, args.disks.as_deref())?;
+            (found, Some(package))
         }
-        let Some(folder) = folder else { return };
-        for disk in &mut self.disks {
-            if let Some(name) = disk.file_name() {
-                *disk = folder.join(name);
-            }
-        }
-    }
-
-    fn spec(&self, volume: &str) -> VmSpec {
-        let firmware = if self.uefi {
-            Firmware::Uefi
-        } else {
-            Firmware::Bios
-        };
-        let nic = |(bridge, mac): &(String, Option<String>)| NicSpec {
-            bridge: bridge.clone(),
-            mac: mac.clone().unwrap_or_else(create::random_mac),
-        };
-        let disk = |_: &PathBuf| DiskSpec {
-            volume: volume.to_owned(),
-            ..DiskSpec::default()
-        };
-        VmSpec {
-            vcpus: self.vcpus,
-            memory_mib: self.memory_mib,
-            boot: Some(Boot::Disk(DiskBoot {
-                firmware: firmware.into(),
-                cloud_init: None,
-            })),
-            disks: self.disks.iter().map(disk).collect(),
-            nics: self.nics.iter().map(nic).collect(),
-            tags: self.tags.clone(),
-            ..VmSpec::default()
-        }
-    }
-
-    fn tell(&self) -> String {
-        let firmware = if self.uefi { "UEFI" } else { "BIOS" };
-        let more = if self.vcpus == 1 { "" } else { "s" };
-        let mut lines = vec![format!(
-            "{}: {} processor{more}, {}, {firmware}",
-            self.name,
-            self.vcpus,
-            output::bytes(self.memory_mib << 20)
-        )];
-        lines.extend(self.disks.iter().map(|disk| match is_there(disk) {
-            Ok(()) => format!("  disk     {}", disk.display()),
-            Err(why) => format!("  disk     {} ({why})", disk.display()),
-        }));
-        lines.extend(self.nics.iter().map(|(bridge, mac)| {
-            let mac = mac.as_deref().unwrap_or("with a new address");
-            format!("  network  {bridge}, {mac}")
-        }));
-        lines.extend(self.changed.iter().map(|what| format!("  changed  {what}")));
-        lines.extend(self.dropped.iter().map(|what| format!("  left out {what}")));
-        lines.join("\n")
-    }
+    };
+    found.name = args.name.clone().unwrap_or_else(|| plain(&found.name));
+    found.settle(&args.bridge, args.disks.as_deref());
+    Ok((found, package))
 }
 
-/// Whether a disk can be read here.
-fn is_there(disk: &Path) -> Result<(), String> {
-    match std::fs::metadata(disk) {
-        Ok(metadata) if metadata.is_file() => Ok(()),
-        Ok(_) => Err("no file: copy it into one with qemu-img convert -O qcow2, and say where it is with --disks".into()),
-        Err(_) => Err("not on this host: copy it here, and say where it is with --disks".into()),
+/// The files that its disks are filled from, in their order. Those of a package last as long as it does.
+fn files(found: &Found, mut package: Option<&mut Package>) -> Result<Vec<PathBuf>, String> {
+    let mut files = Vec::new();
+    for disk in &found.disks {
+        match &disk.content {
+            Content::File(file) => {
+                is_there(file).map_err(|why| format!("{}: {why}", file.display()))?;
+                files.push(file.clone());
+            }
+            Content::Packed(packed) => {
+                let package = package.as_mut().ok_or("it is no package")?;
+                files.push(package.unpack(packed)?);
+            }
+            Content::Empty { .. } => {}
+        }
     }
+    Ok(files)
+}
+
+/// What the cluster is asked for: the machine that was found, with the disks that were brought in from its [`files`].
+fn spec(found: &Found, volume: &str, brought: &[ImageView]) -> VmSpec {
+    let firmware = if found.uefi {
+        Firmware::Uefi
+    } else {
+        Firmware::Bios
+    };
+    let nic = |nic: &Nic| NicSpec {
+        bridge: nic.bridge.clone(),
+        mac: nic.mac.clone().unwrap_or_else(create::random_mac),
+        ..NicSpec::default()
+    };
+    let mut spec = VmSpec {
+        vcpus: found.vcpus,
+        memory_mib: found.memory_mib,
+        boot: Some(Boot::Disk(DiskBoot {
+            firmware: firmware.into(),
+            ..DiskBoot::default()
+        })),
+        disks: vec![DiskSpec::default(); brought.len()],
+        nics: found.nics.iter().map(nic).collect(),
+        tags: found.tags.clone(),
+        ..VmSpec::default()
+    };
+    clone::take_disks(&mut spec, brought);
+    for (place, disk) in found.disks.iter().enumerate() {
+        if let Content::Empty { size_bytes } = disk.content {
+            let empty = DiskSpec {
+                volume: volume.to_owned(),
+                size_bytes,
+                ..DiskSpec::default()
+            };
+            spec.disks.insert(place, empty);
+        }
+    }
+    spec
 }
 
 /// A name as machines and tags have it here.
@@ -178,18 +176,15 @@ fn plain(name: &str) -> String {
 /// # Errors
 /// When the description or a disk cannot be read, or what the node refused.
 pub async fn run(c: &Context, args: ImportArgs) -> Result<ExitCode, CliError> {
-    let mut found = Found::read(args.from, &args.file)?;
-    found.name = args.name.unwrap_or_else(|| plain(&found.name));
-    found.settle(&args.bridge, args.disks.as_deref());
+    let refused =
+        |why: String| CliError::Local(format!("{}: {}", args.file.display(), printable(&why)));
+    let (found, mut package) = read(&args).map_err(refused)?;
     if args.dry_run {
         match c.output {
             Format::Json => output::json(&found)?,
             Format::Table => output::text(found.tell())?,
         }
         return Ok(ExitCode::SUCCESS);
-    }
-    for disk in &found.disks {
-        is_there(disk).map_err(|why| CliError::Local(format!("{}: {why}", disk.display())))?;
     }
     eprintln!("{}", found.tell());
     let mut connection = c.connect().await?;
@@ -203,11 +198,10 @@ pub async fn run(c: &Context, args: ImportArgs) -> Result<ExitCode, CliError> {
         Some(volume) => volume,
         None => volume::only_one(&mut connection).await?,
     };
-    let files = found.disks.iter();
-    let files = files.map(|disk| (disk.clone(), volume.clone()));
+    let files = files(&found, package.as_mut()).map_err(refused)?;
+    let files = files.into_iter().map(|file| (file, volume.clone()));
     let disks = upload::disks(c, &mut connection, &found.name, files).await?;
-    let mut spec = found.spec(&volume);
-    clone::take_disks(&mut spec, &disks);
+    let spec = spec(&found, &volume, &disks);
     let machine = (found.name.as_str(), spec, !args.no_start);
     clone::make(c, &mut connection, machine, &disks).await
 }

@@ -1,13 +1,12 @@
 //! Domains of libvirt (<https://libvirt.org/formatdomain.html>).
 
-use std::path::PathBuf;
+use roxmltree::Node;
 
-use roxmltree::{Document, Node};
-
-use super::Found;
+use super::found::{Content, Disk, Found, Nic, vlan};
+use super::xml::{self, below, child, children, of_child, text};
 
 /// Devices that every machine has here in some form.
-const USUAL: [&str; 10] = [
+const USUAL: [&str; 11] = [
     "emulator",
     "controller",
     "input",
@@ -18,15 +17,8 @@ const USUAL: [&str; 10] = [
     "watchdog",
     "audio",
     "video",
+    "graphics",
 ];
-
-fn child<'a>(node: Node<'a, 'a>, name: &str) -> Option<Node<'a, 'a>> {
-    node.children().find(|child| child.has_tag_name(name))
-}
-
-fn text<'a>(node: Node<'a, 'a>, name: &str) -> Option<&'a str> {
-    child(node, name)?.text().map(str::trim)
-}
 
 /// MiB of an element with a unit; without one it is KiB.
 fn mib(memory: Node<'_, '_>) -> Option<u64> {
@@ -45,8 +37,8 @@ fn mib(memory: Node<'_, '_>) -> Option<u64> {
 }
 
 /// Reads what `virsh dumpxml` prints.
-pub(super) fn parse(xml: &str) -> Result<Found, String> {
-    let document = Document::parse(xml).map_err(|error| format!("it is no XML: {error}"))?;
+pub(super) fn parse(description: &str) -> Result<Found, String> {
+    let document = xml::parse(description)?;
     let domain = document.root_element();
     if !domain.has_tag_name("domain") {
         return Err("it describes no machine: use what `virsh dumpxml VM` prints".into());
@@ -63,61 +55,124 @@ pub(super) fn parse(xml: &str) -> Result<Found, String> {
         memory_mib: child(domain, "memory")
             .and_then(mib)
             .ok_or("it does not say how much memory it has")?,
-        uefi: os.attribute("firmware") == Some("efi") || child(os, "loader").is_some(),
+        uefi: os.attribute("firmware") == Some("efi")
+            || of_child(os, "loader", "type") == Some("pflash"),
+        secure_boot: secure_boot(os),
+        rtc_local: of_child(domain, "clock", "offset") == Some("localtime"),
         ..Found::default()
     };
+    // As libosinfo names it: http://microsoft.com/win/11, http://debian.org/debian/12.
+    let system = below(domain, "libosinfo").and_then(|info| of_child(info, "os", "id"));
+    match system.and_then(|id| id.splitn(4, '/').nth(3)) {
+        Some(system) => found.runs(system),
+        None if below(domain, "hyperv").is_some() => found.runs("Windows"),
+        None => {}
+    }
     let devices = child(domain, "devices").ok_or("it has no devices")?;
-    let mut disks: Vec<(u32, PathBuf)> = Vec::new();
+    let mut disks = Vec::new();
     for device in devices.children().filter(Node::is_element) {
-        let source = child(device, "source");
-        let of_source = |name: &str| source.and_then(|source| source.attribute(name));
-        let kind = device.attribute("type").unwrap_or_default();
         match device.tag_name().name() {
-            "disk" if device.attribute("device").unwrap_or("disk") == "disk" => {
-                match of_source("file").or(of_source("dev")) {
-                    Some(path) => {
-                        let order = child(device, "boot").and_then(|boot| boot.attribute("order"));
-                        let order = order.and_then(|order| order.parse().ok());
-                        disks.push((order.unwrap_or(u32::MAX), path.into()));
-                    }
-                    None => found.dropped.push(format!(
-                        "a disk of the type {kind}: copy it into a file, and add it by hand"
-                    )),
-                }
-            }
-            "disk" => found.dropped.push(format!(
-                "a drive ({})",
-                device.attribute("device").unwrap_or_default()
-            )),
-            "interface" => match of_source("bridge").or(of_source("network")) {
-                Some(bridge) => {
-                    let mac = child(device, "mac").and_then(|mac| mac.attribute("address"));
-                    found.nics.push((bridge.to_owned(), mac.map(str::to_owned)));
-                }
-                None => found.dropped.push(format!(
-                    "a network interface of the type {kind}: add it by hand"
-                )),
+            "disk" => match device.attribute("device").unwrap_or("disk") {
+                "disk" => disks.extend(disk(&mut found, devices, device)),
+                "cdrom" => found.has_cd_drive(source(device)),
+                other => found.dropped.push(format!("a drive ({other})")),
             },
-            "graphics" => found
-                .dropped
-                .push("its screen: there is the serial console".into()),
+            "interface" => interface(&mut found, device)?,
+            "tpm" => found.tpm = true,
             usual if USUAL.contains(&usual) => {}
             other => found.dropped.push(other.to_owned()),
         }
     }
     disks.sort_by_key(|(order, _)| *order);
-    found.disks = disks.into_iter().map(|(_, path)| path).collect();
-    if found.uefi {
-        found.changed.push(
-            "what its UEFI remembered is not taken along: it boots by \\EFI\\BOOT\\BOOTX64.EFI"
-                .into(),
-        );
-    }
+    found.disks = disks.into_iter().map(|(_, disk)| disk).collect();
     Ok(found)
+}
+
+/// Whether its firmware checks signatures: one that could, and has no keys, does not.
+fn secure_boot(os: Node<'_, '_>) -> bool {
+    let feature = |name| {
+        let mut features = children(child(os, "firmware")?, "feature");
+        features
+            .find(|feature| feature.attribute("name") == Some(name))?
+            .attribute("enabled")
+    };
+    let could = feature("secure-boot").or(of_child(os, "loader", "secure"));
+    feature("enrolled-keys").or(could) == Some("yes")
+}
+
+fn source<'a>(drive: Node<'a, 'a>) -> Option<&'a str> {
+    of_child(drive, "source", "file").or(of_child(drive, "source", "dev"))
+}
+
+/// A disk that can be read as a file, and its place in the order of booting.
+fn disk(found: &mut Found, devices: Node<'_, '_>, disk: Node<'_, '_>) -> Option<(u32, Disk)> {
+    let Some(path) = source(disk) else {
+        let kind = disk.attribute("type").unwrap_or_default();
+        found.dropped.push(format!(
+            "a disk of the type {kind}: copy it into a file, and add it by hand"
+        ));
+        return None;
+    };
+    let name = of_child(disk, "target", "dev").unwrap_or_default();
+    let controller = match of_child(disk, "target", "bus") {
+        Some("scsi") => {
+            let index = of_child(disk, "address", "controller").unwrap_or("0");
+            let controller = children(devices, "controller").find(|one| {
+                one.attribute("type") == Some("scsi")
+                    && one.attribute("index").unwrap_or("0") == index
+            });
+            match controller.and_then(|controller| controller.attribute("model")) {
+                Some(model) if model.starts_with("virtio") => "virtio-scsi",
+                model => model.unwrap_or("lsilogic"),
+            }
+        }
+        Some(bus) => bus,
+        None if name.starts_with("vd") => "virtio",
+        None => "ide",
+    };
+    let order = of_child(disk, "boot", "order").and_then(|order| order.parse().ok());
+    let disk = Disk {
+        content: Content::File(path.into()),
+        bus: found.bus_for(path, controller),
+    };
+    Some((order.unwrap_or(u32::MAX), disk))
+}
+
+fn interface(found: &mut Found, device: Node<'_, '_>) -> Result<(), String> {
+    let of_source = |name| of_child(device, "source", name);
+    let Some(bridge) = of_source("bridge").or(of_source("network")) else {
+        let kind = device.attribute("type").unwrap_or_default();
+        found.dropped.push(format!(
+            "a network interface of the type {kind}: add it by hand"
+        ));
+        return Ok(());
+    };
+    let vlans = child(device, "vlan");
+    if vlans.is_some_and(|all| {
+        all.attribute("trunk") == Some("yes") || children(all, "tag").count() > 1
+    }) {
+        found.has_trunk(bridge);
+        return Ok(());
+    }
+    let nic = Nic {
+        bridge: bridge.to_owned(),
+        mac: of_child(device, "mac", "address").map(str::to_owned),
+        vlan: vlans
+            .and_then(|vlans| of_child(vlans, "tag", "id"))
+            .map(vlan)
+            .transpose()?,
+        model: found.model_for(
+            bridge,
+            of_child(device, "model", "type").unwrap_or("rtl8139"),
+        ),
+    };
+    found.nics.push(nic);
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::found::{Bus, Model, Os};
     use super::*;
 
     const WEB: &str = r#"
@@ -155,25 +210,53 @@ mod tests {
         let files: Vec<_> = found
             .disks
             .iter()
-            .map(|disk| disk.display().to_string())
+            .map(|disk| disk.content.to_string())
             .collect();
         assert_eq!(files, ["/srv/web.qcow2", "/srv/data.qcow2"]);
         assert_eq!(
-            found.nics,
-            [("default".into(), Some("52:54:00:6b:3c:58".into()))]
+            found.nics[0].to_string(),
+            "default, 52:54:00:6b:3c:58, e1000e"
         );
-        for word in [
-            "the type network",
-            "cdrom",
-            "the type user",
-            "screen",
-            "hostdev",
-        ] {
+        assert!(found.cd_drive && !found.secure_boot && !found.tpm && !found.rtc_local);
+        for word in ["the type network", "the type user", "hostdev"] {
             assert!(
                 found.dropped.iter().any(|what| what.contains(word)),
                 "{word}: {found:?}"
             );
         }
+    }
+
+    const DESK: &str = r#"
+<domain type='kvm'>
+  <name>desk</name>
+  <metadata><l:libosinfo xmlns:l="http://libosinfo.org/xmlns/libvirt/domain/1.0"><l:os id="http://microsoft.com/win/11"/></l:libosinfo></metadata>
+  <memory unit='GiB'>8</memory>
+  <os><loader secure='yes' type='pflash'>/usr/share/OVMF/OVMF_CODE_4M.ms.fd</loader></os>
+  <clock offset='localtime'/>
+  <devices>
+    <controller type='scsi' index='0' model='lsilogic'/>
+    <controller type='scsi' index='1' model='virtio-scsi'/>
+    <disk><source file='/c'/><target dev='sda' bus='scsi'/><address controller='1'/></disk>
+    <disk><source file='/d'/><target dev='sdb' bus='scsi'/></disk>
+    <disk><source file='/e'/><target dev='vda'/></disk>
+    <interface type='bridge'><source bridge='br0'/><vlan><tag id='42'/></vlan><model type='virtio'/></interface>
+    <interface type='bridge'><source bridge='br0'/><vlan><tag id='1'/><tag id='2'/></vlan></interface>
+    <tpm model='tpm-crb'/>
+  </devices>
+</domain>"#;
+
+    #[test]
+    fn windows_keeps_what_it_needs_to_boot() {
+        let found = parse(DESK).unwrap();
+        assert!(found.uefi && found.secure_boot && found.tpm && found.rtc_local);
+        assert_eq!(found.os, Os::Windows11);
+        let buses: Vec<_> = found.disks.iter().map(|disk| disk.bus).collect();
+        assert_eq!(buses, [Bus::Scsi, Bus::Sata, Bus::Virtio]);
+        let nics: Vec<_> = found.nics.iter().map(|nic| (nic.vlan, nic.model)).collect();
+        assert_eq!(nics, [(Some(42), Model::Virtio)]);
+        assert!(found.dropped[0].contains("trunk"));
+        let no_keys = "<os><firmware><feature enabled='no' name='enrolled-keys'/></firmware>";
+        assert!(!parse(&DESK.replace("<os>", no_keys)).unwrap().secure_boot);
     }
 
     #[test]

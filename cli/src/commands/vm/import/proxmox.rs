@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::{Found, plain};
+use super::found::{Content, Disk, Found, Nic, vlan};
+use super::plain;
 
 /// Where the storage that every installation has keeps disks.
 const LOCAL: &str = "/var/lib/vz/images";
@@ -11,7 +12,7 @@ const LOCAL: &str = "/var/lib/vz/images";
 const LOCAL_LVM: &str = "/dev/pve";
 
 /// What says nothing of the machine itself, or is as everywhere here.
-const USUAL: [&str; 18] = [
+const USUAL: [&str; 19] = [
     "boot",
     "bootdisk",
     "scsihw",
@@ -30,6 +31,7 @@ const USUAL: [&str; 18] = [
     "bios",
     "machine",
     "balloon",
+    "localtime",
 ];
 
 /// `key` without its number, where it is one of these.
@@ -86,6 +88,13 @@ pub(super) fn parse(text: &str) -> Result<Found, String> {
         uefi: all.get("bios") == Some(&"ovmf"),
         ..Found::default()
     };
+    if let Some(system) = all.get("ostype") {
+        found.runs(system);
+    }
+    found.rtc_local = match all.get("localtime") {
+        Some(local) => *local == "1",
+        None => found.os.is_windows(),
+    };
     let tags = all
         .get("tags")
         .into_iter()
@@ -99,38 +108,61 @@ pub(super) fn parse(text: &str) -> Result<Found, String> {
     let mut disks = Vec::new();
     for (&key, &value) in &all {
         let (first, options) = parts(value);
-        if kind(key, &["scsi", "virtio", "ide", "sata"]).is_some() {
-            match options.get("media") == Some(&"cdrom") {
-                true => found.dropped.push(format!("{key}: a CD drive")),
-                false => {
-                    let place = order.iter().position(|boots| *boots == key);
-                    disks.push((place.unwrap_or(usize::MAX), key, file(first)));
-                }
+        if let Some(bus) = kind(key, &["scsi", "virtio", "ide", "sata"]) {
+            if options.get("media") == Some(&"cdrom") {
+                found.has_cd_drive(Some(first).filter(|medium| *medium != "none"));
+                continue;
             }
+            let controller = match bus {
+                "scsi" => all.get("scsihw").copied().unwrap_or("lsi"),
+                other => other,
+            };
+            let disk = Disk {
+                content: Content::File(file(first)),
+                bus: found.bus_for(key, controller),
+            };
+            let place = order.iter().position(|boots| *boots == key);
+            disks.push((place.unwrap_or(usize::MAX), disk));
         } else if kind(key, &["net"]).is_some() {
-            let mac = first
-                .split_once('=')
-                .map(|(_, mac)| mac.to_ascii_lowercase());
-            match options.get("bridge") {
-                Some(bridge) => found.nics.push(((*bridge).to_owned(), mac)),
-                None => found.dropped.push(format!("{key}: it is on no bridge")),
-            }
-            if let Some(tag) = options.get("tag") {
-                found.changed.push(format!(
-                    "{key}: it was in VLAN {tag}; give it a bridge that is there, with --bridge"
-                ));
-            }
+            interface(&mut found, key, value)?;
+        } else if key == "efidisk0" {
+            found.secure_boot = found.uefi && options.get("pre-enrolled-keys") == Some(&"1");
+        } else if key == "tpmstate0" {
+            found.tpm = true;
         } else if !USUAL.contains(&key) {
             found.dropped.push(format!("{key}: {value}"));
         }
     }
-    disks.sort();
-    found.disks = disks.into_iter().map(|(_, _, file)| file).collect();
+    disks.sort_by_key(|(place, _)| *place);
+    found.disks = disks.into_iter().map(|(_, disk)| disk).collect();
     Ok(found)
+}
+
+fn interface(found: &mut Found, key: &str, value: &str) -> Result<(), String> {
+    let (first, options) = parts(value);
+    let (model, mac) = first.split_once('=').unzip();
+    match options.get("bridge") {
+        None => found.dropped.push(format!("{key}: it is on no bridge")),
+        Some(bridge) if options.contains_key("trunks") => found.has_trunk(bridge),
+        Some(bridge) => {
+            let nic = Nic {
+                bridge: (*bridge).to_owned(),
+                mac: mac.map(str::to_ascii_lowercase),
+                vlan: options.get("tag").copied().map(vlan).transpose()?,
+                model: found.model_for(bridge, model.unwrap_or(first)),
+            };
+            found.nics.push(nic);
+        }
+    }
+    if options.get("firewall") == Some(&"1") {
+        found.dropped.push(format!("{key}: its firewall"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::found::{Bus, Os};
     use super::*;
 
     const DB: &str = "\
@@ -161,7 +193,7 @@ name: older
         let files: Vec<_> = found
             .disks
             .iter()
-            .map(|disk| disk.display().to_string())
+            .map(|disk| disk.content.to_string())
             .collect();
         assert_eq!(
             files,
@@ -171,12 +203,12 @@ name: older
             ]
         );
         assert_eq!(
-            found.nics,
-            [("vmbr0".into(), Some("bc:24:11:2e:c1:01".into()))]
+            found.nics[0].to_string(),
+            "vmbr0, bc:24:11:2e:c1:01, virtio, VLAN 30"
         );
         assert_eq!(found.tags, ["prod", "db"]);
-        assert!(found.changed[0].contains("VLAN 30"));
-        for word in ["agent", "efidisk0", "CD drive"] {
+        assert!(found.changed[0].contains("scsi0 was on lsi"));
+        for word in ["agent", "firewall", "debian.iso"] {
             assert!(
                 found.dropped.iter().any(|what| what.contains(word)),
                 "{word}: {found:?}"
@@ -185,11 +217,22 @@ name: older
     }
 
     #[test]
+    fn windows_keeps_what_it_needs_to_boot() {
+        let desk = "name: desk\nostype: win11\nbios: ovmf\nefidisk0: a:b,pre-enrolled-keys=1\ntpmstate0: a:c\n\
+                    scsihw: virtio-scsi-single\nscsi0: a:d\nide2: none,media=cdrom";
+        let found = parse(desk).unwrap();
+        assert!(found.secure_boot && found.tpm && found.rtc_local && found.cd_drive);
+        assert_eq!((found.os, found.bus()), (Os::Windows11, Bus::Scsi));
+        assert!(found.changed.is_empty() && found.dropped.is_empty());
+    }
+
+    #[test]
     fn what_is_no_such_file_is_refused_by_its_line() {
         for (text, word) in [
             ("<domain>", "<domain>"),
             ("cores: many\nname: a", "no number"),
             ("cores: 1", "no name"),
+            ("name: a\nnet0: virtio,bridge=b,tag=5000", "no VLAN"),
         ] {
             let refused = parse(text).unwrap_err();
             assert!(refused.contains(word), "{refused}");

@@ -1,0 +1,68 @@
+//! The checksums of a package's files, a line each: `SHA256(disk.vmdk)= 9f86…`. They show damage, and not who made it.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+
+use ring::digest::{self, Algorithm};
+
+/// What is read at a time.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// Checksums in hexadecimal, by the names of their files.
+#[derive(Debug, Default)]
+pub(super) struct Manifest(BTreeMap<String, (&'static Algorithm, String)>);
+
+impl Manifest {
+    /// Reads an .mf file.
+    pub fn parse(text: &str) -> Result<Manifest, String> {
+        let entry = |line: &str| {
+            let (algorithm, rest) = line.split_once('(')?;
+            let (name, sum) = rest.rsplit_once(')')?;
+            let algorithm = match algorithm.trim() {
+                "SHA1" => &digest::SHA1_FOR_LEGACY_USE_ONLY,
+                "SHA256" | "SHA2-256" => &digest::SHA256,
+                "SHA512" | "SHA2-512" => &digest::SHA512,
+                _ => return None,
+            };
+            let sum = sum.trim().strip_prefix('=')?.trim().to_ascii_lowercase();
+            Some((name.to_owned(), (algorithm, sum)))
+        };
+        let lines = text.lines().filter(|line| !line.trim().is_empty());
+        let entries = lines.map(|line| {
+            entry(line).ok_or_else(|| {
+                format!("its manifest has a line that is no SHA1, SHA256 or SHA512: {line}")
+            })
+        });
+        entries.collect::<Result<_, _>>().map(Manifest)
+    }
+
+    /// Whether it has a checksum of that file.
+    pub fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// Compares a file with its checksum, if it has one.
+    pub fn check(&self, name: &str, mut content: impl Read) -> io::Result<()> {
+        let Some((algorithm, expected)) = self.0.get(name) else {
+            return Ok(());
+        };
+        let (mut sum, mut piece) = (digest::Context::new(algorithm), vec![0; PIECE_BYTES]);
+        while let length @ 1.. = content.read(&mut piece)? {
+            sum.update(&piece[..length]);
+        }
+        match hex(sum.finish()) == *expected {
+            true => Ok(()),
+            false => Err(io::Error::other(
+                "its checksum is not the manifest's: it was damaged or changed; copy it again",
+            )),
+        }
+    }
+}
+
+/// A checksum as a manifest has it.
+pub(super) fn hex(sum: digest::Digest) -> String {
+    sum.as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
+}

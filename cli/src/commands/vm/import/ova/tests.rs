@@ -1,0 +1,148 @@
+//! Packages that are whole, damaged, or made to get at other files.
+
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
+
+use super::manifest::hex;
+use super::*;
+
+const OVF: &str = include_str!("../ovf/virtualbox.ovf");
+const DISK: &[u8] = b"KDMV and the rest";
+
+fn archive(files: &[(&str, &[u8])]) -> Vec<u8> {
+    let mut archive = tar::Builder::new(Vec::new());
+    for &(name, content) in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        archive.append_data(&mut header, name, content).unwrap();
+    }
+    archive.into_inner().unwrap()
+}
+
+/// What the first disk of the package at `path` unpacks to.
+fn disk_at(path: &Path) -> Result<Vec<u8>, String> {
+    let (found, mut package) = Package::open(path, None)?;
+    let files = super::super::files(&found, Some(&mut package))?;
+    let content = std::fs::read(&files[0]).unwrap();
+    drop(package);
+    assert!(!files[0].exists());
+    Ok(content)
+}
+
+fn disk_in(archive: &[u8]) -> Result<Vec<u8>, String> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, archive).unwrap();
+    disk_at(file.path())
+}
+
+/// What comes of a package; the same as an archive and as a folder.
+fn check(ovf: &str, manifest: &str, disk: &[u8]) -> Result<Vec<u8>, String> {
+    let files = [
+        ("box.ovf", ovf.as_bytes()),
+        ("box.vmdk", disk),
+        ("box.mf", manifest.as_bytes()),
+    ];
+    let folder = tempfile::tempdir().unwrap();
+    for (name, content) in files {
+        std::fs::write(folder.path().join(name), content).unwrap();
+    }
+    let outcome = disk_in(&archive(&files));
+    assert_eq!(outcome, disk_at(&folder.path().join("box.ovf")));
+    outcome
+}
+
+#[track_caller]
+fn refused(outcome: Result<Vec<u8>, String>, words: &str) {
+    let why = outcome.unwrap_err();
+    assert!(why.contains(words), "{why}");
+}
+
+#[test]
+fn description_and_disks_are_compared_with_the_manifest() {
+    let manifest = format!(
+        "SHA1 (box.ovf) = {}\r\nSHA256(box.vmdk)= {}\n",
+        hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, OVF.as_bytes())),
+        hex(digest(&SHA256, DISK))
+    );
+    assert_eq!(check(OVF, &manifest, DISK).unwrap(), DISK);
+    refused(
+        check(OVF, &manifest, b"KDMV and the pest"),
+        "box.vmdk: its checksum",
+    );
+    refused(
+        check(&format!("{OVF} "), &manifest, DISK),
+        "box.ovf: its checksum",
+    );
+    refused(check(OVF, "MD5(box.vmdk)= 00", DISK), "no SHA1");
+}
+
+#[test]
+fn a_package_leads_to_no_other_file() {
+    for href in [
+        "../box.vmdk",
+        "/etc/passwd",
+        "file:///etc/passwd",
+        "https://example.net/a",
+        "..\\a",
+        "..",
+    ] {
+        refused(
+            check(&OVF.replace("box.vmdk", href), "", DISK),
+            "no paths and no URLs",
+        );
+    }
+    let descriptor = b"version=1\nRW 8 FLAT \"/etc/passwd\" 0\n";
+    refused(check(OVF, "", descriptor), "other files are not followed");
+
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("box.ovf"), OVF).unwrap();
+    std::os::unix::fs::symlink("/etc/passwd", folder.path().join("box.vmdk")).unwrap();
+    refused(
+        disk_at(&folder.path().join("box.ovf")),
+        "links are not followed",
+    );
+    let mut linked = tar::Builder::new(Vec::new());
+    linked.follow_symlinks(false);
+    linked.append_dir_all(".", folder.path()).unwrap();
+    refused(disk_in(&linked.into_inner().unwrap()), "no such file");
+}
+
+#[test]
+fn a_package_that_is_cut_short_anywhere_is_refused() {
+    let whole = archive(&[("box.ovf", OVF.as_bytes()), ("box.vmdk", &DISK.repeat(512))]);
+    // Two blocks of zeros end it.
+    for length in (128..whole.len() - 1024).step_by(128) {
+        refused(disk_in(&whole[..length]), "cut short");
+    }
+    let longer = OVF.replace("<File ", "<File ovf:size='18' ");
+    refused(check(&longer, "", DISK), "17 of 18 bytes");
+}
+
+#[test]
+fn what_is_no_package_or_has_no_end_is_refused() {
+    refused(disk_in(OVF.as_bytes()), "no tar archive");
+    refused(disk_in(&archive(&[("a", DISK)])), "no OVA");
+    refused(disk_in(&archive(&[("a", DISK), ("a", DISK)])), "twice");
+    refused(disk_in(&archive(&[(&"a".repeat(3 << 20), DISK)])), "no end");
+    let huge = tempfile::NamedTempFile::with_suffix(".ovf").unwrap();
+    huge.as_file().set_len(100 << 20).unwrap();
+    refused(disk_at(huge.path()), "larger than any description");
+}
+
+#[test]
+fn a_packed_disk_is_unpacked_to_no_more_than_it_holds() {
+    let gzip = |content: &[u8]| {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, content).unwrap();
+        Command::new("gzip")
+            .arg("-c")
+            .arg(file.path())
+            .output()
+            .unwrap()
+            .stdout
+    };
+    let ovf = OVF.replace("<File ", "<File ovf:compression='gzip' ");
+    assert_eq!(check(&ovf, "", &gzip(DISK)).unwrap(), DISK);
+    refused(check(&ovf, "", &gzip(DISK)[..30]), "gzip");
+    let bomb = gzip(&vec![0; 1 << 20]).repeat(1_000);
+    refused(check(&ovf, "", &bomb), "more than its disk holds");
+}
