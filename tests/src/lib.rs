@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod bad_input;
+mod built;
 pub mod chaos;
 pub mod cluster;
 pub mod counter;
@@ -12,6 +13,7 @@ pub mod figures;
 pub mod lab;
 pub mod linux;
 pub mod loopback;
+pub mod pc;
 pub mod scrape;
 pub mod served;
 pub mod synced;

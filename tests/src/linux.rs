@@ -1,16 +1,16 @@
 //! The Linux guest in a test: where its kernel lies, a machine that boots it, and its console.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use clusterctl::client::change;
 use proto::admin::{VmConsoleInput, VmConsoleOutput, VmCreateRequest};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::built;
 use crate::cluster::TestCluster;
 
 /// How long the guest may take to boot, or to answer at its prompt: where kernel mode is emulated a
@@ -52,22 +52,9 @@ impl LinuxGuest {
     /// # Errors
     /// When it cannot be built; the message says what it needs.
     pub fn find() -> anyhow::Result<LinuxGuest> {
-        let folder = match std::env::var_os("BATON_LINUX_GUEST") {
-            Some(folder) => PathBuf::from(folder),
-            None => built()?,
-        };
-        let guest = LinuxGuest {
-            kernel: folder.join("vmlinux"),
-            initrd: folder.join("initramfs.cpio"),
-        };
-        for path in [&guest.kernel, &guest.initrd] {
-            ensure!(
-                path.is_file(),
-                "there is no {}: cargo xtask guest linux",
-                path.display()
-            );
-        }
-        Ok(guest)
+        let kernel = built::file("linux", "BATON_LINUX_GUEST", "vmlinux")?;
+        let initrd = kernel.with_file_name("initramfs.cpio");
+        Ok(LinuxGuest { kernel, initrd })
     }
 
     /// Creates a machine that boots it and waits until it runs; its Linux is then still booting.
@@ -105,27 +92,6 @@ impl LinuxGuest {
         cluster.wait_running(name).await?;
         Ok(())
     }
-}
-
-/// Lets `cargo xtask guest linux` say where the guest lies.
-fn built() -> anyhow::Result<PathBuf> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let output = Command::new(cargo)
-        .args(["xtask", "guest", "linux"])
-        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))
-        .stderr(Stdio::inherit())
-        .output()
-        .context("cannot start cargo xtask guest linux")?;
-    ensure!(output.status.success(), "cargo xtask guest linux failed");
-    let text = String::from_utf8(output.stdout)?;
-    let kernel = text
-        .lines()
-        .find(|line| line.ends_with("/vmlinux"))
-        .context("cargo xtask guest linux names no kernel")?;
-    Path::new(kernel)
-        .parent()
-        .map(Path::to_path_buf)
-        .context("the kernel lies nowhere")
 }
 
 /// A machine's serial console, with all that was read from it.
@@ -174,6 +140,11 @@ impl Terminal {
             text: String::new(),
             seen: 0,
         })
+    }
+
+    /// All that was read from it.
+    pub fn text(&self) -> &str {
+        &self.text
     }
 
     /// Types a line.

@@ -1,4 +1,7 @@
-//! Builds the small Linux guest: a kernel from Debian's source package and a one-program initramfs.
+//! Builds the tests' guests. Here the small Linux: a kernel from Debian's source package and a one-program initramfs.
+
+mod pc;
+mod version;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -35,6 +38,8 @@ enum Guest {
     Linux,
     /// The same with a kernel for several processors, which is several times slower on a software KVM.
     LinuxSmp,
+    /// For QEMU: a disk and a CD that boot by BIOS or UEFI into a Linux that checks itself.
+    Pc,
 }
 
 /// The recipe's folder.
@@ -57,15 +62,25 @@ pub fn run(args: &GuestArgs) -> anyhow::Result<()> {
     } else {
         cache()
     };
-    let folder = linux(&cache, args.name)?;
-    println!("{}", folder.join("vmlinux").display());
-    println!("{}", folder.join("initramfs.cpio").display());
+    let folder = match args.name {
+        Guest::Linux => linux(&cache, "linux", &[]),
+        Guest::LinuxSmp => linux(&cache, "linux-smp", &FOR_SMP),
+        Guest::Pc => pc::WORKER.folder(&cache),
+    }?;
+    for file in std::fs::read_dir(folder)? {
+        println!("{}", file?.path().display());
+    }
     Ok(())
 }
 
 /// Where the ordinary Linux guest lies; built unless it is there.
 pub fn folder() -> anyhow::Result<PathBuf> {
-    linux(&cache(), Guest::Linux)
+    linux(&cache(), "linux", &[])
+}
+
+/// Where the guest for QEMU lies; built unless it is there.
+pub fn pc_folder() -> anyhow::Result<PathBuf> {
+    pc::WORKER.folder(&cache())
 }
 
 /// Where guests are kept between builds: `BATON_CACHE`, or `baton` in the user's cache folder.
@@ -81,7 +96,7 @@ fn cache() -> PathBuf {
 }
 
 /// Name and text of every file that the guest is built from.
-fn ingredients(guest: Guest) -> anyhow::Result<Vec<(&'static str, Vec<u8>)>> {
+fn ingredients(additions: &[&str]) -> anyhow::Result<Vec<(&'static str, Vec<u8>)>> {
     let recipe = build::root().join(RECIPE);
     let read = |file: &str| {
         let path = recipe.join(file);
@@ -91,27 +106,21 @@ fn ingredients(guest: Guest) -> anyhow::Result<Vec<(&'static str, Vec<u8>)>> {
     for file in INGREDIENTS {
         files.push((file, read(file)?));
     }
-    if matches!(guest, Guest::LinuxSmp) {
-        for ((_, text), more) in files.iter_mut().zip(FOR_SMP) {
-            text.extend(read(more)?);
-        }
+    for ((_, text), more) in files.iter_mut().zip(additions) {
+        text.extend(read(more)?);
     }
     Ok(files)
 }
 
 /// The kernel and the initramfs, built unless the cache has them from the very same recipe.
-fn linux(cache: &Path, guest: Guest) -> anyhow::Result<PathBuf> {
-    let ingredients = ingredients(guest)?;
+fn linux(cache: &Path, kind: &str, additions: &[&str]) -> anyhow::Result<PathBuf> {
+    let ingredients = ingredients(additions)?;
     let texts: Vec<u8> = ingredients
         .iter()
         .flat_map(|(_, text)| text)
         .copied()
         .collect();
-    let kind = match guest {
-        Guest::Linux => "linux",
-        Guest::LinuxSmp => "linux-smp",
-    };
-    let folder = cache.join(format!("{kind}-6.1-{:016x}", fnv1a(&texts)));
+    let folder = cache.join(format!("{kind}-6.1-{:016x}", version::of(&texts)));
     if folder.join("vmlinux").exists() && folder.join("initramfs.cpio").exists() {
         return Ok(folder);
     }
@@ -179,11 +188,4 @@ fn has_room(folder: &str) -> bool {
         text.lines().nth(1)?.trim().strip_suffix('M')?.parse().ok()
     });
     runs_programs && free_mib.unwrap_or(0u64) >= BUILD_MIB
-}
-
-/// FNV-1a, 64 bits: names the recipe's version, no more.
-fn fnv1a(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, &byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
-    })
 }

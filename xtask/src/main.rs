@@ -44,7 +44,7 @@ enum Chore {
     Build,
     /// Check what is depended on: bans, licences, sources, lock files (needs cargo-deny).
     Dependencies,
-    /// Build a guest image: `linux`.
+    /// Build a guest image: `linux` for the built-in monitor, `pc` for QEMU, and others.
     Guest(guest::GuestArgs),
     /// Check what ARCHITECTURE.md says of the sources: which crate depends on which, where prost types are named and
     /// where connections are made, how tests say that they were skipped, and which suites may be tried again.

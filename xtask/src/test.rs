@@ -9,7 +9,7 @@ use std::process::Stdio;
 use anyhow::{Context, bail};
 use clap::Args;
 
-use crate::{build, circles, edges, emulated, layers, retries};
+use crate::{build, circles, edges, emulated, guest, layers, retries};
 
 /// What a test prints when it needs something that is not there (`proto::skip!`), with whatever behind it.
 const SKIPPED: &str = "SKIPPED";
@@ -131,6 +131,7 @@ fn run_with(args: &TestArgs, variables: &[(&str, &Path)]) -> anyhow::Result<()> 
     }
     if args.all {
         command.env("BATON_TEST_ALL", "1");
+        command.env("BATON_PC_GUEST", guest::pc_folder()?);
     }
     command.envs(variables.iter().copied());
 

@@ -1,0 +1,75 @@
+//! What the tests of machines on QEMU need, put together from Debian's packages by the scripts of `tests/guests/pc`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, ensure};
+
+use super::version;
+use crate::build;
+
+/// The recipes' folder.
+const RECIPES: &str = "tests/guests/pc";
+
+/// How one thing is made.
+pub struct Recipe {
+    /// How its folder in the cache begins.
+    name: &'static str,
+    /// Run in an empty folder, it leaves its results in `out` there.
+    script: &'static str,
+    /// What else of the recipes' folder goes into it.
+    ingredients: &'static [&'static str],
+}
+
+/// A disk and a CD with a Linux that checks itself.
+pub const WORKER: Recipe = Recipe {
+    name: "pc",
+    script: "worker.sh",
+    ingredients: &["common.sh", "init", "shutdown", "worker.c"],
+};
+
+impl Recipe {
+    /// The folder with its results, made unless the cache has them from the very same recipe.
+    pub fn folder(&self, cache: &Path) -> anyhow::Result<PathBuf> {
+        let recipes = build::root().join(RECIPES);
+        let mut texts = Vec::new();
+        for file in self.ingredients.iter().chain([&self.script]) {
+            let path = recipes.join(file);
+            let text = fs::read(&path).with_context(|| format!("cannot read {}", path.display()));
+            texts.extend(text?);
+        }
+        let name = format!("{}-{:016x}", self.name, version::of(&texts));
+        let folder = cache.join(&name);
+        if folder.exists() {
+            return Ok(folder);
+        }
+        let work = cache.join(format!("{name}.{}", std::process::id()));
+        fs::create_dir_all(&work).with_context(|| format!("cannot make {}", work.display()))?;
+        eprintln!("making {} (once)", folder.display());
+        let made = run(&recipes.join(self.script), &work)
+            .and_then(|()| Ok(fs::rename(work.join("out"), &folder)?));
+        fs::remove_dir_all(&work)?;
+        // Tests that run beside each other may each have made it.
+        if !folder.exists() {
+            made?;
+        }
+        Ok(folder)
+    }
+}
+
+fn run(script: &Path, work: &Path) -> anyhow::Result<()> {
+    let output = Command::new("sh")
+        .arg(script)
+        .current_dir(work)
+        .stdin(Stdio::null())
+        .output()
+        .with_context(|| format!("cannot run {}", script.display()))?;
+    ensure!(
+        output.status.success(),
+        "{} failed; it needs Debian 12, fresh lists (apt-get update) and what .ci/packages installs:\n{}",
+        script.display(),
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(())
+}
