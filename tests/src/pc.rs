@@ -40,6 +40,23 @@ pub fn worker_iso() -> anyhow::Result<PathBuf> {
     Ok(worker_image()?.with_extension("iso"))
 }
 
+/// A cloud image of Debian: in the folder `BATON_CLOUD_GUEST`, or where `cargo xtask guest cloud` builds it.
+///
+/// # Errors
+/// When it cannot be built.
+pub fn cloud_image() -> anyhow::Result<PathBuf> {
+    built::file("cloud", "BATON_CLOUD_GUEST", "cloud.qcow2")
+}
+
+/// The program of QEMU 7.2, which finds its modules and its BIOS beside itself: below the folder `BATON_OLD_QEMU`, or where
+/// `cargo xtask guest qemu-7.2` unpacks it.
+///
+/// # Errors
+/// When it cannot be unpacked.
+pub fn old_qemu() -> anyhow::Result<PathBuf> {
+    built::file("qemu-7.2", "BATON_OLD_QEMU", "usr/bin/qemu-system-x86_64")
+}
+
 /// Whether there is a QEMU and the worker for it; prints the reason as a skip if not.
 pub fn worker_or_skip(test: &str) -> bool {
     if !counter::has_qemu() {

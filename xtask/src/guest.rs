@@ -40,6 +40,11 @@ enum Guest {
     LinuxSmp,
     /// For QEMU: a disk and a CD that boot by BIOS or UEFI into a Linux that checks itself.
     Pc,
+    /// For QEMU: a cloud image of Debian, with systemd and cloud-init (needs root and mmdebstrap).
+    Cloud,
+    /// No guest, but made like one: Debian 12's own QEMU, unpacked beside the installed one.
+    #[value(name = "qemu-7.2")]
+    OldQemu,
 }
 
 /// The recipe's folder.
@@ -66,6 +71,8 @@ pub fn run(args: &GuestArgs) -> anyhow::Result<()> {
         Guest::Linux => linux(&cache, "linux", &[]),
         Guest::LinuxSmp => linux(&cache, "linux-smp", &FOR_SMP),
         Guest::Pc => pc::WORKER.folder(&cache),
+        Guest::Cloud => pc::CLOUD.folder(&cache),
+        Guest::OldQemu => pc::OLD_QEMU.folder(&cache),
     }?;
     for file in std::fs::read_dir(folder)? {
         println!("{}", file?.path().display());

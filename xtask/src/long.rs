@@ -200,6 +200,15 @@ const SUITES: &[Suite] = &[
         figures: " run: ",
     },
     Suite {
+        name: "cloud-image",
+        tries: "a cloud image made from Debian's packages is imported, boots with cloud-init by BIOS and by UEFI, and moves",
+        chores: &[
+            "guest cloud",
+            "test --all --run-ignored only -E test(cloud_image::)",
+        ],
+        figures: " run: ",
+    },
+    Suite {
         name: "smp",
         tries: "a Linux guest with two processors, whose kernel is built for it, moves between monitors",
         chores: &[

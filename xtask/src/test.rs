@@ -45,7 +45,9 @@ pub fn attack() -> anyhow::Result<()> {
 
 /// Runs what went wrong for operators of other clusters.
 pub fn field() -> anyhow::Result<()> {
-    run_some(&["--run-ignored", "all", "-E", "binary(field)"])
+    // Cloud images are a suite of their own, which builds one first.
+    let tests = "binary(field) & !test(cloud_image::)";
+    run_some(&["--run-ignored", "all", "-E", tests])
 }
 
 /// Has a cluster go from the programs in that folder to these.

@@ -4,6 +4,7 @@
 //! All is asked as a person would: by `clusterctl`, its exit codes and its words.
 
 mod clocks;
+mod cloud_image;
 mod devices;
 mod exports;
 mod fences;

@@ -29,6 +29,20 @@ pub const WORKER: Recipe = Recipe {
     ingredients: &["common.sh", "init", "shutdown", "worker.c"],
 };
 
+/// A cloud image of Debian.
+pub const CLOUD: Recipe = Recipe {
+    name: "cloud",
+    script: "cloud.sh",
+    ingredients: &["common.sh"],
+};
+
+/// QEMU 7.2.
+pub const OLD_QEMU: Recipe = Recipe {
+    name: "qemu-7.2",
+    script: "qemu-7.2.sh",
+    ingredients: &["common.sh"],
+};
+
 impl Recipe {
     /// The folder with its results, made unless the cache has them from the very same recipe.
     pub fn folder(&self, cache: &Path) -> anyhow::Result<PathBuf> {
