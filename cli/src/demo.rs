@@ -1,9 +1,12 @@
 //! `clusterctl demo`: the main job on this machine, explained as it happens.
 //!
 //! Three nodes, an NFS server, two real machines that check themselves; a live migration, a drain, the
-//! death of a node. It succeeds only if every guest's own check passed.
+//! death of a node. It succeeds only if every guest's own check passed. With `--guest` the one machine is made from
+//! an image of the user's, and is watched from outside.
 
 mod guests;
+mod image;
+mod life;
 mod report;
 
 use std::path::PathBuf;
@@ -11,9 +14,9 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use proto::admin::{
-    MigrationListRequest, MigrationState, MigrationView, NodeDrainRequest, NodeListRequest,
-    NodeState, NodeUncordonRequest, RedirectedNode, VmCreateRequest, VmMigrateRequest, VmState,
-    VolumeAddRequest, VolumeListRequest,
+    Firmware, MigrationListRequest, MigrationState, MigrationView, NodeDrainRequest,
+    NodeListRequest, NodeState, NodeUncordonRequest, RedirectedNode, VmCreateRequest,
+    VmMigrateRequest, VmState, VolumeAddRequest, VolumeListRequest,
 };
 use serde_json::json;
 
@@ -23,15 +26,18 @@ use crate::commands::{migration, node, vm};
 use crate::local::relay::Relay;
 use crate::local::{LocalCluster, Plan};
 use crate::output::{self, Format};
-use guests::Witness;
+use guests::{Check, Witness};
+use image::Image;
 use report::{Detour, Drain, Failover, Migration, Report, Tenure};
 
 /// How long any one step may take.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// How often a waiting step looks again.
 const LOOK: Duration = Duration::from_millis(50);
+/// The machine that is moved first.
+const FIRST: &str = "web-1";
 /// The demo's machines: name, memory MiB, working set MiB, dirty rate MiB/s.
-const MACHINES: [(&str, u64, u32, u32); 2] = [("web-1", 256, 64, 20), ("db-1", 512, 128, 40)];
+const MACHINES: [(&str, u64, u32, u32); 2] = [(FIRST, 256, 64, 20), ("db-1", 512, 128, 40)];
 /// Each machine's disk.
 const DISK_BYTES: u64 = 64 << 20;
 
@@ -50,6 +56,16 @@ pub struct Args {
     /// Where to put it.
     #[arg(long)]
     folder: Option<PathBuf>,
+    /// Show it with a machine that boots from a copy of this disk image (qcow2, raw), for example a cloud image. Takes QEMU.
+    #[arg(long, value_name = "IMAGE")]
+    guest: Option<PathBuf>,
+    /// What boots that image: bios or uefi.
+    #[arg(long, value_name = "KIND", default_value = "bios", value_parser = firmware, requires = "guest")]
+    firmware: Firmware,
+}
+
+fn firmware(word: &str) -> Result<Firmware, &'static str> {
+    Firmware::of_word(word).ok_or("write bios or uefi")
 }
 
 /// Runs it.
@@ -57,6 +73,8 @@ pub struct Args {
 /// # Errors
 /// When a step fails; what was started is stopped all the same.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
+    let image = args.guest.map(|path| Image::open(&path, args.firmware));
+    let image = image.transpose()?;
     let folder = match args.folder.clone() {
         Some(folder) => folder,
         // Of a name that nobody can have taken before.
@@ -81,6 +99,9 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     };
     let links = Relay::start(&plan.relay_pairs(3)).await?;
     match proto::guests::kvm() {
+        _ if image.is_some() => {
+            say("Baton: three nodes on this machine, one NFS server, and your image on QEMU.")
+        }
         Ok(_) => say(
             "Baton: three nodes on this machine, real KVM machines, one NFS server. Nothing here is simulated.",
         ),
@@ -94,8 +115,14 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         "Every connection is TLS 1.3: nodes show certificates of the cluster's own authority, the demo shows an access token.",
     );
     let mut cluster = LocalCluster::up(plan, 3, |step| say(&format!("  {step}"))).await?;
+    let performance = async {
+        match image {
+            Some(image) => image.perform(c, &mut cluster).await,
+            None => perform(&mut cluster, &links).await,
+        }
+    };
     let outcome = tokio::select! {
-        outcome = perform(&mut cluster, &links) => outcome,
+        outcome = performance => outcome,
         _ = tokio::signal::ctrl_c() => Err(CliError::Local("interrupted".into())),
     };
     let failed = !matches!(&outcome, Ok(report) if report.ok);
@@ -169,9 +196,9 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
         2,
         "A live migration. Memory is copied while the machine runs; ownership and disk leases pass in one log entry.",
     );
-    let before = vm::find(&mut connection, "web-1").await?;
+    let before = vm::find(&mut connection, FIRST).await?;
     let to = other_node(&mut connection, &before.node).await?;
-    migrate(&mut report, &mut connection, &to, "").await?;
+    migrate(&mut report, &mut connection, &Check::ItsOwn, &to, "").await?;
 
     heading(
         3,
@@ -188,8 +215,15 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
         ..VolumeAddRequest::default()
     };
     connection.api.volume_add(request).await?;
-    migrate(&mut report, &mut connection, &to, OWN_VOLUME).await?;
-    migrate(&mut report, &mut connection, &to, "vol-a").await?;
+    migrate(
+        &mut report,
+        &mut connection,
+        &Check::ItsOwn,
+        &to,
+        OWN_VOLUME,
+    )
+    .await?;
+    migrate(&mut report, &mut connection, &Check::ItsOwn, &to, "vol-a").await?;
 
     heading(
         4,
@@ -202,7 +236,7 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
         "A drain: everything leaves a node, live, as before a kernel update.",
     );
     let drained = vm::find(&mut connection, "db-1").await?.node;
-    drain(&mut report, &mut connection, &drained).await?;
+    drain(&mut report, &mut connection, &Check::ItsOwn, &drained).await?;
 
     heading(
         6,
@@ -244,7 +278,7 @@ async fn detour(
     links: &Relay,
     connection: &mut Connection,
 ) -> Result<(), CliError> {
-    let before = vm::find(connection, "web-1").await?;
+    let before = vm::find(connection, FIRST).await?;
     let at = cluster.index_of(&before.node)?;
     let (node, server) = (cluster.nodes[at].address.ip(), cluster.nfs.address.ip());
     say(&format!(
@@ -263,14 +297,14 @@ async fn detour(
         way.node,
         way.through
     ));
-    let guest = guests::wait_for_progress(connection, "web-1", None).await;
+    let guest = guests::wait_for_progress(connection, FIRST, None).await;
     links.heal(node, server);
     redirected(&mut other, false).await?;
     let guest = match guest {
-        Ok(_) => guests::wait_for_progress(connection, "web-1", None).await,
+        Ok(_) => guests::wait_for_progress(connection, FIRST, None).await,
         failed => failed,
     };
-    let after = vm::find(connection, "web-1").await?;
+    let after = vm::find(connection, FIRST).await?;
     let longest_gap_us = guest.as_ref().map_or(0, |guest| guest.longest_gap_us);
     match &guest {
         Ok(_) => say(&format!(
@@ -297,12 +331,13 @@ async fn detour(
 async fn migrate(
     report: &mut Report,
     connection: &mut Connection,
+    check: &Check,
     to: &str,
     to_volume: &str,
 ) -> Result<(), CliError> {
     let request = VmMigrateRequest {
         change: Some(change(None, "demo")),
-        name: "web-1".into(),
+        name: FIRST.into(),
         to: to.into(),
         to_volume: to_volume.into(),
         ..VmMigrateRequest::default()
@@ -315,7 +350,7 @@ async fn migrate(
     let end = migration::follow(connection, &id, STEP_TIMEOUT).await?;
     let end = with_summary(connection, end).await?;
     say(&indent(&migration::describe(&end)));
-    record_migration(report, connection, &end).await
+    record_migration(report, connection, check, &end).await
 }
 
 async fn create(
@@ -390,25 +425,12 @@ async fn with_summary(
 async fn record_migration(
     report: &mut Report,
     connection: &mut Connection,
+    check: &Check,
     end: &MigrationView,
 ) -> Result<(), CliError> {
     let moved = end.state() == MigrationState::CutOver;
-    let check = if moved {
-        guests::wait_for_progress(connection, &end.vm, None).await
-    } else {
-        Err("it was aborted".into())
-    };
-    match &check {
-        Ok(guest) => say(&format!(
-            "  {} says: {} memory and {} disk checks, no error; longest gap it saw {}",
-            end.vm,
-            guest.memory_checks,
-            guest.disk_checks,
-            output::micros(guest.longest_gap_us)
-        )),
-        Err(problem) => say(&format!("  {}: {problem}", end.vm)),
-    }
-    report.migrations.push(Migration::of(end, check.is_ok()));
+    let verified = moved && check.passes(connection, &end.vm).await;
+    report.migrations.push(Migration::of(end, verified));
     if moved {
         let view = vm::find(connection, &end.vm).await?;
         report.tenures.push(Tenure::of(
@@ -422,6 +444,7 @@ async fn record_migration(
 async fn drain(
     report: &mut Report,
     connection: &mut Connection,
+    check: &Check,
     drained: &str,
 ) -> Result<(), CliError> {
     let ask = |dry_run| NodeDrainRequest {
@@ -461,7 +484,7 @@ async fn drain(
         }
         let end = with_summary(connection, end).await?;
         say(&indent(&migration::describe(&end)));
-        record_migration(report, connection, &end).await?;
+        record_migration(report, connection, check, &end).await?;
     }
     report.drain = Some(Drain {
         node: drained.to_owned(),
@@ -480,6 +503,26 @@ async fn drain(
     Ok(())
 }
 
+/// Kills a node and waits until it counts as lost; answers when it was killed, and how long that took, ms.
+async fn kill(
+    cluster: &mut LocalCluster,
+    node: &str,
+    victims: &str,
+) -> Result<(Instant, u64), CliError> {
+    let at = cluster.index_of(node)?;
+    say(&format!("  {node} runs {victims}; killing it now"));
+    let killed = Instant::now();
+    cluster.kill_node(at);
+    let mut connection = cluster.connect_any().await?;
+    let detected = guests::wait_for_loss(&mut connection, node, STEP_TIMEOUT).await?;
+    let detected_ms = (detected - killed).as_millis() as u64;
+    say(&format!(
+        "  {} after the kill the leader counts {node} as lost: its machines froze long before, had they still lived",
+        output::millis(detected_ms)
+    ));
+    Ok((killed, detected_ms))
+}
+
 async fn failover(
     report: &mut Report,
     cluster: &mut LocalCluster,
@@ -487,20 +530,8 @@ async fn failover(
 ) -> Result<(), CliError> {
     let mut connection = cluster.connect(0).await?;
     let (victim_node, victims) = guests::busiest_node(&mut connection).await?;
-    let at = cluster.index_of(&victim_node)?;
-    say(&format!(
-        "  {victim_node} runs {}; killing it now",
-        victims.join(" and ")
-    ));
-    let killed = Instant::now();
-    cluster.kill_node(at);
+    let (killed, detected_ms) = kill(cluster, &victim_node, &victims.join(" and ")).await?;
     let mut connection = cluster.connect_any().await?;
-    let detected = guests::wait_for_loss(&mut connection, &victim_node, STEP_TIMEOUT).await?;
-    let detected_ms = (detected - killed).as_millis() as u64;
-    say(&format!(
-        "  {} after the kill the leader counts {victim_node} as lost: its machines froze long before, had they still lived",
-        output::millis(detected_ms)
-    ));
     let mut machines = Vec::new();
     let mut running_ms = 0;
     for name in &victims {
@@ -531,8 +562,8 @@ async fn failover(
         machines.push(report::Restarted {
             vm: name.clone(),
             to: view.node,
-            promised,
-            found,
+            promised: Some(promised),
+            found: Some(found),
             verified,
         });
     }

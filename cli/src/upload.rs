@@ -65,6 +65,19 @@ impl Local {
         })
     }
 
+    /// Whether its first sector ends as that of every disk does that a PC boots from, by BIOS or by UEFI.
+    ///
+    /// # Errors
+    /// When that sector cannot be read.
+    pub fn has_boot_record(&self) -> std::io::Result<bool> {
+        if self.image.size_bytes() < SECTOR_BYTES {
+            return Ok(false);
+        }
+        let mut sector = [0; SECTOR_BYTES as usize];
+        self.image.read(&mut sector, 0)?;
+        Ok(sector.ends_with(&[0x55, 0xaa]))
+    }
+
     /// How large a disk it fills.
     pub fn disk_bytes(&self) -> u64 {
         let bytes = self.image.size_bytes().max(DISK_BYTES_MIN);

@@ -6,9 +6,52 @@ use std::time::{Duration, Instant};
 
 use proto::admin::{GuestView, NodeListRequest, NodeState, VmListRequest, VmState, VmView};
 
-use super::{LOOK, STEP_TIMEOUT};
+use super::life::Signs;
+use super::{LOOK, STEP_TIMEOUT, say};
 use crate::client::{CliError, Connection};
 use crate::commands::vm;
+use crate::output;
+
+/// How the demo learns that a guest is well.
+pub enum Check {
+    /// It checks itself, and says so.
+    ItsOwn,
+    /// It shows the sign of life that it showed at first; its disk lies in the folder `volume`.
+    FromOutside {
+        volume: PathBuf,
+        shown: fn(&Signs) -> bool,
+    },
+}
+
+impl Check {
+    /// Whether that guest is well; says what was found.
+    pub async fn passes(&self, connection: &mut Connection, name: &str) -> bool {
+        let found = match self {
+            Check::ItsOwn => wait_for_progress(connection, name, None)
+                .await
+                .map(|guest| {
+                    format!(
+                        "says: {} memory and {} disk checks, no error; longest gap it saw {}",
+                        guest.memory_checks,
+                        guest.disk_checks,
+                        output::micros(guest.longest_gap_us)
+                    )
+                }),
+            Check::FromOutside { volume, shown } => {
+                match Signs::watch(connection, name, volume, *shown).await {
+                    Ok(signs) if shown(&signs) => Ok(format!("lives: {signs}")),
+                    Ok(signs) => Err(signs.to_string()),
+                    Err(error) => Err(error.to_string()),
+                }
+            }
+        };
+        match &found {
+            Ok(words) => say(&format!("  {name} {words}")),
+            Err(problem) => say(&format!("  {name}: {problem}")),
+        }
+        found.is_ok()
+    }
+}
 
 /// The file to which a monitor appends every number that its guest has flushed.
 pub struct Witness {

@@ -13,7 +13,19 @@ pub struct Report {
     pub drain: Option<Drain>,
     pub failover: Option<Failover>,
     pub tenures: Vec<Tenure>,
+    pub evidence: Evidence,
     pub ok: bool,
+}
+
+/// What `verified` rests on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Evidence {
+    /// The guests check their memory and their disks.
+    #[default]
+    OwnChecks,
+    /// The guest was seen to go on, no more.
+    SignsOfLife,
 }
 
 /// One live migration.
@@ -82,10 +94,10 @@ pub struct Failover {
 pub struct Restarted {
     pub vm: String,
     pub to: String,
-    /// The highest block number that its guest had flushed.
-    pub promised: u64,
+    /// The highest block number that its guest had flushed, if it is one that tells.
+    pub promised: Option<u64>,
     /// What it found when it booted again.
-    pub found: u64,
+    pub found: Option<u64>,
     pub verified: bool,
 }
 
@@ -153,7 +165,7 @@ impl Report {
             !failover.machines.is_empty()
                 && failover.machines.iter().all(|machine| machine.verified)
         });
-        let went_on = self.detour.as_ref().is_some_and(|detour| detour.verified);
+        let went_on = self.detour.as_ref().is_none_or(|detour| detour.verified);
         self.ok = migrated && went_on && drained && restarted;
     }
 
@@ -247,11 +259,16 @@ impl Report {
                 output::millis(failover.running_ms)
             ));
         }
-        lines.push(if self.ok {
-            "✔ every guest's own checks passed: no byte of memory or disk was lost".to_owned()
-        } else {
-            "✘ something was lost or did not finish; see above".to_owned()
-        });
+        let verdict = match (self.ok, self.evidence) {
+            (true, Evidence::OwnChecks) => {
+                "✔ every guest's own checks passed: no byte of memory or disk was lost"
+            }
+            (true, Evidence::SignsOfLife) => {
+                "✔ the guest showed life after every step; memory and disks are checked by the demo without --guest"
+            }
+            (false, _) => "✘ something was lost or did not finish; see above",
+        };
+        lines.push(verdict.to_owned());
         lines.join("\n")
     }
 }

@@ -1,0 +1,178 @@
+//! The demo with a machine made from somebody's own image, on QEMU: a live migration, a drain, the death of its node.
+
+use std::path::Path;
+use std::process::Command;
+
+use proto::admin::vm_spec::Boot;
+use proto::admin::{DiskBoot, DiskSpec, Firmware, VmCreateRequest, VmSpec, VmState};
+
+use super::guests::{self, Check};
+use super::life::Signs;
+use super::report::{Evidence, Failover, Report, Restarted, Tenure};
+use super::{FIRST, STEP_TIMEOUT, drain, heading, kill, migrate, other_node, say};
+use crate::Context;
+use crate::client::{CliError, Connection, change};
+use crate::commands::vm;
+use crate::local::LocalCluster;
+use crate::upload::{self, Local, To};
+
+const QEMU: &str = "qemu-system-x86_64";
+/// What cloud images are content with.
+const MEMORY_MIB: u64 = 1024;
+
+/// An image that may boot, on a host that can try.
+pub struct Image {
+    file: Local,
+    firmware: Firmware,
+}
+
+impl Image {
+    /// Refuses what cannot work before any node is started for it.
+    pub fn open(path: &Path, firmware: Firmware) -> Result<Image, CliError> {
+        if let Err(error) = Command::new(QEMU).arg("--version").output() {
+            return Err(CliError::Local(format!(
+                "--guest takes QEMU, and {QEMU} does not run: {error}; on Debian: apt install qemu-system-x86 ovmf (on Debian 12 from its backports)"
+            )));
+        }
+        let file = Local::open(path)?;
+        let unread = |error| CliError::Local(format!("cannot read {}: {error}", path.display()));
+        if !file.has_boot_record().map_err(unread)? {
+            return Err(CliError::Local(format!(
+                "{} is no disk that a PC boots from: it has neither a boot record nor partitions; try a cloud image",
+                path.display()
+            )));
+        }
+        Ok(Image { file, firmware })
+    }
+
+    /// All steps.
+    pub async fn perform(
+        self,
+        c: &Context,
+        cluster: &mut LocalCluster,
+    ) -> Result<Report, CliError> {
+        let mut report = Report {
+            evidence: Evidence::SignsOfLife,
+            ..Report::default()
+        };
+        let mut connection = cluster.connect(0).await?;
+
+        heading(
+            1,
+            "The image is copied to the shared volume, and a machine boots from the copy. The demo presses Enter on its console.",
+        );
+        self.create(c, &mut connection).await?;
+        let view = vm::wait_for(&mut connection, FIRST, VmState::Running, STEP_TIMEOUT).await?;
+        say(&format!(
+            "  {FIRST} runs on {} under token t{}: only that token may write its disk",
+            view.node, view.token
+        ));
+        report.tenures.push(Tenure::of(&view, "started"));
+        let check = wait_for_boot(cluster, &mut connection).await?;
+
+        heading(
+            2,
+            "A live migration. QEMU's stream goes over Baton's channel; ownership and disk leases pass in one log entry.",
+        );
+        let to = other_node(&mut connection, &view.node).await?;
+        migrate(&mut report, &mut connection, &check, &to, "").await?;
+
+        heading(
+            3,
+            "A drain: everything leaves a node, live, as before a kernel update.",
+        );
+        let node = vm::find(&mut connection, FIRST).await?.node;
+        drain(&mut report, &mut connection, &check, &node).await?;
+
+        heading(
+            4,
+            "The death of a node: clusterd, broker, monitor and QEMU are killed at once. The machine boots elsewhere.",
+        );
+        let node = vm::find(&mut connection, FIRST).await?.node;
+        failover(&mut report, cluster, &check, node).await?;
+
+        report.conclude();
+        Ok(report)
+    }
+
+    async fn create(self, c: &Context, connection: &mut Connection) -> Result<(), CliError> {
+        let to = To::disk(FIRST, 0, "vol-a");
+        let disk = upload::file(c, connection, &to, self.file).await?;
+        let spec = VmSpec {
+            vcpus: 1,
+            memory_mib: MEMORY_MIB,
+            boot: Some(Boot::Disk(DiskBoot {
+                firmware: self.firmware.into(),
+                ..Default::default()
+            })),
+            disks: vec![DiskSpec {
+                volume: disk.volume,
+                path: disk.path,
+                existing: true,
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let request = VmCreateRequest {
+            change: Some(change(None, "demo")),
+            name: FIRST.into(),
+            spec: Some(spec),
+            start: true,
+        };
+        connection.api.vm_create(request).await?;
+        Ok(())
+    }
+}
+
+/// Answers by which sign this guest is known to live from now on.
+async fn wait_for_boot(
+    cluster: &LocalCluster,
+    connection: &mut Connection,
+) -> Result<Check, CliError> {
+    say("  waiting for it to boot; where QEMU has to emulate the processor that can take minutes");
+    let volume = cluster.nfs_root();
+    let signs = Signs::watch(connection, FIRST, &volume, |signs| signs.prompts).await?;
+    let shown: fn(&Signs) -> bool = match (signs.prompts, signs.writes) {
+        (true, _) => |signs| signs.prompts,
+        (false, true) => |signs| signs.writes,
+        (false, false) => {
+            return Err(CliError::Local(format!(
+                "the image does not seem to boot: {signs}; try the other --firmware"
+            )));
+        }
+    };
+    say(&format!("  {FIRST} lives: {signs}"));
+    Ok(Check::FromOutside { volume, shown })
+}
+
+async fn failover(
+    report: &mut Report,
+    cluster: &mut LocalCluster,
+    check: &Check,
+    node: String,
+) -> Result<(), CliError> {
+    let (killed, detected_ms) = kill(cluster, &node, FIRST).await?;
+    let mut connection = cluster.connect_any().await?;
+    let view = guests::wait_elsewhere(&mut connection, FIRST, &node, STEP_TIMEOUT).await?;
+    let running_ms = killed.elapsed().as_millis() as u64;
+    say(&format!(
+        "  {FIRST} boots on {} under t{}",
+        view.node, view.token
+    ));
+    let verified = check.passes(&mut connection, FIRST).await;
+    let tenure = Tenure::of(&view, "restarted after the loss of its node");
+    report.tenures.push(tenure);
+    report.failover = Some(Failover {
+        node,
+        detected_ms,
+        running_ms,
+        machines: vec![Restarted {
+            vm: view.name,
+            to: view.node,
+            promised: None,
+            found: None,
+            verified,
+        }],
+    });
+    Ok(())
+}
