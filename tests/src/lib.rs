@@ -14,11 +14,13 @@ pub mod lab;
 pub mod linux;
 pub mod loopback;
 pub mod pc;
+pub mod qemu;
 pub mod scrape;
 pub mod served;
 pub mod synced;
 pub mod tiny;
 pub mod wire;
+pub mod writer;
 
 /// Whether machines can boot Linux here, which needs KVM; prints the reason as a skip if not. The self-checking guest runs
 /// without it too.

@@ -41,6 +41,8 @@ enum Bench {
     Storage,
     /// What NBD costs a disk, beside the disk alone and beside `qemu-nbd`; needs no KVM.
     Nbd,
+    /// Machines on QEMU beside plain QEMU: start, blackout, stream, freeze, disk (the last needs root).
+    Guest,
 }
 
 /// Runs one.
@@ -49,6 +51,7 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<()> {
         Bench::Migrate => "bench-migrate",
         Bench::Failover => "bench-failover",
         Bench::Network => "bench-network",
+        Bench::Guest => "bench-guest",
         Bench::Flood => "bench-flood",
         Bench::Raft => return without_machines("bench-raft", &args.args),
         Bench::Tls => return without_machines("bench-tls", &args.args),

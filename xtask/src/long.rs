@@ -278,6 +278,12 @@ const SUITES: &[Suite] = &[
         figures: " × ",
     },
     Suite {
+        name: "bench-guest",
+        tries: "machines on QEMU beside plain QEMU: start, blackout, stream, freeze, disk (apt-get install qemu-block-extra, of QEMU's version)",
+        chores: &["bench guest"],
+        figures: " × ",
+    },
+    Suite {
         name: "bench-nbd",
         tries: "what NBD costs a disk, beside `qemu-nbd`",
         chores: &["bench nbd"],

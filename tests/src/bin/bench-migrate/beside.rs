@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clusterctl::client::change;
-use proto::admin::{MigrationState, MigrationView, Transport, VmCreateRequest, VmMigrateRequest};
+use proto::admin::{MigrationState, Transport, VmCreateRequest, VmMigrateRequest};
 use serde_json::json;
 use tests::cluster::{Setup, TestCluster};
 use tests::figures::{self, percentile};
 use tests::linux::Terminal;
 use tests::loopback::Contents;
-
-use crate::qemu::{self, Way};
-use crate::writer::{Under, Writer};
+use tests::qemu::{self, Way, copied_in};
+use tests::writer::{Under, Writer};
 
 /// A machine that is moved.
 #[derive(Clone, Copy, Debug)]
@@ -331,12 +330,6 @@ fn cell_machine(cell: &Cell) -> String {
     format!("vm-{}", cell.name.replace('_', "-"))
 }
 
-/// As QEMU counts it: without the making of the destination, which both have before.
-fn copied_in(end: &MigrationView) -> Duration {
-    let rounds = end.rounds.iter().map(|round| round.duration_us);
-    Duration::from_micros(rounds.sum())
-}
-
 struct Rival(qemu::Machine);
 
 impl Rival {
@@ -348,8 +341,18 @@ impl Rival {
     ) -> anyhow::Result<&'r mut Rival> {
         if known.is_none() {
             let sector = writer.build(folder, Under::Qemu)?;
-            let machine =
-                qemu::Machine::start(folder, &sector, cell.memory_mib, cell.vcpus).await?;
+            let hardware = format!(
+                "-accel kvm -machine pc -cpu qemu64,-sse3 -m {} -smp {}",
+                cell.memory_mib, cell.vcpus
+            );
+            let mut arguments: Vec<String> = hardware.split(' ').map(Into::into).collect();
+            let drive = format!(
+                "file={},format=raw,if=ide,file.locking=off",
+                sector.display()
+            );
+            arguments.extend(["-drive".into(), drive]);
+            let mut machine = qemu::Machine::start(folder, arguments).await?;
+            machine.wait_for("R").await?;
             *known = Some(Rival(machine));
         }
         known.as_mut().context("it was made")

@@ -2,8 +2,6 @@
 //! included (stop, last pages, device state, claim, the commit on three durable voters, resume). Then beside QEMU, where it is installed.
 
 mod beside;
-mod qemu;
-mod writer;
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

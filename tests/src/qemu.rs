@@ -6,12 +6,13 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use proto::admin::MigrationView;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::process::{Child, Command};
@@ -41,8 +42,16 @@ pub struct Moved {
     pub total: Duration,
     /// As QEMU says it: from the source's stop to its last byte.
     pub downtime: Duration,
+    /// As Baton counts it: from the source's stop until the destination runs.
+    pub blackout: Duration,
     /// On the wire.
     pub sent_bytes: u64,
+}
+
+/// How long one of Baton's took, as QEMU counts it: without the making of the destination, which both have before.
+pub fn copied_in(end: &MigrationView) -> Duration {
+    let rounds = end.rounds.iter().map(|round| round.duration_us);
+    Duration::from_micros(rounds.sum())
 }
 
 /// Its version, or why there is none.
@@ -69,9 +78,7 @@ pub async fn version() -> Result<String, String> {
 /// A machine of QEMU's, on its way from one process to the next.
 pub struct Machine {
     folder: PathBuf,
-    sector: PathBuf,
-    memory_mib: u64,
-    vcpus: u32,
+    arguments: Vec<String>,
     lives: u32,
     process: Process,
 }
@@ -80,38 +87,53 @@ struct Process {
     child: Child,
     input: Lines<BufReader<OwnedReadHalf>>,
     output: OwnedWriteHalf,
+    serial: UnixStream,
+    /// When its guest last stopped or went on, since the epoch.
+    switched: Duration,
 }
 
 impl Machine {
-    /// Starts one from that boot sector, which writes a byte on its first serial line when it is ready.
+    /// Starts one with the hardware and the disks that these arguments give it, and a serial line.
     ///
     /// # Errors
-    /// When it does not come to that.
-    pub async fn start(
-        folder: &Path,
-        sector: &Path,
-        memory_mib: u64,
-        vcpus: u32,
-    ) -> anyhow::Result<Machine> {
+    /// When QEMU refuses them.
+    pub async fn start(folder: &Path, arguments: Vec<String>) -> anyhow::Result<Machine> {
         certificates(folder)?;
-        let serial = folder.join("serial");
-        let process = Process::start(folder, sector, (memory_mib, vcpus), 0, &[]).await?;
-        let deadline = Instant::now() + PATIENCE;
-        while std::fs::metadata(&serial).map_or(0, |file| file.len()) == 0 {
-            ensure!(
-                Instant::now() < deadline,
-                "the guest under QEMU is not ready"
-            );
-            tokio::time::sleep(LOOK).await;
-        }
+        // It waits until somebody listens to its serial line.
+        let mut process = Process::start(folder, &arguments, 0, &["-S"]).await?;
+        process.ask("cont", json!({})).await?;
         Ok(Machine {
             folder: folder.to_owned(),
-            sector: sector.to_owned(),
-            memory_mib,
-            vcpus,
+            arguments,
             lives: 1,
             process,
         })
+    }
+
+    /// Types a line.
+    ///
+    /// # Errors
+    /// When QEMU has ended.
+    pub async fn type_line(&mut self, line: &str) -> anyhow::Result<()> {
+        let line = format!("{line}\n");
+        Ok(self.process.serial.write_all(line.as_bytes()).await?)
+    }
+
+    /// Reads the serial line until it has said `wanted`; answers all that was read.
+    ///
+    /// # Errors
+    /// When it does not.
+    pub async fn wait_for(&mut self, wanted: &str) -> anyhow::Result<String> {
+        let mut said = Vec::new();
+        let reading = async {
+            while !said.ends_with(wanted.as_bytes()) {
+                said.push(self.process.serial.read_u8().await?);
+            }
+            anyhow::Ok(())
+        };
+        let read = tokio::time::timeout(PATIENCE, reading).await;
+        read.with_context(|| format!("the guest under QEMU does not say `{wanted}`"))??;
+        Ok(String::from_utf8_lossy(&said).into_owned())
     }
 
     /// Moves it to a new process.
@@ -119,11 +141,9 @@ impl Machine {
     /// # Errors
     /// When QEMU refuses or fails.
     pub async fn migrate(&mut self, way: Way) -> anyhow::Result<Moved> {
-        let what = (self.memory_mib, self.vcpus);
         let mut there = Process::start(
             &self.folder,
-            &self.sector,
-            what,
+            &self.arguments,
             self.lives,
             &["-incoming", "defer"],
         )
@@ -158,6 +178,7 @@ impl Machine {
         let moved = Moved {
             total: Duration::from_millis(number(&said["total-time"])?),
             downtime: Duration::from_millis(number(&said["downtime"])?),
+            blackout: there.switched.saturating_sub(self.process.switched),
             sent_bytes: number(&said["ram"]["transferred"])?,
         };
         let mut old = std::mem::replace(&mut self.process, there);
@@ -169,54 +190,35 @@ impl Machine {
 impl Process {
     async fn start(
         folder: &Path,
-        sector: &Path,
-        (memory_mib, vcpus): (u64, u32),
+        arguments: &[String],
         life: u32,
         more: &[&str],
     ) -> anyhow::Result<Process> {
         let control = folder.join(format!("qmp-{life}"));
-        let serial = match life {
-            0 => format!("file:{}", folder.join("serial").display()),
-            _ => "null".into(),
-        };
+        let serial = folder.join(format!("serial-{life}"));
+        let socket = |path: &Path| format!("unix:{},server=on,wait=off", path.display());
         let tls = |endpoint: &str| {
             let folder = folder.display();
             format!("tls-creds-x509,id={endpoint},endpoint={endpoint},dir={folder},verify-peer=on")
         };
         let mut child = Command::new(PROGRAM)
-            .args(["-accel", "kvm", "-machine", "pc", "-cpu", "qemu64,-sse3"])
-            .args(["-nodefaults", "-display", "none", "-serial", &serial])
-            .args(["-m", &memory_mib.to_string(), "-smp", &vcpus.to_string()])
+            .args(["-nodefaults", "-display", "none"])
+            .args(["-serial", &socket(&serial), "-qmp", &socket(&control)])
             .args(["-object", &tls("client"), "-object", &tls("server")])
-            .arg("-drive")
-            .arg(format!(
-                "file={},format=raw,if=ide,readonly=off,file.locking=off",
-                sector.display()
-            ))
-            .arg("-qmp")
-            .arg(format!("unix:{},server=on,wait=off", control.display()))
+            .args(arguments)
             .args(more)
             .stdin(Stdio::null())
             .kill_on_drop(true)
             .spawn()
             .with_context(|| format!("cannot start {PROGRAM}"))?;
-        let deadline = Instant::now() + PATIENCE;
-        let stream = loop {
-            match UnixStream::connect(&control).await {
-                Ok(stream) => break stream,
-                Err(error) => {
-                    let ended = child.try_wait()?;
-                    ensure!(ended.is_none(), "QEMU has ended: {ended:?}");
-                    ensure!(Instant::now() < deadline, "QEMU does not answer: {error}");
-                }
-            }
-            tokio::time::sleep(LOOK).await;
-        };
-        let (input, output) = stream.into_split();
+        let serial = connect(&mut child, &serial).await?;
+        let (input, output) = connect(&mut child, &control).await?.into_split();
         let mut process = Process {
             child,
             input: BufReader::new(input).lines(),
             output,
+            serial,
+            switched: Duration::ZERO,
         };
         process.ask("qmp_capabilities", json!({})).await?;
         Ok(process)
@@ -258,6 +260,11 @@ impl Process {
                 if let Some(error) = said.get("error") {
                     bail!("QEMU refuses {command}: {error}");
                 }
+                if said["event"] == "STOP" || said["event"] == "RESUME" {
+                    let part = |unit: &str| said["timestamp"][unit].as_u64().unwrap_or_default();
+                    self.switched = Duration::from_secs(part("seconds"))
+                        + Duration::from_micros(part("microseconds"));
+                }
                 // What happens meanwhile comes between, and its greeting before all.
                 if let Some(answer) = said.get_mut("return") {
                     return Ok(answer.take());
@@ -268,6 +275,21 @@ impl Process {
         tokio::time::timeout(PATIENCE, answer)
             .await
             .with_context(|| format!("QEMU does not answer to {command}"))?
+    }
+}
+
+async fn connect(child: &mut Child, socket: &Path) -> anyhow::Result<UnixStream> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match UnixStream::connect(socket).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => {
+                let ended = child.try_wait()?;
+                ensure!(ended.is_none(), "QEMU has ended: {ended:?}");
+                ensure!(Instant::now() < deadline, "QEMU does not answer: {error}");
+            }
+        }
+        tokio::time::sleep(LOOK).await;
     }
 }
 

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 
-use tests::loopback::Contents;
+use crate::loopback::Contents;
 
 /// Where the guest begins to write its memory.
 const FROM_BYTES: u64 = 32 << 20;

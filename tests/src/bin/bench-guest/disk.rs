@@ -1,0 +1,116 @@
+//! One file of one nfs-ganesha, as QEMU's block layer reaches it (`qemu-img bench`): by NBD from Baton's disk library, as a
+//! supervisor serves it, and by QEMU's own NFS driver.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, anyhow, ensure};
+use cluster_model::Token;
+use futures::StreamExt;
+use nbd::Export;
+use storage_disk::dialer::Dialer;
+use storage_disk::disk::{DiskSpec, open_disk};
+use tests::chaos::server::Ganesha;
+use tests::figures::{self, percentile};
+use tokio::process::Command;
+
+const NAME: &str = "disk.raw";
+const FILE_BYTES: usize = 256 << 20;
+/// Who both ask as.
+const UID: u32 = 5000;
+const TOKEN: Token = Token(1);
+
+/// What is asked of the disk: a name, how many requests, and how. Writes end with a flush; small ones lie a prime apart.
+const LOADS: [(&str, u32, &str); 5] = [
+    ("read_1m", 512, "-s 1M -d 8"),
+    ("write_1m", 256, "-s 1M -d 8 -w --flush-interval 128"),
+    ("read_4k", 10_000, "-s 4k -S 31676k -d 16"),
+    (
+        "write_4k",
+        10_000,
+        "-s 4k -S 31676k -d 16 -w --flush-interval 5000",
+    ),
+    ("flushed_4k", 500, "-s 4k -d 1 -w --flush-interval 1"),
+];
+
+/// QEMU's driver knows only the usual ports, so this takes a network of its own, which a thread has for itself and those it starts.
+pub fn measure(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()> {
+    let apart = || {
+        tests::lab::enter()?;
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        let runtime = runtime.worker_threads(2).enable_all().build()?;
+        runtime.block_on(compare(result, rounds))
+    };
+    let ended = std::thread::scope(|scope| scope.spawn(apart).join());
+    ended.map_err(|_| anyhow!("the disk's part panicked"))?
+}
+
+async fn compare(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    // The server opens its folder to everybody, and the two above it.
+    let home = folder.path().join("storage/ganesha");
+    let mut server = Ganesha::prepare(&home, vec!["env".into()], ([127, 0, 0, 1], 2049).into())?;
+    let file = home.join("export").join(NAME);
+    fs::write(&file, vec![1; FILE_BYTES])?;
+    fs::set_permissions(&file, Permissions::from_mode(0o060))?;
+    std::os::unix::fs::chown(&file, None, Some(TOKEN.gid()))?;
+    fs::File::open(&file)?.sync_all()?;
+    server.start()?;
+    let by_nbd = serve(&server.url(), &folder.path().join("nbd.sock")).await?;
+    let (file, gid) = (file.display(), TOKEN.gid());
+    let native = format!("nfs://127.0.0.1{file}?uid={UID}&gid={gid}");
+
+    let mut product = 1.0;
+    for (name, count, how) in LOADS {
+        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        for _ in 0..rounds {
+            ours.push(rate(&by_nbd, count, how).await?);
+            let rate = rate(&native, count, how).await;
+            theirs.push(rate.context("QEMU's NFS driver (Debian: qemu-block-extra) fails")?);
+        }
+        let [ours, theirs] = [ours, theirs].map(|all| percentile(&all, 0.5));
+        result.add_beside(&format!("nbd_{name}"), ours, "IOPS", "QEMU's nfs", theirs);
+        product *= ours / theirs;
+    }
+    let mean = f64::powf(product, 1.0 / LOADS.len() as f64);
+    result.add("nbd_over_native", mean, "× (geometric mean)");
+    Ok(())
+}
+
+/// Serves the file of that volume; answers its address for QEMU.
+async fn serve(volume: &str, socket: &Path) -> anyhow::Result<String> {
+    let spec = DiskSpec::new(volume.parse()?, NAME.parse()?, UID, TOKEN);
+    let exports: Arc<[Export]> = Arc::new([Export {
+        name: NAME.into(),
+        disk: open_disk(&spec, &Dialer::default()).await?,
+        read_only: false,
+    }]);
+    let mut clients = proto::unix::listen(socket).await?;
+    tokio::spawn(async move {
+        while let Some(Ok(client)) = clients.next().await {
+            if let Err(error) = nbd::serve(client, &exports).await {
+                eprintln!("NBD: {error}");
+            }
+        }
+    });
+    Ok(format!("nbd+unix:///{NAME}?socket={}", socket.display()))
+}
+
+/// Requests a second.
+async fn rate(disk: &str, count: u32, how: &str) -> anyhow::Result<f64> {
+    let mut command = Command::new("qemu-img");
+    command.args(["bench", "-f", "raw", "-t", "none", "--pattern", "7"]);
+    command
+        .args(["-c", &count.to_string()])
+        .args(how.split(' '));
+    let run = command.arg(disk).kill_on_drop(true).output();
+    let output = tokio::time::timeout(tests::cluster::PATIENCE, run).await??;
+    let complaint = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{disk}: {complaint}");
+    // "Run completed in 0.123 seconds."
+    let said = String::from_utf8(output.stdout)?;
+    let seconds = said.split_whitespace().nth_back(1).context("no time")?;
+    Ok(f64::from(count) / seconds.parse::<f64>()?)
+}

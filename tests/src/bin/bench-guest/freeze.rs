@@ -1,0 +1,77 @@
+//! How long after the end of its lease the worker is frozen.
+//!
+//! A cluster's leases last seconds, too long to see hundreds of them lapse. So its daemons are stopped, and the bench hands out
+//! short ones in their place. The time is taken when the monitor has *told* that it froze: the guest stood still before that.
+
+use std::path::Path;
+
+use anyhow::Context;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use proto::clock::boottime_ns;
+use proto::monitor::monitor_client::MonitorClient;
+use proto::monitor::{MonitorStatus, Phase, RunPermit, WatchRequest};
+use tests::cluster::PATIENCE;
+use tests::figures::{self, percentile};
+use tonic::Streaming;
+
+use crate::ours::{Ours, VM};
+
+/// Long enough for the guest to be at work again.
+const LEASE_NS: u64 = 80_000_000;
+
+pub async fn measure(result: &mut figures::Result, freezes: u32) -> anyhow::Result<()> {
+    let ours = Ours::worker().await?;
+    // So that freezes meet writes on their way.
+    ours.cluster.shell(VM, "worker pause 5").await?;
+    let log_index = ours.cluster.vm(VM).await?.since_index;
+    let arguments = ours.process("vmm").await?.arguments().map(Vec::into_iter)?;
+    let control = arguments.skip_while(|word| word != "--control").nth(1);
+    let control = control.context("the monitor has no socket")?;
+    let mut monitor = MonitorClient::new(proto::unix::channel(Path::new(&control)));
+    let mut statuses = monitor.watch(WatchRequest::default()).await?.into_inner();
+    for node in &ours.cluster.local.nodes {
+        kill(Pid::from_raw(node.pid), Signal::SIGSTOP)?;
+    }
+    let status = frozen(&mut statuses, 0).await?;
+
+    let mut late_ms = Vec::new();
+    for _ in 0..freezes {
+        let lease_deadline_ns = boottime_ns() + LEASE_NS;
+        let permit = RunPermit {
+            vm_id: status.vm_id,
+            token: status.token,
+            nonce: status.nonce,
+            log_index,
+            lease_deadline_ns,
+            ..Default::default()
+        };
+        monitor.run(permit).await?;
+        frozen(&mut statuses, lease_deadline_ns).await?;
+        late_ms.push(boottime_ns().saturating_sub(lease_deadline_ns) as f64 / 1e6);
+    }
+    for (rank, share) in [("p50", 0.5), ("p99", 0.99), ("max", 1.0)] {
+        let name = format!("freeze_late_{rank}_ms");
+        result.add(&name, percentile(&late_ms, share), "ms");
+    }
+    Ok(())
+}
+
+/// Waits until the monitor tells of a freeze at that deadline, or at a later one.
+async fn frozen(
+    statuses: &mut Streaming<MonitorStatus>,
+    deadline_ns: u64,
+) -> anyhow::Result<MonitorStatus> {
+    let told = async {
+        loop {
+            let status = statuses.message().await?.context("the monitor has ended")?;
+            // While it takes a permit it has the new deadline and the old phase.
+            let lapsed = (deadline_ns..=boottime_ns()).contains(&status.lease_deadline_ns);
+            if lapsed && status.phase() == Phase::Frozen {
+                return Ok(status);
+            }
+        }
+    };
+    let told = tokio::time::timeout(PATIENCE, told).await;
+    told.context("the machine does not freeze")?
+}

@@ -1,0 +1,82 @@
+//! `cargo xtask bench guest`: what it costs a machine on QEMU to be Baton's, beside the same machine on plain QEMU.
+
+mod blackout;
+mod disk;
+mod freeze;
+mod ours;
+mod start;
+mod stream;
+mod twin;
+
+use clap::{Parser, ValueEnum};
+use tests::{figures, qemu};
+
+/// As a supervisor has it, in whose place this program serves a disk.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+#[derive(Parser)]
+struct Args {
+    /// Print one JSON object.
+    #[arg(long)]
+    json: bool,
+    /// Only these parts.
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<Part>,
+    /// Starts, streams and runs on a disk, of each kind; the median counts.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Migrations on either side whose blackout is measured.
+    #[arg(long, default_value_t = 11, value_parser = clap::value_parser!(u32).range(1..))]
+    migrations: u32,
+    /// The longest blackout that either side may choose, ms.
+    #[arg(long, default_value_t = 50)]
+    downtime_ms: u32,
+    /// Leases that lapse.
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..))]
+    freezes: u32,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Part {
+    /// From the start to the guest's prompt, and the supervisor's memory then.
+    Start,
+    /// How long a working guest stands still when it moves.
+    Blackout,
+    /// How fast its memory gets across.
+    Stream,
+    /// How long after the end of its lease it stands still.
+    Freeze,
+    /// Its disk by NBD beside QEMU's own NFS client (root, nfs-ganesha, qemu-block-extra).
+    Disk,
+}
+
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
+async fn main() -> anyhow::Result<()> {
+    let args = Args::parse();
+    let version = qemu::version().await.map_err(anyhow::Error::msg)?;
+    let mut result = figures::Result::new("guest");
+    result.machine += &format!(", QEMU {version}");
+    let measured = measure(&args, &mut result).await;
+    // A part that fails takes nothing from those before it.
+    result.print(args.json);
+    measured
+}
+
+async fn measure(args: &Args, result: &mut figures::Result) -> anyhow::Result<()> {
+    let parts = match args.only.as_slice() {
+        [] => Part::value_variants(),
+        only => only,
+    };
+    for part in parts {
+        eprintln!("{part:?}");
+        match part {
+            Part::Start => start::measure(result, args.rounds).await,
+            Part::Blackout => blackout::measure(result, args.migrations, args.downtime_ms).await,
+            Part::Stream => stream::measure(result, args.rounds, args.downtime_ms).await,
+            Part::Freeze => freeze::measure(result, args.freezes).await,
+            Part::Disk => disk::measure(result, args.rounds),
+        }?;
+    }
+    Ok(())
+}

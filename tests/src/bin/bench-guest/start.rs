@@ -1,0 +1,31 @@
+//! From the wish to start a machine to its guest's prompt, in turns with plain QEMU; and the supervisor's memory at that prompt.
+
+use std::time::Instant;
+
+use tests::figures::{self, percentile};
+use tests::linux::PROMPT;
+
+use crate::ours::{Ours, VM};
+use crate::twin::Twin;
+
+pub async fn measure(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()> {
+    let ours = Ours::worker().await?;
+    let twin = Twin::of(&ours).await?;
+    let (mut ours_s, mut plain_s) = (Vec::new(), Vec::new());
+    for _ in 0..rounds {
+        ours.cluster.stop(VM).await?;
+        let begun = Instant::now();
+        drop(twin.boot(PROMPT).await?);
+        plain_s.push(begun.elapsed().as_secs_f64());
+
+        let begun = Instant::now();
+        ours.cluster.start_vm(VM).await?;
+        ours.cluster.terminal(VM).await?.wait_for(PROMPT).await?;
+        ours_s.push(begun.elapsed().as_secs_f64());
+    }
+    let [ours_s, plain_s] = [ours_s, plain_s].map(|all| percentile(&all, 0.5));
+    result.add_beside("start_over_plain_qemu", ours_s, "s", "QEMU", plain_s);
+    let resident_mib = ours.process("vmm").await?.resident_mib()?;
+    result.add("supervisor_idle_mib", resident_mib, "MiB");
+    Ok(())
+}

@@ -1,0 +1,70 @@
+//! The same machine for plain QEMU. Its hardware is read from the command line of Baton's QEMU, so the two cannot drift apart;
+//! its disk is a file of this host.
+
+use std::process::Command;
+
+use anyhow::ensure;
+use tests::qemu::{Machine, Way};
+
+use crate::ours::Ours;
+
+/// Plain QEMU's side of a comparison.
+pub struct Twin {
+    folder: tempfile::TempDir,
+    arguments: Vec<String>,
+}
+
+impl Twin {
+    /// Of a machine that runs.
+    pub async fn of(ours: &Ours) -> anyhow::Result<Twin> {
+        let folder = tempfile::tempdir()?;
+        let disk = folder.path().join("disk.raw");
+        let mut convert = Command::new("qemu-img");
+        convert.arg("convert").args([&ours.image, &disk]);
+        ensure!(convert.status()?.success(), "{convert:?} failed");
+
+        let qemu = ours.process("qemu").await?;
+        let mut arguments = hardware(&qemu.arguments()?, qemu.uses_kvm()?);
+        let drive = format!("if=none,id=own,format=raw,file={}", disk.display());
+        let device = "virtio-blk-pci,drive=own,bootindex=0";
+        arguments.extend(["-drive", &drive, "-device", device].map(Into::into));
+        Ok(Twin { folder, arguments })
+    }
+
+    /// Boots it until it says `ready`.
+    pub async fn boot(&self, ready: &str) -> anyhow::Result<Machine> {
+        let mut machine = Machine::start(self.folder.path(), self.arguments.clone()).await?;
+        machine.wait_for(ready).await?;
+        Ok(machine)
+    }
+}
+
+/// As Baton's memory travels: over one connection, under TLS.
+pub fn sealed(downtime_ms: u32) -> Way {
+    Way {
+        multifd: 0,
+        zstd: false,
+        tls: true,
+        downtime_ms,
+    }
+}
+
+/// Those of QEMU's arguments that need no supervisor.
+fn hardware(arguments: &[String], kvm: bool) -> Vec<String> {
+    let mut kept = Vec::new();
+    for (name, value) in arguments.iter().zip(&arguments[1..]) {
+        let value = match name.as_str() {
+            "-accel" if value.starts_with("kvm") != kvm => continue,
+            "-device" if value.contains("drive=") => continue,
+            "-accel" | "-device" | "-machine" | "-cpu" | "-smp" | "-m" | "-global" | "-rtc"
+            | "-object" | "-boot" => value.clone(),
+            "-chardev" => {
+                let id = value.split(',').find(|part| part.starts_with("id="));
+                format!("null,{}", id.unwrap_or_default())
+            }
+            _ => continue,
+        };
+        kept.extend([name.clone(), value]);
+    }
+    kept
+}
