@@ -1,7 +1,11 @@
 //! Compiles the wire contracts with protox (a protobuf compiler in Rust: nothing to install).
 
 /// Fields that hold an enum: in JSON its words (`src/words.rs`).
-const WORDS: [(&str, &str); 20] = [
+const WORDS: [(&str, &str); 24] = [
+    ("DiskBoot.os", "os"),
+    ("DiskSpec.bus", "bus"),
+    ("NicSpec.model", "nic_model"),
+    ("ImageView.kind", "image_kind"),
     ("DiskBoot.firmware", "firmware"),
     ("NodeView.state", "node_state"),
     ("NodeLevels.state", "node_state"),
@@ -24,7 +28,8 @@ const WORDS: [(&str, &str); 20] = [
     ("JoinTokenView.state", "join_token_state"),
 ];
 /// Messages that people write as JSON: what they leave out has its usual value, and what is not known is refused.
-const WRITTEN: [&str; 8] = [
+const WRITTEN: [&str; 9] = [
+    "CloudInit",
     "VmSpec",
     "DiskBoot",
     "SelfCheckBoot",

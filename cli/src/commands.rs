@@ -9,6 +9,7 @@ pub mod events;
 pub mod image;
 pub mod lease;
 pub mod migration;
+pub mod network;
 pub mod node;
 pub mod rule;
 pub mod token;

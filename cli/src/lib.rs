@@ -23,8 +23,8 @@ use clap::{CommandFactory, Parser, Subcommand};
 
 use client::{CliError, Connection, Endpoint, exit};
 use commands::{
-    audit, balance, cluster, context, dev, events, image, lease, migration, node, rule, token, vm,
-    volume, why,
+    audit, balance, cluster, context, dev, events, image, lease, migration, network, node, rule,
+    token, vm, volume, why,
 };
 use contexts::{Contexts, Given};
 use output::Format;
@@ -93,7 +93,7 @@ pub struct Args {
         default_value = "table",
         help_heading = GLOBAL
     )]
-    output: Format,
+    output: output::Asked,
     /// The same as --output json.
     #[arg(long, global = true, hide = true)]
     json: bool,
@@ -137,13 +137,16 @@ enum Command {
     /// Nodes: list, show, check, add, join-tokens, remove, drain, uncordon.
     #[command(subcommand)]
     Node(node::Command),
-    /// Machines: create, list, show, start, stop, delete, console, migrate.
+    /// Machines: create, apply, list, show, set, start, shutdown, console, vnc, migrate, …
     #[command(subcommand)]
     Vm(vm::Command),
     /// Volumes: add, list, remove.
     #[command(subcommand)]
     Volume(volume::Command),
-    /// Images that disks are made from: import, list, verify, delete.
+    /// Networks that machines are plugged into: add, list, remove.
+    #[command(subcommand)]
+    Network(network::Command),
+    /// Images of disks, CDs and firmware: import, list, verify, delete.
     #[command(subcommand)]
     Image(image::Command),
     /// Storage leases: who may write which disk, under which token.
@@ -239,6 +242,29 @@ impl Context {
         Connection::open(&self.endpoint()?).await
     }
 
+    /// What one of a command's several changing requests carries: each has an id of its own, and the same again if it is repeated.
+    pub fn change_of(&self, part: &str) -> Option<proto::admin::Change> {
+        let mut change = self.change()?;
+        change.request_id = format!("{}/{part}", change.request_id);
+        Some(change)
+    }
+
+    /// Prints a value for programs, or words for people.
+    ///
+    /// # Errors
+    /// When stdout is closed.
+    pub fn tell(
+        &self,
+        value: &impl serde::Serialize,
+        words: impl std::fmt::Display,
+    ) -> Result<ExitCode, CliError> {
+        match self.output {
+            Format::Json => output::json(value)?,
+            Format::Table => output::text(words)?,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
     /// What a changing request carries.
     pub fn change(&self) -> Option<proto::admin::Change> {
         Some(client::change(self.request_id.clone(), &self.reason))
@@ -249,9 +275,9 @@ impl Context {
 pub fn main() -> ExitCode {
     let mut args = Args::parse();
     if args.json {
-        args.output = Format::Json;
+        args.output = output::Asked::Json;
     }
-    let output = args.output;
+    let output = args.output.take_effect();
     if !args.stale_ok {
         client::ask_confirmed();
     }
@@ -266,7 +292,7 @@ pub fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match runtime.block_on(run(args)) {
+    match runtime.block_on(run(args, output)) {
         Ok(code) => confirmed(output).unwrap_or(code),
         // As `head` wants it: no word, no harm.
         Err(CliError::OutputClosed) => ExitCode::SUCCESS,
@@ -329,10 +355,10 @@ fn given(args: &Args) -> Result<Given, CliError> {
     })
 }
 
-async fn run(args: Args) -> Result<ExitCode, CliError> {
+async fn run(args: Args, output: Format) -> Result<ExitCode, CliError> {
     let context = Context {
         given: given(&args)?,
-        output: args.output,
+        output,
         reason: args.reason,
         request_id: args.request_id,
         yes: args.yes,
@@ -349,6 +375,7 @@ async fn run(args: Args) -> Result<ExitCode, CliError> {
         Command::Vm(command) => vm::run(c, command).await,
         Command::Migrate(args) => vm::migrate(c, args).await,
         Command::Volume(command) => volume::run(c, command).await,
+        Command::Network(command) => network::run(c, command).await,
         Command::Image(command) => image::run(c, command).await,
         Command::Lease(command) => lease::run(c, command).await,
         Command::Migration(command) => migration::run(c, command).await,

@@ -1,6 +1,7 @@
 //! Printing: tables for people, JSON for programs, sizes and times in words.
 
 use std::io::{IsTerminal, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::ValueEnum;
 pub use proto::instant::utc;
@@ -9,7 +10,7 @@ use serde::Serialize;
 use crate::client::CliError;
 
 /// How results are printed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// A table for people.
     Table,
@@ -17,12 +18,59 @@ pub enum Format {
     Json,
 }
 
-/// Prints a value as JSON on stdout.
+/// `--output`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Asked {
+    /// A table for people.
+    Table,
+    /// One JSON value.
+    Json,
+    /// The same value as YAML; of `vm show` what `vm apply` takes.
+    Yaml,
+}
+
+/// Whether values are written as YAML: to a command they are JSON all the same.
+static YAML: AtomicBool = AtomicBool::new(false);
+
+impl Asked {
+    /// From now on results are printed so.
+    pub fn take_effect(self) -> Format {
+        YAML.store(self == Asked::Yaml, Ordering::Relaxed);
+        match self {
+            Asked::Table => Format::Table,
+            Asked::Json | Asked::Yaml => Format::Json,
+        }
+    }
+}
+
+/// Whether YAML was asked for.
+pub fn is_yaml() -> bool {
+    YAML.load(Ordering::Relaxed)
+}
+
+/// A value as YAML, of the shape that it has in JSON, its fields in their order.
+///
+/// # Errors
+/// When it has no such shape.
+pub fn yaml(value: &impl Serialize) -> Result<String, CliError> {
+    let mut text = Vec::new();
+    let written = serde_norway::with::singleton_map_recursive::serialize(
+        value,
+        &mut serde_norway::Serializer::new(&mut text),
+    );
+    written.map_err(|error| CliError::Local(error.to_string()))?;
+    Ok(String::from_utf8_lossy(&text).into_owned())
+}
+
+/// Prints a value on stdout: as JSON, or as YAML where that was asked for.
 ///
 /// # Errors
 /// When stdout is closed.
 pub fn json(value: &impl Serialize) -> Result<(), CliError> {
     let mut out = std::io::stdout().lock();
+    if is_yaml() {
+        return Ok(out.write_all(yaml(value)?.as_bytes())?);
+    }
     serde_json::to_writer_pretty(&mut out, value)?;
     writeln!(out)?;
     Ok(())
@@ -34,6 +82,10 @@ pub fn json(value: &impl Serialize) -> Result<(), CliError> {
 /// When stdout is closed.
 pub fn json_line(value: &impl Serialize) -> Result<(), CliError> {
     let mut out = std::io::stdout().lock();
+    if is_yaml() {
+        // A line of JSON is a YAML document too.
+        write!(out, "--- ")?;
+    }
     serde_json::to_writer(&mut out, value)?;
     writeln!(out)?;
     out.flush()?;

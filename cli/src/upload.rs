@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use disk_image::{DiskImage, ImageError};
 use indicatif::{ProgressBar, ProgressStyle};
 use proto::admin::{
-    ImageBegins, ImageDeleteRequest, ImagePart, ImageProgress, ImageView, VmBackupRequest,
+    ImageBegins, ImageDeleteRequest, ImageKind, ImagePart, ImageProgress, ImageView,
+    VmBackupRequest,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -78,6 +79,36 @@ impl Local {
         Ok(sector.ends_with(&[0x55, 0xaa]))
     }
 
+    /// Whether it is what it is taken for, as far as its marks tell.
+    ///
+    /// # Errors
+    /// What it lacks.
+    pub fn is(&self, kind: ImageKind) -> Result<(), &'static str> {
+        let bytes = self.image.size_bytes();
+        let has = |at: u64, mark: &[u8]| {
+            let mut found = vec![0; mark.len()];
+            at + mark.len() as u64 <= bytes
+                && self.image.read(&mut found, at).is_ok()
+                && found == mark
+        };
+        // Sector 16 begins the volume descriptors (ECMA-119, 6.7; ECMA-167, 2/8.3).
+        let is_iso = || has(0x8001, b"CD001") || has(0x8001, b"BEA01");
+        // A firmware volume of UEFI, or the far jump with which a BIOS begins, 16 bytes before its end.
+        let is_firmware = || {
+            bytes.is_multiple_of(DISK_BYTES_MIN)
+                && (has(40, b"_FVH") || has(bytes.saturating_sub(16), &[0xea]))
+        };
+        match kind {
+            ImageKind::Iso if !is_iso() => Err(
+                "is no ISO image: it has neither ISO 9660 nor UDF on it; was it fetched whole, and unpacked?",
+            ),
+            ImageKind::Firmware if !is_firmware() => Err(
+                "is no firmware: give a BIOS, or a UEFI with its variables (cat OVMF_VARS.fd OVMF_CODE.fd)",
+            ),
+            ImageKind::Disk | ImageKind::Iso | ImageKind::Firmware => Ok(()),
+        }
+    }
+
     /// How large a disk it fills.
     pub fn disk_bytes(&self) -> u64 {
         let bytes = self.image.size_bytes().max(DISK_BYTES_MIN);
@@ -138,6 +169,8 @@ pub struct To {
     pub volume: String,
     /// Whether it is for a machine that takes it, and no image.
     pub as_disk: bool,
+    /// What the image is for.
+    pub kind: ImageKind,
 }
 
 impl To {
@@ -148,17 +181,15 @@ impl To {
             name: format!("{vm}-disk{number}-{:04x}", rand::random::<u16>()),
             volume: volume.to_owned(),
             as_disk: true,
+            kind: ImageKind::Disk,
         }
     }
 
     fn begins(&self, c: &Context, size_bytes: u64, from: Option<VmBackupRequest>) -> ImagePart {
-        let mut change = c.change();
-        if let Some(change) = &mut change {
-            change.request_id = format!("{}/{}", change.request_id, self.name);
-        }
         ImagePart {
             begins: Some(ImageBegins {
-                change,
+                change: c.change_of(&self.name),
+                kind: self.kind.into(),
                 name: self.name.clone(),
                 volume: self.volume.clone(),
                 size_bytes,
@@ -318,12 +349,8 @@ pub async fn disks(
 /// Has disks deleted that no machine took.
 pub async fn give_up(c: &Context, connection: &mut Connection, disks: &[ImageView]) {
     for disk in disks {
-        let mut change = c.change();
-        if let Some(change) = &mut change {
-            change.request_id = format!("{}/gone-{}", change.request_id, disk.path);
-        }
         let request = ImageDeleteRequest {
-            change,
+            change: c.change_of(&format!("gone-{}", disk.path)),
             name: disk.name.clone(),
         };
         if let Err(status) = connection.api.image_delete(request).await {

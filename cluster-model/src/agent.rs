@@ -10,7 +10,7 @@
 //!    migration: Incoming ►                          activated: Release
 //!    quiet: Claim ► complete:                yes ──► by its phase
 //!    Cutover; aborted: Discard)                       Ready    left over: Kill
-//!                                                     Running  Activated, Rebooted, Send, CancelSend, StopGuest
+//!                                                     Running  Activated, Rebooted, TellWishes, Send, CancelSend, StopGuest
 //!                                                     Frozen   Thaw
 //!                                                     Refused  Rekey, then TakeUpToken
 //!                                                     Quiet    waits; aborted: Rekey, then TakeUpToken
@@ -47,7 +47,9 @@ mod view;
 
 pub use act::Act;
 pub use memory::{Ended, Learnt, Memory, Sight, Work};
-pub use view::{Arrival, FlowKind, MonitorMigration, MonitorPhase, MonitorView, NodeView, Side};
+pub use view::{
+    Arrival, Attends, FlowKind, MonitorMigration, MonitorPhase, MonitorView, NodeView, Side,
+};
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -792,6 +794,17 @@ impl Owned<'_> {
         if let Some(trouble) = self.source_trouble(monitor) {
             return vec![trouble];
         }
+        // Before it is sent: its destination takes them for done.
+        if monitor
+            .attends
+            .wishes
+            .is_some_and(|heard| heard < self.vm.wishes.since)
+        {
+            return vec![Act::TellWishes {
+                vm,
+                nonce: monitor.nonce,
+            }];
+        }
         let part = monitor.migration.as_ref();
         if let Some(migration) = self.state.active_migration(vm)
             && let MigrationState::Active { expects, .. } = &migration.state
@@ -841,7 +854,7 @@ impl Owned<'_> {
     fn keep_snapshots(&self, monitor: &MonitorView) -> Option<Act> {
         let grown = self.state.growth_due(self.vm);
         let due = grown || self.state.snapshots_due(self.vm, &monitor.snapshots);
-        due.then(|| Act::KeepSnapshots {
+        (due && !monitor.attends.saving).then(|| Act::KeepSnapshots {
             vm: self.vm.id,
             token: self.record().token,
             nonce: monitor.nonce,

@@ -8,6 +8,7 @@ mod along;
 mod audit;
 mod certified;
 mod cluster;
+mod definitions;
 mod drains;
 mod exports;
 mod failback;
@@ -16,14 +17,17 @@ mod files;
 pub(crate) mod growth;
 mod images;
 mod migrations;
+mod networks;
 mod recover;
 mod settings;
 mod snapshots;
+mod specs;
 #[cfg(test)]
 mod tests;
 mod trust;
 mod vms;
 mod volumes;
+mod wishes;
 
 use std::sync::Arc;
 
@@ -270,6 +274,17 @@ impl ClusterState {
                 desired,
             } => self.create_vm(entry, name, (spec, disks), *desired),
             Command::ChangeVm { vm, change } => self.change_vm(entry, *vm, change),
+            Command::DefineVm {
+                vm,
+                expects,
+                name,
+                spec,
+                disks,
+            } => self.define_vm(entry, (*vm, *expects), name, (spec, disks)),
+            Command::Wish { vm, wish } => self.wish(entry, *vm, *wish),
+            Command::SetNetwork { name, network } => {
+                self.set_network(entry, name, network.as_ref())
+            }
             Command::DeleteVm { vm, keep_disks } => self.delete_vm(entry, *vm, *keep_disks),
             Command::LeaveFile {
                 volume,

@@ -13,8 +13,8 @@ use crate::ids::{
 use crate::recovery::Heir;
 use crate::settings::Settings;
 use crate::state::{
-    Desired, DiskSpec, FenceClass, ImageChange, MigrationCause, MigrationOptions, NodeFacts,
-    NodeRole, Rule, SnapshotChange, VmChange, VmSpec,
+    Desired, DiskSpec, FenceClass, ImageChange, MigrationCause, MigrationOptions, Network,
+    NodeFacts, NodeRole, Rule, SnapshotChange, VmChange, VmSpec, Wish,
 };
 use crate::summary::MigrationSummary;
 use crate::trust::{Asked, Authority, Issuing, Role, Root, Sha256, TrustedCluster};
@@ -268,6 +268,33 @@ pub enum Command {
         vm: VmId,
         /// In what.
         change: VmChange,
+    },
+    /// Says anew all that a machine is to be. What cannot change while it runs does at its next start.
+    DefineVm {
+        /// Which.
+        vm: VmId,
+        /// Its [`crate::Vm::defined`] as whoever asks saw it: nobody undoes a change that they never saw.
+        expects: LogIndex,
+        /// Its name.
+        name: Name,
+        /// What it is.
+        spec: VmSpec,
+        /// Its disks: those that it has, by their files, and new ones. The files of those that are left out are kept.
+        disks: Vec<DiskSpec>,
+    },
+    /// Somebody wants something of a machine that runs.
+    Wish {
+        /// Which.
+        vm: VmId,
+        /// What.
+        wish: Wish,
+    },
+    /// Adds, changes or removes a network of machines.
+    SetNetwork {
+        /// Its name.
+        name: Name,
+        /// What it is; `None` removes it.
+        network: Option<Network>,
     },
     /// Forgets a machine that nobody owns. Its disk files are deleted as soon as their volumes allow.
     DeleteVm {

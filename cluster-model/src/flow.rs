@@ -132,6 +132,11 @@ pub enum Step {
         /// Which.
         snapshots: Vec<SnapshotId>,
     },
+    /// Tell a monitor its machine's wishes, as they stood when this was decided. Answer: [`Answer::Done`].
+    TellWishes {
+        /// Which monitor.
+        nonce: u64,
+    },
     /// Begin to make a monitor; it is waited for later. Answer: [`Answer::Done`] at once.
     Build {
         /// Whose.
@@ -466,6 +471,13 @@ impl Flow {
             Op::VerifyAndCommit(token) => Step::VerifyAndCommit { vm, token: *token },
             Op::LookAtDisks => Step::LookAtDisks { vm },
             Op::Revert(token) => Step::Revert { vm, token: *token },
+            Op::TellWishes(nonce) => Step::TellWishes { nonce: *nonce },
+            Op::SayKept(nonce, token, kept) => {
+                if let Some(say) = self.say_kept(seen.monitor(*nonce), *token, kept) {
+                    self.ops.push_front(say);
+                }
+                return Begun::Done;
+            }
             Op::KeepMore(snapshots) => {
                 let monitor = self.proofs.monitor.as_ref();
                 let kept = monitor.map_or(&[][..], |monitor| &monitor.snapshots);

@@ -14,14 +14,14 @@
 mod range;
 
 pub use self::range::{
-    ASKS_FOR_DISKS, CPU_FEATURES, DEVICES, DISCARDS, DISK_BOOTS, EXPORTS, FENCING, FIRST,
-    FREE_PAGES, GROWTH, GUEST_ANNOUNCES, HOT_GUESTS, IMAGES, LEVELS, Levels, POST_COPY, REDIRECTS,
-    SNAPSHOTS, STORAGE_MOVES, TRANSPORTS, WATCHDOGS,
+    ASKS_FOR_DISKS, CPU_FEATURES, DAILY_VERBS, DEVICES, DISCARDS, DISK_BOOTS, EXPORTS, FENCING,
+    FIRST, FREE_PAGES, GROWTH, GUEST_ANNOUNCES, HOT_GUESTS, IMAGES, LEVELS, Levels, POST_COPY,
+    REDIRECTS, SNAPSHOTS, STORAGE_MOVES, TRANSPORTS, WATCHDOGS,
 };
 use crate::command::{Command, ReleaseReason};
 use crate::event::AlertKind;
 use crate::rejection::Rejection;
-use crate::state::{Boot, ClusterState, Node};
+use crate::state::{Bus, ClusterState, NicModel, Node};
 
 impl Command {
     /// The level that brought this command, or a field that it uses: nodes of an older one cannot read it.
@@ -33,7 +33,21 @@ impl Command {
                 ..
             } => ASKS_FOR_DISKS,
             Command::AddVolume { url, .. } if crate::state::is_device(url) => DEVICES,
-            Command::CreateVm { spec, .. } if matches!(spec.boot, Boot::Disk { .. }) => DISK_BOOTS,
+            Command::CreateVm { spec, .. } if spec.boot.pc().is_some() => DISK_BOOTS,
+            Command::RegisterNode { facts, .. } if facts.qemu.is_some() => DISK_BOOTS,
+            Command::CreateVm { disks, .. } if disks.iter().any(|disk| disk.bus != Bus::Virtio) => {
+                DISK_BOOTS
+            }
+            Command::CreateVm { spec, .. }
+                if spec.nics.iter().any(|nic| {
+                    (nic.vlan, nic.slot, nic.model) != (None, None, NicModel::Virtio)
+                }) =>
+            {
+                DAILY_VERBS
+            }
+            Command::DefineVm { .. } | Command::Wish { .. } | Command::SetNetwork { .. } => {
+                DAILY_VERBS
+            }
             Command::CreateVm { spec, .. } if spec.hot_guest.is_some() => HOT_GUESTS,
             Command::ChangeVm { change, .. } if change.hot_guest.is_some() => HOT_GUESTS,
             Command::QueueMigration { options, .. } if options.hot_guest.is_some() => HOT_GUESTS,

@@ -32,6 +32,7 @@ pub mod paths;
 pub mod permit;
 pub mod phase;
 pub mod placement;
+pub mod qemu;
 pub mod queue;
 pub mod recovery;
 pub mod rejection;
@@ -51,8 +52,8 @@ pub mod votes;
 pub mod watchdog;
 
 pub use agent::{
-    Act, Arrival, FlowKind, MonitorMigration, MonitorPhase, MonitorView, NodeView, PermitRefusal,
-    Side, decide, permit_allowed,
+    Act, Arrival, Attends, FlowKind, MonitorMigration, MonitorPhase, MonitorView, NodeView,
+    PermitRefusal, Side, decide, permit_allowed,
 };
 pub use command::{Command, Envelope, ReleaseReason};
 pub use cpu::{CpuFeatures, CpuModel};
@@ -71,11 +72,12 @@ pub use reply::{Outcome, Reply};
 pub use settings::{BalanceLevel, HotGuest, Settings, SettingsError, Transport};
 pub use settle::Settle;
 pub use state::{
-    Absence, Answered, Boot, CloudInit, ClusterInfo, ClusterState, DEVICE_DISK, Desired, Disk,
-    DiskSource, DiskSpec, Drain, Duty, Failback, FenceClass, Firmware, Image, ImageChange, Keeps,
-    Lease, Leftover, Liveness, Migration, MigrationCause, MigrationOptions, MigrationState,
-    NicSpec, Node, NodeFacts, NodeRole, OnEnd, OnIsolation, Ownership, OwnershipCause, Rule,
-    Snapshot, SnapshotChange, Vm, VmChange, VmSpec, Volume,
+    Absence, Answered, Boot, Bus, CloudInit, ClusterInfo, ClusterState, DEVICE_DISK, Desired, Disk,
+    DiskSource, DiskSpec, Drain, Duty, Failback, FenceClass, Firmware, Image, ImageChange,
+    ImageKind, Keeps, Lease, Leftover, Liveness, Migration, MigrationCause, MigrationOptions,
+    MigrationState, Network, NicModel, NicSpec, Node, NodeFacts, NodeRole, OnEnd, OnIsolation, Os,
+    Ownership, OwnershipCause, Pc, Qemu, QemuFacts, QemuVersion, Rule, Snapshot, SnapshotChange,
+    Vm, VmChange, VmSpec, Volume, Wish, Wishes,
 };
 pub use summary::MigrationSummary;
 pub use trust::{

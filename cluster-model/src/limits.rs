@@ -13,7 +13,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use crate::rejection::Rejection;
-use crate::state::{Boot, VmSpec};
+use crate::state::{Boot, Pc, VmSpec};
 
 /// Memory of a machine, MiB: from what a loader needs to 1 TiB, where the monitor's tables of pages end.
 pub const MEMORY_MIB: RangeInclusive<u64> = 16..=1 << 20;
@@ -37,6 +37,18 @@ pub const DISK_BYTES: RangeInclusive<u64> = 64 * 1024..=64 << 40;
 pub const SECTOR_BYTES: u64 = 512;
 /// What cloud-init is told at most, bytes: it goes through the log.
 pub const CLOUD_INIT_BYTES_MAX: usize = 32 << 10;
+
+/// CD drives of a PC: one for an installer, and one for the drivers that it asks for.
+pub const CDROMS: usize = 2;
+
+/// Bytes of the file in which a PC has the variables of UEFI and the state of its TPM: room for each of them twice.
+pub const NVRAM_BYTES: u64 = 4 << 20;
+
+/// Bytes of a firmware at most: what a PC has room for below 4 GiB.
+pub const FIRMWARE_BYTES_MAX: u64 = 8 << 20;
+
+/// The numbers of VLANs (IEEE 802.1Q).
+pub const VLANS: RangeInclusive<u16> = 1..=4094;
 
 /// The longest path in a spec, bytes.
 pub const PATH_BYTES_MAX: usize = 2_048;
@@ -113,7 +125,12 @@ where
     within("memory_mib", machine.memory_mib, &MEMORY_MIB, "MiB")?;
     within("vcpus", machine.vcpus, &VCPUS, "virtual processors")?;
     let (disks, nics) = (machine.disk_bytes.len(), machine.nics);
-    if disks > DISKS_MAX || nics > NICS_MAX || disks + nics > SLOTS_MAX {
+    let too_many = match machine.boot.pc() {
+        // Its NVRAM is among them, and each has a place on the PCI bus.
+        Some(_) => disks > DISKS_MAX + 1,
+        None => disks > DISKS_MAX || disks + nics > SLOTS_MAX,
+    };
+    if too_many || nics > NICS_MAX {
         return out(
             "disks",
             format!(
@@ -136,26 +153,40 @@ where
             let first_disk = machine.disk_bytes.clone().next();
             check_self_check(machine.memory_mib, (*working_set_mib).into(), first_disk)
         }
-        Boot::Disk { .. } if disks == 0 => out("disks", "give it one to boot from"),
-        Boot::Disk { cloud_init, .. } => {
-            let told = cloud_init.iter();
-            let bytes = told.map(|told| told.user_data.len() + told.network_config.len());
-            match bytes.sum::<usize>() > CLOUD_INIT_BYTES_MAX {
-                true => out(
-                    "cloud_init",
-                    format!(
-                        "over {CLOUD_INIT_BYTES_MAX} bytes; have it fetch the rest (`#include`)"
-                    ),
-                ),
-                false => Ok(()),
-            }
-        }
+        Boot::Disk(pc) => check_pc(pc, disks),
         Boot::Linux {
             kernel,
             initrd,
             cmdline,
         } => check_linux(kernel, initrd.as_deref(), cmdline),
     }
+}
+
+fn check_pc(pc: &Pc, disks: usize) -> Result<(), OutOfLimits> {
+    if disks == 0 && pc.cdroms.is_empty() {
+        return out("disks", "give it one to boot from, or a CD");
+    }
+    if pc.cdroms.len() > CDROMS {
+        return out("cdroms", format!("it has {CDROMS} CD drives"));
+    }
+    // They become parts of QEMU's command line, where a comma begins another option.
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    for (field, name) in [("machine_type", &pc.machine_type), ("cpu", &pc.cpu)] {
+        if name
+            .as_ref()
+            .is_some_and(|name| !(1..=64).contains(&name.len()) || !name.bytes().all(plain))
+        {
+            return out(field, "use a name that QEMU knows: clusterctl node check");
+        }
+    }
+    let told = pc.cloud_init.iter();
+    let bytes = told.map(|told| told.user_data.len() + told.network_config.len());
+    if bytes.sum::<usize>() > CLOUD_INIT_BYTES_MAX {
+        let problem =
+            format!("over {CLOUD_INIT_BYTES_MAX} bytes; have it fetch the rest (`#include`)");
+        return out("cloud_init", problem);
+    }
+    Ok(())
 }
 
 fn check_self_check(

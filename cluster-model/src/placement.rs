@@ -15,8 +15,9 @@ use crate::event::{Why, counted};
 use crate::fleet::{Fleet, permille};
 use crate::ids::{MigrationId, Name, NodeId, VmId, VolumeId};
 use crate::limits;
+use crate::qemu;
 use crate::rejection::Rejection;
-use crate::state::{Boot, ClusterState, Desired, Duty, Liveness, Node, NodeRole, Rule, Vm, Volume};
+use crate::state::{ClusterState, Desired, Disk, Duty, Liveness, Node, NodeRole, Rule, Vm, Volume};
 use crate::storage_move::StorageMove;
 
 /// Nodes that a decision's [`Why`] names, best first, and as many of the refused: enough for a person,
@@ -95,14 +96,19 @@ fn passage(vm: &Vm, source: &Node, destination: &Node) -> impl Iterator<Item = C
             theirs: theirs.version.clone(),
         })
     };
-    let guest = match vm.spec.boot {
-        _ if vm.exported => Err(Rejection::Exported { vm: vm.id }),
-        Boot::SelfCheck { .. } | Boot::Linux { .. } | Boot::Disk { .. } => Ok(()),
+    let guest = match vm.exported {
+        true => Err(Rejection::Exported { vm: vm.id }),
+        false => qemu::passes(vm, source, destination).map_err(cannot_run(vm, destination)),
     };
     once(("guest", guest))
         .chain(once_with(move || ("cpu maker", maker())))
         .chain(once_with(move || ("cpu features", features())))
         .chain(once_with(move || ("version", version())))
+}
+
+fn cannot_run(vm: &Vm, node: &Node) -> impl FnOnce(String) -> Rejection {
+    let (vm, node) = (vm.id, node.id);
+    move |why| Rejection::Hypervisor { vm, node, why }
 }
 
 /// Whether memory can get from one node to the other, as far as was heard. That may be otherwise in a moment: it is for who asks for a
@@ -155,6 +161,7 @@ pub fn preflight(
         }),
     };
     let snapshots = match !vm.disks_made() && vm.has_contents_kept() {
+        _ if vm.saving().is_some() => Err(Rejection::Saving { vm: id }),
         true => Err(Rejection::HasSnapshots { vm: id }),
         false => Ok(()),
     };
@@ -168,32 +175,50 @@ pub fn preflight(
         .chain(constraints_now(state, vm, destination))
 }
 
-/// What the guest of a machine that starts on `node` is told of its processor.
-pub fn told_of_cpu(state: &ClusterState, vm: &Vm, node: &Node) -> CpuFeatures {
-    let own = node.facts.cpu_features.clone();
-    if vm.spec.cpu_model == CpuModel::Host {
-        return own;
-    }
-    // Others' machines forbid a node for a time; this machine's own rules do so for good.
+/// The nodes that may ever run a machine with these disks. Others' machines forbid a node for a time; its own rules do so for good.
+pub(crate) fn possible_owners<'s>(
+    state: &'s ClusterState,
+    vm: VmId,
+    disks: &[Disk],
+) -> impl Iterator<Item = &'s Node> + use<'s> {
     let owners = state.rules.values().filter_map(|rule| match rule {
-        Rule::PossibleOwners { vm: ruled, nodes } if *ruled == vm.id => Some(nodes),
+        Rule::PossibleOwners { vm: ruled, nodes } if *ruled == vm => Some(nodes),
         _ => None,
     });
     let owners: Vec<_> = owners.collect();
-    let volumes = vm.disks.iter().map(|disk| state.volumes.get(&disk.volume));
+    let volumes = disks.iter().map(|disk| state.volumes.get(&disk.volume));
     let volumes: Vec<_> = volumes.collect();
-    let may_come = |other: &&Node| {
-        other.role != NodeRole::Witness
-            && other.facts.cpu_vendor == node.facts.cpu_vendor
-            && owners.iter().all(|owners| owners.contains(&other.id))
+    state.nodes.values().filter(move |node| {
+        node.role != NodeRole::Witness
+            && owners.iter().all(|owners| owners.contains(&node.id))
             && volumes
                 .iter()
-                .all(|volume| volume.is_some_and(|volume| volume.reaches(other.id)))
-    };
-    let others = state.nodes.values().filter(may_come);
-    others.fold(own, |common, other| {
-        common.common(&other.facts.cpu_features)
+                .all(|volume| volume.is_some_and(|volume| volume.reaches(node.id)))
     })
+}
+
+/// What the guest of a machine that starts on `node` is told of its processor: [`Vm::cpu`] and [`Vm::qemu_cpu`].
+pub fn told_of_cpu(state: &ClusterState, vm: &Vm, node: &Node) -> (CpuFeatures, Option<String>) {
+    if let Some(saved) = vm.resumed().and_then(|known| known.memory.as_ref()) {
+        return (saved.cpu.clone(), saved.qemu_cpu.clone());
+    }
+    let own = node.facts.cpu_features.clone();
+    let others = possible_owners(state, vm.id, &vm.disks);
+    let others = others.filter(|other| other.facts.cpu_vendor == node.facts.cpu_vendor);
+    if vm.pc().is_some() {
+        let by_kvm = node.facts.qemu.as_ref().is_some_and(|facts| facts.qemu.kvm);
+        return match qemu::cpu_of(vm, node, others) {
+            None if by_kvm => (own, None),
+            model => (CpuFeatures::default(), model),
+        };
+    }
+    let told = match vm.spec.cpu_model {
+        CpuModel::Host => own,
+        CpuModel::Common => others.fold(own, |common, other| {
+            common.common(&other.facts.cpu_features)
+        }),
+    };
+    (told, None)
 }
 
 /// What is left on a node.
@@ -257,7 +282,9 @@ fn constraints<'s>(
             })
         })
     };
+    let hypervisor = move |_| ("qemu", qemu::starts(node, vm).map_err(cannot_run(vm, node)));
     once_with(move || ("size", size()))
+        .chain(vm.pc().into_iter().map(hypervisor))
         .chain(once_with(move || ("volumes", volumes())))
         .chain(once_with(move || ("rules", rules())))
         .chain(once_with(move || ("room", room())))

@@ -93,6 +93,22 @@ pub enum Rejection {
         /// Lost, draining, witness, ….
         reason: String,
     },
+    /// A node's QEMU is not what a machine needs.
+    #[error("{node} cannot take {vm}: {why}")]
+    Hypervisor {
+        /// Which machine.
+        vm: VmId,
+        /// Which node.
+        node: NodeId,
+        /// What is in the way, and what to try.
+        why: String,
+    },
+    /// A machine stands still for a snapshot.
+    #[error("the memory of {vm} is being saved for a snapshot; ask again when that is taken")]
+    Saving {
+        /// Which.
+        vm: VmId,
+    },
     /// A node has no room.
     #[error("{node} has no room: it needs {needs} of {what}, {free} is free")]
     NoRoom {

@@ -106,7 +106,22 @@ impl Vm {
     /// Every file that is written under the machine's token: its disks, then its snapshots'. They are claimed together.
     pub fn written(&self) -> impl Iterator<Item = &Disk> {
         let snapshots = self.written_snapshots().flat_map(|known| &known.files);
-        self.disks.iter().chain(snapshots)
+        // Memory that it goes on with is only read, and that takes its token as well.
+        let is_older = |known: &&Snapshot| self.written_snapshots().all(|it| it.id != known.id);
+        let memory = self.resumed().filter(is_older);
+        let memory = memory.and_then(Snapshot::memory_file);
+        self.disks.iter().chain(snapshots).chain(memory)
+    }
+
+    /// The snapshot with whose memory its next start goes on.
+    pub fn resumed(&self) -> Option<&Snapshot> {
+        self.snapshot(self.resumes_from?)
+    }
+
+    /// The snapshot for which its memory is to be saved now.
+    pub fn saving(&self) -> Option<&Snapshot> {
+        let mut snapshots = self.snapshots.iter();
+        snapshots.find(|known| known.memory.is_some() && !known.taken)
     }
 
     /// The snapshots whose files its disks are read through as they were at one of them, in the order in which they are asked; the

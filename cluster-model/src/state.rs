@@ -7,9 +7,12 @@ mod disks;
 mod images;
 mod machines;
 mod moves;
+mod networks;
 mod nodes;
+mod pc;
 mod snapshots;
 mod vms;
+mod wishes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,17 +24,20 @@ pub use self::disks::{
     DEVICE_DISK, Disk, DiskSource, DiskSpec, FenceClass, Redirect, Volume, first_path, moved_file,
     own_file,
 };
-pub use self::images::{Image, ImageChange};
+pub use self::images::{Image, ImageChange, ImageKind};
 pub use self::machines::{
-    Boot, CloudInit, Desired, Firmware, Lease, NicSpec, OnEnd, OnIsolation, Ownership,
-    OwnershipCause, Remainder, Vm, VmChange, VmSpec,
+    Boot, Definition, Desired, Lease, NicSpec, OnEnd, OnIsolation, Ownership, OwnershipCause,
+    Remainder, Vm, VmChange, VmSpec,
 };
 pub use self::moves::{
     Drain, Failback, Migration, MigrationCause, MigrationOptions, MigrationState,
 };
+pub use self::networks::Network;
 pub use self::nodes::{Absence, Duty, Liveness, Node, NodeFacts};
-pub use self::snapshots::{Keeps, Snapshot, SnapshotChange};
+pub use self::pc::{Bus, CloudInit, Firmware, NicModel, Os, Pc, Qemu, QemuFacts, QemuVersion};
+pub use self::snapshots::{Keeps, SavedMemory, Snapshot, SnapshotChange};
 pub use self::vms::Vms;
+pub use self::wishes::{Pressed, Wish, Wishes};
 use crate::Reply;
 use crate::event::{Alert, Event};
 pub use crate::ids::NodeRole;
@@ -108,6 +114,9 @@ pub struct ClusterState {
     /// Images, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<Name, Image>,
+    /// Networks of machines, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub networks: BTreeMap<Name, Network>,
     /// What an operator should look at, as the leader wrote it down.
     #[serde(default)]
     pub alerts: Vec<Alert>,
@@ -217,6 +226,11 @@ impl ClusterState {
     /// The volume of that name.
     pub fn volume_named(&self, name: &Name) -> Option<&Volume> {
         self.volumes.values().find(|volume| &volume.name == name)
+    }
+
+    /// The network that network interfaces mean by that name, unless they mean a bridge.
+    pub(crate) fn network_named(&self, name: &str) -> Option<&Network> {
+        self.networks.get(&Name::new(name).ok()?)
     }
 
     /// The migration of that machine that is queued or under way.

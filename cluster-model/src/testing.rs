@@ -11,8 +11,9 @@ use crate::rejection::Rejection;
 use crate::reply::{Outcome, Reply};
 use crate::settings::Settings;
 use crate::state::{
-    Boot, ClusterState, Desired, DiskSource, DiskSpec, FenceClass, MigrationCause,
-    MigrationOptions, NodeFacts, NodeRole, OnEnd, OnIsolation, Vm, VmSpec,
+    Boot, ClusterState, Desired, DiskSource, DiskSpec, FenceClass, Firmware, MigrationCause,
+    MigrationOptions, Network, NodeFacts, NodeRole, OnEnd, OnIsolation, Pc, Qemu, QemuFacts,
+    QemuVersion, Vm, VmSpec,
 };
 use crate::trust::Sha256;
 
@@ -39,6 +40,7 @@ pub(crate) fn disk(label: &str) -> DiskSpec {
         path: format!("{label}.raw"),
         size_bytes: 1 << 20,
         source: DiskSource::Blank,
+        bus: Default::default(),
     }
 }
 
@@ -63,6 +65,43 @@ pub(crate) fn spec(memory_mib: u64) -> VmSpec {
         cpu_model: Default::default(),
         witness: None,
         tags: BTreeSet::new(),
+    }
+}
+
+/// A machine on QEMU.
+pub(crate) fn pc(change: impl FnOnce(&mut Pc)) -> VmSpec {
+    let mut pc = Box::<Pc>::default();
+    change(&mut pc);
+    VmSpec {
+        boot: Boot::Disk(pc),
+        ..spec(256)
+    }
+}
+
+/// What a node has whose QEMU is of that release, under KVM.
+pub(crate) fn qemu(major: u32) -> QemuFacts {
+    QemuFacts {
+        qemu: Qemu {
+            version: QemuVersion(major, 0),
+            kvm: true,
+        },
+        machine_types: (6..=major)
+            .rev()
+            .map(|major| format!("pc-q35-{major}.0"))
+            .collect(),
+        cpus: vec!["EPYC-v3".into(), "Nehalem-v1".into()],
+        firmwares: vec![Firmware::Bios, Firmware::Uefi],
+        tpm: true,
+        vsock: false,
+    }
+}
+
+/// A network on the bridge `br0`.
+pub(crate) fn network(vlan: Option<u16>) -> Network {
+    Network {
+        bridge: "br0".into(),
+        elsewhere: Default::default(),
+        vlan,
     }
 }
 
@@ -119,7 +158,25 @@ impl World {
         World::with_fence(nodes, memory_mib, FenceClass::GidToken)
     }
 
-    /// The same with a volume of that fence class.
+    /// A cluster with a node for each of these.
+    pub(crate) fn with_qemus(qemus: &[Option<QemuFacts>]) -> World {
+        let mut world = World::new(qemus.len() as u64, 4_096);
+        for (qemu, number) in qemus.iter().zip(1..) {
+            world.done(Command::RegisterNode {
+                node: NodeId(number),
+                incarnation: Incarnation(2),
+                replaces: Incarnation(1),
+                address: "127.0.0.1:1".into(),
+                facts: NodeFacts {
+                    qemu: qemu.clone().map(Box::new),
+                    ..facts(4_096)
+                },
+            });
+        }
+        world
+    }
+
+    /// As [`World::new`], with a volume of that fence class.
     pub(crate) fn with_fence(nodes: u64, memory_mib: u64, fence: FenceClass) -> World {
         let mut world = World {
             now_ms: 1_000_000,
@@ -282,7 +339,11 @@ impl World {
 
     /// A machine that runs on a node.
     pub(crate) fn running(&mut self, label: &str, memory_mib: u64, node: NodeId) -> VmId {
-        let vm = self.create(label, memory_mib);
+        self.running_with(label, spec(memory_mib), node)
+    }
+
+    pub(crate) fn running_with(&mut self, label: &str, spec: VmSpec, node: NodeId) -> VmId {
+        let vm = self.create_with(label, spec);
         self.start(vm, node);
         self.activate(vm);
         vm

@@ -78,6 +78,7 @@ fn cluster(nodes: u64) -> ClusterState {
         path: format!("{number}.raw"),
         size_bytes: 1 << 30,
         source: DiskSource::Blank,
+        bus: Default::default(),
     };
     let spec = |number: u64| VmSpec {
         vcpus: 2,

@@ -15,6 +15,7 @@ pub mod host;
 pub mod join;
 mod kvm;
 pub mod node;
+mod qemu;
 
 use std::path::Path;
 

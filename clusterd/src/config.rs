@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 use crate::fencing::FenceAgent;
 use crate::host::confine::{MONITOR_UIDS, UidRange};
+use crate::host::qemu::Accel;
 use crate::host::watchdog;
 
 /// What machines do when their host stops.
@@ -181,6 +182,12 @@ struct Given {
     /// machines on it fail over by themselves [none].
     #[arg(long, value_name = "DEVICE")]
     watchdog: Option<PathBuf>,
+    /// The QEMU of machines that boot from their disks [qemu-system-x86_64, in PATH].
+    #[arg(long, value_name = "PROGRAM", env = "BATON_QEMU")]
+    qemu: Option<PathBuf>,
+    /// What executes their guests [auto].
+    #[arg(long, value_name = "HOW", value_enum, env = "BATON_QEMU_ACCEL")]
+    qemu_accel: Option<Accel>,
     /// How the hosts of other nodes are switched off, by the node's name: in the file alone.
     #[arg(skip)]
     #[serde(default)]
@@ -332,6 +339,10 @@ pub struct Config {
     pub on_host_stop: OnHostStop,
     /// What resets this host when its machines might write without a lease.
     pub watchdog: Option<PathBuf>,
+    /// The QEMU of machines that boot from their disks.
+    pub qemu: PathBuf,
+    /// What executes their guests.
+    pub qemu_accel: Accel,
     /// How the hosts of other nodes are switched off, by the node's name.
     pub fence: BTreeMap<String, FenceAgent>,
 }
@@ -416,6 +427,8 @@ impl Given {
             monitor_uids: self.monitor_uids.or(file.monitor_uids),
             on_host_stop: self.on_host_stop.or(file.on_host_stop),
             watchdog: self.watchdog.or(file.watchdog),
+            qemu: self.qemu.or(file.qemu),
+            qemu_accel: self.qemu_accel.or(file.qemu_accel),
             fence: file.fence,
             bridge: if self.bridge.is_empty() {
                 file.bridge
@@ -522,6 +535,8 @@ impl Given {
             monitor_uids: self.monitor_uids.unwrap_or(MONITOR_UIDS),
             on_host_stop: self.on_host_stop.unwrap_or_default(),
             watchdog: self.watchdog,
+            qemu: self.qemu.unwrap_or_else(|| "qemu-system-x86_64".into()),
+            qemu_accel: self.qemu_accel.unwrap_or_default(),
             fence: self.fence,
             bridges: self
                 .bridge
@@ -622,6 +637,7 @@ impl Config {
             levels: LEVELS,
             // The monitor's program says it.
             cpu_features: CpuFeatures::default(),
+            qemu: None,
             migration_transport: self.migration_transport,
             // Which links count is the cluster's to say.
             link_mbit_s: 0,

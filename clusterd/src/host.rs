@@ -33,6 +33,7 @@ pub mod machine_file;
 pub mod monitors;
 pub mod networks;
 pub mod process;
+pub mod qemu;
 pub mod relays;
 pub mod volumes;
 pub mod watchdog;

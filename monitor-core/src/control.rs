@@ -26,6 +26,7 @@ use crate::gate::GateRefused;
 use crate::monitor::{
     CancelError, ExpectError, FINGERPRINT_BYTES, KeepError, KeptSnapshot, Monitor,
     MonitorRekeyError, NewDeadline, NotForUs, RunError, SendRefused, SendRequest, StopError, Turn,
+    WishError,
 };
 use crate::permit::{Offered, PermitRefused};
 
@@ -71,6 +72,7 @@ impl monitor_server::Monitor for Control {
     type WatchStream = Answers<wire::MonitorStatus>;
     type ConsoleStream = Answers<wire::ConsoleOutput>;
     type DisksStream = Answers<wire::DiskBytes>;
+    type ScreenStream = Answers<wire::DiskBytes>;
 
     async fn describe(
         &self,
@@ -181,6 +183,7 @@ impl monitor_server::Monitor for Control {
                 false => Keeps::Contents,
             },
             files: snapshot.files,
+            memory: snapshot.memory,
         });
         let snapshots: Vec<KeptSnapshot> = snapshots.collect();
         let grown = request.grown.into_iter();
@@ -273,6 +276,33 @@ impl monitor_server::Monitor for Control {
         let (send, answers) = mpsc::channel(STREAM_MAX);
         tokio::spawn(console(self.monitor.clone(), request.into_inner(), send));
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
+    }
+
+    async fn tell_wishes(
+        &self,
+        request: Request<wire::TellWishesRequest>,
+    ) -> Result<Response<wire::TellWishesReply>, Status> {
+        let (monitor, request) = (self.monitor.clone(), request.into_inner());
+        let wanted = serde_json::from_slice(&request.wishes);
+        let wanted = wanted.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let call = (Token(request.token), request.nonce);
+        finish(async move { monitor.take_wishes(call, &wanted).await }).await??;
+        Ok(Response::new(wire::TellWishesReply {}))
+    }
+
+    async fn screen(
+        &self,
+        request: Request<Streaming<wire::DiskBytes>>,
+    ) -> Result<Response<Self::ScreenStream>, Status> {
+        let bytes = request.into_inner().map(|sent| sent.map(|sent| sent.data));
+        let (viewer, answers) = proto::pipe::of_stream(bytes);
+        self.monitor
+            .show_screen(viewer)
+            .await
+            .map_err(|error| refused(&*error))?;
+        let answers = answers.take_until(self.monitor.ended().clone().cancelled_owned());
+        let answers = answers.map(|data| Ok(wire::DiskBytes { data: data? }));
+        Ok(Response::new(Box::pin(answers)))
     }
 
     async fn disks(
@@ -524,6 +554,15 @@ impl From<MonitorRekeyError> for Status {
     }
 }
 
+impl From<WishError> for Status {
+    fn from(error: WishError) -> Status {
+        match error {
+            WishError::NotForUs(error) => error.into(),
+            WishError::NotRunning(_) | WishError::Pause(_) => refused(error),
+        }
+    }
+}
+
 impl From<KeepError> for Status {
     fn from(error: KeepError) -> Status {
         match error {
@@ -531,6 +570,8 @@ impl From<KeepError> for Status {
             KeepError::Open { .. }
             | KeepError::Size { .. }
             | KeepError::Late
+            | KeepError::Saving
+            | KeepError::Growth(_)
             | KeepError::NotRunning(_) => refused(error),
             KeepError::StorageWaits => Status::aborted(error.to_string()),
         }

@@ -17,6 +17,7 @@
 
 use std::fmt;
 use std::io;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
@@ -49,12 +50,23 @@ pub enum OnLapse {
     RunUntilFenced,
 }
 
+/// Why a guest stands still behind a gate that is open. To leases and migrations it runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standstill {
+    /// Somebody has paused it.
+    Paused = 1,
+    /// Its memory is being saved.
+    Saving = 2,
+}
+
 /// The gate of one machine.
 pub struct Gate {
     guest: Arc<dyn Guest>,
     disks: Vec<Arc<dyn Disk>>,
     on_lapse: OnLapse,
     fuse: Mutex<Fuse>,
+    /// A bit for each [`Standstill`]; changed with the fuse locked.
+    standstills: AtomicU8,
     timer: Arc<TimerFd>,
 }
 
@@ -96,6 +108,7 @@ impl Gate {
             disks,
             on_lapse,
             fuse: Mutex::default(),
+            standstills: AtomicU8::new(0),
             timer: timer.clone(),
         });
         let watched = Arc::downgrade(&gate);
@@ -131,7 +144,42 @@ impl Gate {
         for disk in &self.disks {
             disk.release();
         }
-        Ok(self.guest.let_go(permit))
+        if !self.stands_still() {
+            return Ok(self.guest.let_go(permit));
+        }
+        if let Err(error) = self.guest.stand(permit, PAUSE_TIMEOUT) {
+            tracing::warn!(%error, "a guest that was stopped does not stand still");
+        }
+        Ok(clock::monotonic_ns())
+    }
+
+    /// Whether the guest is not let go when the gate is open.
+    pub fn stands_still(&self) -> bool {
+        self.standstills.load(Ordering::SeqCst) != 0
+    }
+
+    /// Has the guest stand still for that reason, or no longer. It goes on under the permit of an open gate, or with the next.
+    ///
+    /// # Errors
+    /// When a vCPU does not stop in time.
+    pub fn set_standstill(&self, why: Standstill, holds: bool) -> Result<(), PauseTimedOut> {
+        let fuse = self.lock();
+        let stood = self.stands_still();
+        match holds {
+            true => self.standstills.fetch_or(why as u8, Ordering::SeqCst),
+            false => self.standstills.fetch_and(!(why as u8), Ordering::SeqCst),
+        };
+        let lapsed = self.on_lapse == OnLapse::Freeze && fuse.is_due(clock::boottime_ns());
+        match (
+            fuse.permit().filter(|_| !lapsed),
+            stood,
+            self.stands_still(),
+        ) {
+            (Some(permit), false, true) => self.guest.stand(permit, PAUSE_TIMEOUT)?,
+            (Some(permit), true, false) => drop(self.guest.let_go(permit)),
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Shows the deadline to the timer and to the vCPUs.
@@ -191,7 +239,11 @@ impl Gate {
         let mut fuse = self.lock();
         let permit = fuse.stop();
         let stopped_ns = self.guest.pause(PAUSE_TIMEOUT)?;
-        Ok((permit, stopped_ns))
+        // For how long somebody had paused it is no part of a blackout.
+        Ok(match self.stands_still() {
+            true => (permit, clock::monotonic_ns()),
+            false => (permit, stopped_ns),
+        })
     }
 
     /// Holds the disks of a closed gate; answers whether it is. Those of an open one are the guest's.
@@ -223,7 +275,7 @@ impl Gate {
         fuse.close();
         // The disks first: a vCPU that is slow to stop writes no more.
         self.hold_disks();
-        self.guest.pause(PAUSE_TIMEOUT)
+        self.guest.freeze(PAUSE_TIMEOUT)
     }
 
     fn arm(&self, deadline_ns: u64) {

@@ -24,6 +24,22 @@ pub trait Guest: fmt::Debug + Send + Sync + 'static {
     /// When one does not stop within `timeout`.
     fn pause(&self, timeout: Duration) -> Result<u64, PauseTimedOut>;
 
+    /// [`Guest::pause`] for a machine that has no right to run any more: nothing of it need stay able to do anything.
+    ///
+    /// # Errors
+    /// When a processor does not stop within `timeout`.
+    fn freeze(&self, timeout: Duration) -> Result<u64, PauseTimedOut> {
+        self.pause(timeout)
+    }
+
+    /// The processors stand still though they may run; what the guest has asked of its devices goes on.
+    ///
+    /// # Errors
+    /// When one does not stop within `timeout`.
+    fn stand(&self, _permit: &RunPermit, timeout: Duration) -> Result<(), PauseTimedOut> {
+        self.pause(timeout).map(drop)
+    }
+
     /// CLOCK_BOOTTIME ns from which on no processor is to enter the guest; `u64::MAX`: for ever. The gate stops them at
     /// its deadline in any case. A driver that can look at the clock before each entry does, and so needs no timer to come
     /// in time; one that cannot (its hypervisor is another process) leaves it out, and freezes as late as a timer is.

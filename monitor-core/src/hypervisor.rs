@@ -15,9 +15,10 @@ use cluster_model::ids::Token;
 use migration_core::tls::rdma::Devices;
 use migration_core::{HostError, MemorySink, MemorySource, Passage};
 use nbd::Export;
-use proto::machine_file::Measure;
+use proto::machine_file::{MachineWishes, Measure};
 use serde::{Deserialize, Serialize};
 use storage_disk::disk::Ways;
+use tokio::io::DuplexStream;
 
 use crate::console::Console;
 use crate::gate::Gate;
@@ -54,7 +55,59 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     ) -> Result<Arc<dyn Disk>, HostError>;
 
     /// Tells the guest that one of its disks is larger than it was.
-    fn disk_has_grown(&self, _disk: usize) {}
+    ///
+    /// # Errors
+    /// When it does not know of it yet.
+    async fn disk_has_grown(&self, _disk: usize) -> Result<(), HostError> {
+        Ok(())
+    }
+
+    /// From now on the servers of what it reads beside its disks are reached so.
+    fn take_ways(&self, _ways: &Ways) {}
+
+    /// Has its CD drives and its balloon be as they are wanted, where it has any.
+    ///
+    /// # Errors
+    /// What is not so, and why.
+    async fn attend(&self, _wanted: &MachineWishes) -> Result<(), HostError> {
+        Ok(())
+    }
+
+    /// Asks the guest to shut down, and does not wait for it.
+    ///
+    /// # Errors
+    /// When it cannot be asked.
+    async fn press_power_button(&self) -> Result<(), HostError> {
+        Err("it has no power button".into())
+    }
+
+    /// Has the guest write out its file systems and keep them still, where it can be asked; within seconds, or not at all.
+    async fn freeze_file_systems(&self) {}
+
+    /// Sees to it that the guest goes on with its file systems, however long that takes and wherever it runs by then.
+    fn thaw_file_systems(&self) {}
+
+    /// Writes the memory and the devices of a machine that stands still into a file, on stable storage. [`Hypervisor::settled`]
+    /// follows, also where this is dropped half way.
+    ///
+    /// # Errors
+    /// When the file is of no use.
+    async fn save_memory(&self, _file: &dyn Disk) -> Result<(), HostError> {
+        Err("this monitor saves no memory".into())
+    }
+
+    /// Shows its screen to one more viewer, which speaks RFB (RFC 6143).
+    ///
+    /// # Errors
+    /// When it has none, or none now.
+    async fn show_screen(&self, _viewer: DuplexStream) -> Result<(), HostError> {
+        Err("a machine without a firmware has no screen; try: clusterctl vm console".into())
+    }
+
+    /// What was last heard from its hypervisor and from the agent in its guest.
+    fn tidings(&self) -> Tidings {
+        Tidings::default()
+    }
 
     /// Its disks, where programs have them and there is no guest.
     fn exports(&self) -> Option<Arc<[Export]>> {
@@ -138,6 +191,15 @@ pub enum MachineEvent {
     Reset,
     /// The guest or a device cannot go on, and how.
     Failed(String),
+}
+
+/// What a hypervisor and the agent in its guest say.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tidings {
+    /// The guest's IP addresses; `None`: no agent answers.
+    pub addresses: Option<Vec<std::net::IpAddr>>,
+    /// Why the machine would not be sent.
+    pub move_blocked: Option<String>,
 }
 
 /// What the machine costs its host.

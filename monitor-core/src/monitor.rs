@@ -15,15 +15,17 @@
 mod migration;
 mod snapshots;
 mod status;
+mod wishes;
 
 pub use snapshots::{KeepError, KeptSnapshot};
 pub use status::wire_phase;
+pub use wishes::WishError;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use cluster_model::ids::{MigrationId, Token};
+use cluster_model::ids::{LogIndex, MigrationId, SnapshotId, Token};
 use cluster_model::state::OnEnd;
 use futures::future::try_join_all;
 use migration_core::Serving;
@@ -36,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clock;
 use crate::console::Console;
-use crate::gate::{EarlierLife, GateRefused, Lapsed};
+use crate::gate::{EarlierLife, GateRefused, Lapsed, Standstill};
 use crate::hypervisor::{
     Disk, DiskState, DrainError, Hypervisor, MachineEvent, PauseTimedOut, RekeyError,
 };
@@ -82,6 +84,8 @@ pub struct Monitor {
     identity: Identity,
     state: Mutex<State>,
     operation: tokio::sync::Mutex<()>,
+    /// Held while wishes are carried out.
+    wishing: tokio::sync::Mutex<()>,
     changed: watch::Sender<u64>,
     ended: CancellationToken,
 }
@@ -108,6 +112,15 @@ struct State {
     ways: Option<Ways>,
     /// What the log had when it was decided which snapshots its disks keep up.
     snapshots_by: u64,
+    /// The snapshot for which its memory is being saved, and the last for which it was.
+    saving: Option<SnapshotId>,
+    saved: Option<SnapshotId>,
+    /// The last for which that was tried: once is all.
+    tried: Option<SnapshotId>,
+    /// The entry of the last wishes that it has carried out.
+    wishes_heard: LogIndex,
+    /// What it could not do of what people wanted last.
+    could_not: String,
     /// It was told to stop.
     stop_asked: bool,
     /// It stopped without its disks drained.
@@ -311,12 +324,21 @@ impl Monitor {
             taking: None,
             ways: None,
             snapshots_by: 0,
+            saving: None,
+            saved: None,
+            tried: None,
+            wishes_heard: told.wishes.since,
+            could_not: String::new(),
             stop_asked: false,
             undrained: false,
             reboots: 0,
             rebooted_at: VecDeque::new(),
             to_restart: false,
         };
+        // Its gate is closed: there is nothing that could fail to stop.
+        let _ = machine
+            .gate()
+            .set_standstill(Standstill::Paused, told.wishes.paused);
         let monitor = Arc::new(Monitor {
             nonce: draw_nonce(),
             identity: Identity::draw()?,
@@ -324,6 +346,7 @@ impl Monitor {
             told,
             state: Mutex::new(state),
             operation: tokio::sync::Mutex::default(),
+            wishing: tokio::sync::Mutex::default(),
             changed: watch::Sender::new(0),
             ended: CancellationToken::new(),
         });
@@ -473,7 +496,7 @@ impl Monitor {
         tokio::spawn(async move {
             for pause in ANNOUNCED_AFTER {
                 tokio::time::sleep(pause).await;
-                if !machine.gate().is_open() {
+                if !machine.gate().is_open() || machine.gate().stands_still() {
                     return;
                 }
                 machine.announce().await;
@@ -554,6 +577,7 @@ impl Monitor {
             return Err(NotForUs::OtherMonitor);
         }
         self.lock().ways = Some(ways.clone());
+        self.machine.take_ways(ways);
         for disk in self.machine.disks() {
             disk.take_ways(ways);
         }
@@ -612,7 +636,10 @@ impl Monitor {
             state.stop_asked = true;
             state.phase.is_running()
         };
+        self.tell();
         if runs && !force {
+            // A guest that stands still would not hear of it.
+            self.set_standstill(Standstill::Paused, false).await?;
             self.machine.power_down().await;
         }
         let _operation = self.operation.lock().await;

@@ -340,6 +340,7 @@ pub fn told(incoming: Option<(MigrationId, Ticket)>) -> Told {
             ticket,
             listen: vec!["127.0.0.1:0".parse().unwrap()],
         }),
+        wishes: Default::default(),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use cluster_model::ids::{MigrationId, Token, VmId};
-use cluster_model::state::OnEnd;
+use cluster_model::state::{OnEnd, Wishes};
 use migration_core::Ticket;
 
 /// What a monitor is told to be.
@@ -17,6 +17,8 @@ pub struct Told {
     pub token: Token,
     /// What follows when its guest resets itself.
     pub on_reboot: OnEnd,
+    /// What is wanted of it as it begins.
+    pub wishes: Wishes,
     /// Set on a migration's destination.
     pub incoming: Option<Incoming>,
 }

@@ -35,6 +35,7 @@ pub mod guests;
 pub mod instant;
 pub mod machine_file;
 pub mod pages;
+mod pc;
 pub mod pipe;
 pub mod testing;
 pub mod tls;

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 use cluster_model::cpu::CpuFeatures;
 use cluster_model::ids::{MigrationId, NodeId, SnapshotId, Token, VmId};
-use cluster_model::state::{Boot, Keeps, OnEnd, OnIsolation};
+use cluster_model::state::{Boot, Bus, Keeps, NicModel, OnEnd, OnIsolation, Wishes};
 use serde::{Deserialize, Serialize};
 
 /// The version that is written of most machines, and the newest that is read.
@@ -27,6 +27,10 @@ pub const VERSION_WITH_SNAPSHOTS: u32 = 2;
 
 /// Of a machine whose disks are served in place of its guest: a monitor that knew nothing of that would run the guest.
 pub const VERSION_OF_EXPORTS: u32 = 3;
+
+/// Of a machine on QEMU, in a VLAN, or paused: a monitor that knew nothing of that would give it other hardware, another network,
+/// or let it run.
+pub const VERSION_OF_PCS: u32 = 4;
 
 /// The file's contents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +92,45 @@ pub struct MachineFile {
     /// How it is confined.
     #[serde(default)]
     pub confinement: Confinement,
+    /// What is wanted of it as it begins; what is done once counts as done.
+    #[serde(default)]
+    pub wishes: MachineWishes,
+    /// How a machine that boots from its disk runs here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub qemu: Option<MachineQemu>,
+}
+
+/// What is wanted of a machine while it runs: in its file at first, and by `TellWishes` from then on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MachineWishes {
+    /// As the log has them.
+    pub wishes: Wishes,
+    /// What is in its CD drives.
+    pub cdroms: Vec<MachineImage>,
+}
+
+/// A machine's QEMU on its node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MachineQemu {
+    /// The program: a path, or a name in PATH.
+    pub program: PathBuf,
+    /// Whether the processor is the host's, and not emulated.
+    pub kvm: bool,
+    /// The processor model; `None`: all that there is.
+    pub cpu: Option<String>,
+    /// Its firmware, where that is not the host's.
+    pub firmware: Option<MachineImage>,
+    /// The memory that it goes on with, in place of a boot.
+    pub memory: Option<MachineImage>,
+}
+
+/// A file that a machine only reads.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MachineImage {
+    /// Where it is.
+    pub file: MachineDisk,
+    /// The token that it is under.
+    pub token: Token,
 }
 
 /// What a monitor gives up before its guest's first instruction. What takes no privilege it gives up in any case.
@@ -176,6 +219,12 @@ pub struct MachineDisk {
     /// Snapshots of it that it keeps up.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub snapshots: Vec<MachineSnapshot>,
+    /// How the guest reaches it.
+    #[serde(default)]
+    pub bus: Bus,
+    /// Where on that bus; `None`: by its place among the disks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slot: Option<u8>,
 }
 
 /// A snapshot of a disk: its file is on the disk's volume.
@@ -218,6 +267,15 @@ pub struct MachineNic {
     /// Whether its guest can be asked to announce itself: told once every monitor that it may move to knows how.
     #[serde(default, skip_serializing_if = "is_false")]
     pub guest_announces: bool,
+    /// The VLAN of the bridge that the tap is in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vlan: Option<u16>,
+    /// What it is to the guest.
+    #[serde(default)]
+    pub model: NicModel,
+    /// Where the guest has it; `None`: by its place among the interfaces.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slot: Option<u8>,
 }
 
 fn is_false(flag: &bool) -> bool {
@@ -261,7 +319,7 @@ pub enum ReadMachineFileError {
     Malformed(#[from] serde_json::Error),
     /// Another version wrote it.
     #[error(
-        "of version {found}, and this monitor reads versions up to {VERSION_OF_EXPORTS}: let `clusterd` and its monitors be of one release"
+        "of version {found}, and this monitor reads versions up to {VERSION_OF_PCS}: let `clusterd` and its monitors be of one release"
     )]
     Version {
         /// The version that it says.
@@ -281,7 +339,7 @@ impl MachineFile {
             version: u32,
         }
         let Versioned { version } = serde_json::from_slice(text)?;
-        if !(VERSION..=VERSION_OF_EXPORTS).contains(&version) {
+        if !(VERSION..=VERSION_OF_PCS).contains(&version) {
             return Err(ReadMachineFileError::Version { found: version });
         }
         Ok(serde_json::from_slice(text)?)
@@ -349,7 +407,7 @@ mod tests {
 
     #[test]
     fn another_version_is_refused_by_its_number_whatever_else_the_file_says() {
-        for found in [0, 4, 77] {
+        for found in [0, 5, 77] {
             let refused = read(&json!({"version": found, "machine": "of another kind"}));
             let error = refused.unwrap_err();
             assert!(matches!(error, ReadMachineFileError::Version { found: it } if it == found));

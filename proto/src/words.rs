@@ -3,8 +3,9 @@
 use std::fmt;
 
 use crate::admin::{
-    CpuModel, DrainState, FileState, FindingState, Firmware, HotGuest, JoinTokenState, LeaseState,
-    MigrationState, NodeState, OnEnd, OnIsolation, RuleKind, Transport, VmState, VolumeState,
+    Bus, CpuModel, DrainState, FileState, FindingState, Firmware, HotGuest, ImageKind,
+    JoinTokenState, LeaseState, MigrationState, NicModel, NodeState, OnEnd, OnIsolation, Os,
+    RuleKind, Transport, VmState, VolumeState,
 };
 
 /// Writes an enum's words, and the module by which messages carry them in JSON.
@@ -125,6 +126,28 @@ words! {
     firmware: Firmware {
         Bios = "bios",
         Uefi = "uefi",
+        UefiSecure = "uefi-secure",
+    }
+    os: Os {
+        Linux = "linux",
+        Windows11 = "windows-11",
+        Windows2025 = "windows-2025",
+        Other = "other",
+    }
+    bus: Bus {
+        Virtio = "virtio",
+        Scsi = "scsi",
+        Sata = "sata",
+        Nvram = "nvram",
+    }
+    nic_model: NicModel {
+        Virtio = "virtio",
+        E1000e = "e1000e",
+    }
+    image_kind: ImageKind {
+        Disk = "disk",
+        Iso = "iso",
+        Firmware = "firmware",
     }
     vm_state: VmState {
         Unknown = "unknown",
@@ -140,6 +163,7 @@ words! {
         Lost = "lost",
         Failed = "failed",
         Exported = "exported",
+        Paused = "paused",
     }
     volume_state: VolumeState {
         Unknown = "unknown",

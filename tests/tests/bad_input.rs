@@ -50,7 +50,7 @@ async fn flags_and_files_that_cannot_be_are_refused_at_once() -> anyhow::Result<
             &["VOLUME:SIZE", "vol-a:40GiB"],
         ),
         (&["vm", "create", "x", "--cpu", "-1"], &["--help"]),
-        (&["-o", "yaml", "status"], &["yaml", "json"]),
+        (&["-o", "toml", "status"], &["toml", "json"]),
         (&["--timeout", "0", "status"], &["--timeout", "1s to 1d"]),
         (
             &["--server", "nowhere", "status"],

@@ -5,12 +5,12 @@ use storage_disk::disk::OpenError;
 
 use crate::boot::BootError;
 use crate::child::StartError;
-use crate::child::qmp::QmpError;
 use crate::devices::selfcheck::witness::WitnessError;
 use crate::devices::virtio::net::tap::TapError;
 use crate::kvm::error::KvmError;
 use crate::machine::AssembleError;
 use crate::run_log::RunLogError;
+use crate::spec::SpecError;
 
 /// Why a machine could not be built from its file.
 #[derive(Debug, thiserror::Error)]
@@ -45,9 +45,12 @@ pub enum BuildError {
     /// There is no QEMU.
     #[error(transparent)]
     Qemu(#[from] StartError),
-    /// QEMU does not do as it is told.
+    /// QEMU does not become the machine.
+    #[error("{0}")]
+    Pc(migration_core::HostError),
+    /// An image is not named as one can be.
     #[error(transparent)]
-    Qmp(#[from] QmpError),
+    Image(#[from] SpecError),
     /// A tap cannot be had.
     #[error(transparent)]
     Tap(#[from] TapError),

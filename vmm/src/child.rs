@@ -1,297 +1,280 @@
-//! The process of a QEMU: how it is started before this one gives up its rights, and how it is stopped when it does not listen.
+//! A machine's QEMU, and its swtpm: started while this process has its rights, and let go when it has given them up.
+//!
+//! ```text
+//!  started ─► confines itself ─► says how far ─► waits ···· firmware and NVRAM are read from the volumes ···► executes its program
+//! ```
+//! They inherit connections and files in memory, and open nothing else of the machine's.
 
 mod arguments;
+pub mod installed;
+mod process;
 pub mod qmp;
 mod seed;
 
 use std::ffi::CStr;
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
-use std::process::{Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::path::{Path, PathBuf};
 
-use cluster_model::state::{Boot, CloudInit, Firmware};
-use nix::errno::Errno;
+use cluster_model::state::{Bus, Firmware, Pc};
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
-use nix::sys::signal::{Signal, kill};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use nix::unistd::Pid;
+use proto::machine_file::MachineQemu;
 
-pub use self::arguments::alike;
-use self::arguments::{Inherited, UEFI, arguments, identity};
+pub use self::arguments::cpu_model;
+use self::arguments::{Inherited, Line};
+pub use self::installed::Flash;
+use self::installed::{NotInstalled, VSOCK};
+pub use self::process::Process;
+use crate::confine::child::{Launch, Waiting};
 use crate::devices::virtio::net::tap::PluggedTap;
 use crate::spec::ValidatedSpec;
 
-const PROGRAM: &str = "qemu-system-x86_64";
-/// What UEFI remembers fits into half a MiB.
-const VARIABLES_BYTES_MAX: u64 = 16 << 20;
-/// How often it is looked whether it has stopped.
-const LOOK: Duration = Duration::from_micros(200);
+/// Where swtpm has its state, in its own root: a folder that AppArmor's profile for it allows.
+const TPM_STATE: &str = "/tmp/tpm";
 
 /// Why there is no QEMU.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// It cannot be run.
-    #[error(
-        "{PROGRAM} cannot be started: {0}; a machine that boots from its disk takes QEMU on its node: apt-get install qemu-system-x86"
-    )]
-    Run(#[source] io::Error),
-    /// There is no UEFI.
-    #[error("UEFI takes {file}, which cannot be read: {source}; apt-get install ovmf")]
-    Uefi {
-        /// Which file.
-        file: &'static str,
-        /// Why not.
-        source: io::Error,
-    },
-    /// No descriptors are left.
-    #[error("QEMU cannot be given its connections: {0}")]
-    Descriptors(#[from] io::Error),
+    /// The host lacks something.
+    #[error(transparent)]
+    NotInstalled(#[from] NotInstalled),
+    /// The host has no processes or descriptors left.
+    #[error("QEMU cannot be started: {0}")]
+    Host(#[from] io::Error),
+    /// It was written by an older `clusterd`.
+    #[error("the machine file names no QEMU: let `clusterd` and its monitors be of one release")]
+    NotNamed,
 }
 
-/// A QEMU that was started; it is killed when this is dropped, and when this process ends.
-#[derive(Debug)]
-pub struct Process {
-    pid: Pid,
-    state: Mutex<State>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    Runs,
-    /// The kernel keeps it still.
-    Frozen,
-    /// It is gone, and its number may be another's by now.
-    Ended,
-}
-
-/// Our ends of its connections.
+/// A QEMU that waits to be let go, and our ends of its connections.
 #[derive(Debug)]
 pub struct Started {
     /// It.
     pub process: Process,
+    /// Where it is let go, and says what goes wrong.
+    pub waiting: Waiting,
+    /// All that its guest can tell of how it was started: a machine goes on only where that is the same.
+    pub hardware: Vec<String>,
     /// Its monitor.
     pub qmp: UnixStream,
     /// Its serial port.
     pub serial: UnixStream,
-    /// Where it asks for each disk.
-    pub disks: Vec<UnixStream>,
+    /// The port of its guest's agent.
+    pub agent: UnixStream,
+    /// Where it asks for each disk, by the disk's number.
+    pub disks: Vec<(usize, UnixStream)>,
+    /// And for each CD.
+    pub cdroms: Vec<UnixStream>,
+    /// And for the variables of UEFI.
+    pub variables: Option<UnixStream>,
+    /// Where it will find the firmware's code.
+    pub code: File,
+    /// The host's UEFI, where the machine has no other.
+    pub flash: Option<Flash>,
+    /// Its TPM.
+    pub tpm: Option<StartedTpm>,
     /// Its network interfaces, which it has too.
     pub taps: Vec<PluggedTap>,
-    /// The kernel's count of its memory.
-    pub memory_counts: Option<File>,
 }
 
-/// What is kept open for QEMU until it has it.
+/// A swtpm that waits to be let go.
+#[derive(Debug)]
+pub struct StartedTpm {
+    /// Where it is let go, and says what goes wrong.
+    pub waiting: Waiting,
+    /// All that it remembers.
+    pub state: File,
+    /// Its control channel.
+    pub swtpm: UnixStream,
+    /// What QEMU takes for that.
+    pub qemu: UnixStream,
+}
+
+/// What is kept open for the next child until it has it.
 #[derive(Default)]
 struct Lent(Vec<OwnedFd>);
 
 impl Lent {
-    fn lend(&mut self, end: OwnedFd) -> io::Result<RawFd> {
-        fcntl(&end, FcntlArg::F_SETFD(FdFlag::empty()))?;
-        let number = end.as_raw_fd();
-        self.0.push(end);
+    fn lend(&mut self, file: impl AsFd) -> io::Result<RawFd> {
+        let copy = file.as_fd().try_clone_to_owned()?;
+        fcntl(&copy, FcntlArg::F_SETFD(FdFlag::empty()))?;
+        let number = copy.as_raw_fd();
+        self.0.push(copy);
         Ok(number)
     }
 
     /// A connection: our end, and the number of the other.
     fn pair(&mut self) -> io::Result<(UnixStream, RawFd)> {
         let (near, far) = UnixStream::pair()?;
-        Ok((near, self.lend(far.into())?))
+        Ok((near, self.lend(far)?))
     }
 }
 
-/// Starts QEMU for a machine that boots from its disk, while this process has its rights.
+/// Starts QEMU for a machine that boots from its disk. `folder` is the monitor's own.
 ///
 /// # Errors
 /// See [`StartError`].
 pub fn prepare(
     spec: &ValidatedSpec,
+    folder: &Path,
     taps: &mut Vec<PluggedTap>,
 ) -> Result<Option<Started>, StartError> {
-    match spec.file().boot {
-        Boot::Disk {
-            firmware,
-            ref cloud_init,
-        } if !spec.file().exported => {
-            start(spec, (firmware, cloud_init.as_ref()), std::mem::take(taps)).map(Some)
-        }
-        _ => Ok(None),
-    }
-}
-
-fn start(
-    spec: &ValidatedSpec,
-    (firmware, cloud_init): (Firmware, Option<&CloudInit>),
-    taps: Vec<PluggedTap>,
-) -> Result<Started, StartError> {
-    let mut lent = Lent::default();
-    let (qmp, far_qmp) = lent.pair()?;
-    let (serial, far_serial) = lent.pair()?;
-    let mut inherited = Inherited {
-        qmp: far_qmp,
-        serial: far_serial,
-        ..Inherited::default()
+    let file = spec.file();
+    let Some(pc) = file.boot.pc().filter(|_| !file.exported) else {
+        return Ok(None);
     };
-    let mut disks = Vec::new();
-    for _ in spec.disks() {
-        let (near, far) = lent.pair()?;
-        disks.push(near);
-        inherited.disks.push(far);
+    let qemu = file.qemu.as_ref().ok_or(StartError::NotNamed)?;
+    Starter {
+        spec,
+        pc,
+        qemu,
+        folder,
     }
-    for tap in &taps {
-        let copy = tap.file().as_fd().try_clone_to_owned()?;
-        inherited.taps.push(lent.lend(copy)?);
-    }
-    if firmware == Firmware::Uefi {
-        inherited.variables = Some(lent.lend(variables()?)?);
-    }
-    if let Some(told) = cloud_init {
-        let disk = seed::disk(told, &identity(spec), &spec.file().vm_name)?;
-        inherited.seed = Some(lent.lend(in_memory(c"cloud-init", &disk)?)?);
-    }
-    let user = spec.file().confinement.uid;
-    let child = confined(user)
-        .arg(PROGRAM)
-        .args(arguments(spec, firmware, &inherited))
-        .stdin(Stdio::null())
-        .spawn()
-        .map_err(StartError::Run)?;
-    drop(lent);
-    let pid = child.id();
-    Ok(Started {
-        process: Process {
-            pid: Pid::from_raw(i32::try_from(pid).unwrap_or(i32::MAX)),
-            state: Mutex::new(State::Runs),
-        },
-        qmp,
-        serial,
-        disks,
-        taps,
-        memory_counts: memory_counts().ok(),
-    })
+    .start(std::mem::take(taps))
+    .map(Some)
 }
 
-/// The kernel's count of the only child's memory. Its number in the host's /proc is not the one that it has here.
-fn memory_counts() -> io::Result<File> {
-    let children = std::fs::read_to_string("/proc/thread-self/children")?;
-    File::open(format!("/proc/{}/statm", children.trim()))
+struct Starter<'s> {
+    spec: &'s ValidatedSpec,
+    pc: &'s Pc,
+    qemu: &'s MachineQemu,
+    folder: &'s Path,
 }
 
-/// The variables of a new machine, in memory: they are gone with it.
-fn variables() -> Result<OwnedFd, StartError> {
-    let open = |file| File::open(file).map_err(|source| StartError::Uefi { file, source });
-    let [code, fresh] = UEFI;
-    // QEMU opens it by itself; that it can is known before.
-    open(code)?;
-    let mut content = Vec::new();
-    open(fresh)?
-        .take(VARIABLES_BYTES_MAX)
-        .read_to_end(&mut content)?;
-    Ok(in_memory(c"variables", &content)?)
-}
-
-/// A file of that content that is gone with its descriptors.
-fn in_memory(name: &CStr, content: &[u8]) -> io::Result<OwnedFd> {
-    let mut file = File::from(memfd_create(name, MFdFlags::MFD_CLOEXEC)?);
-    file.write_all(content)?;
-    file.seek(SeekFrom::Start(0))?;
-    Ok(file.into())
-}
-
-/// What comes before QEMU's own name: it dies with this process, gains nothing by executing a file, and has no network but the
-/// descriptors that it inherits.
-fn confined(user: Option<u32>) -> Command {
-    let privileged = nix::unistd::geteuid().is_root();
-    let mut command = match privileged {
-        true => {
-            let mut command = Command::new("unshare");
-            command.args(["--net", "--ipc", "--uts", "--", "setpriv"]);
-            command
-        }
-        false => Command::new("setpriv"),
-    };
-    command.args(["--pdeathsig", "KILL", "--no-new-privs"]);
-    if privileged && let Some(user) = user {
-        let user = user.to_string();
-        command.args(["--reuid", &user, "--regid", &user]);
-        command.args(["--inh-caps=-all", "--bounding-set=-all"]);
-        // Who may use KVM is said by its group.
-        match std::fs::metadata("/dev/kvm") {
-            Ok(kvm) if kvm.mode() & 0o060 == 0o060 && kvm.gid() != 0 => {
-                command.args(["--groups", &kvm.gid().to_string()]);
-            }
-            _ => drop(command.arg("--clear-groups")),
-        }
-    }
-    command.arg("--");
-    command
-}
-
-impl Process {
-    /// Its number.
-    pub fn id(&self) -> u32 {
-        self.pid.as_raw().unsigned_abs()
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Has the kernel stop every thread of it, and waits until they stand.
-    ///
-    /// # Errors
-    /// When they do not within `timeout`.
-    pub fn freeze(&self, timeout: Duration) -> io::Result<()> {
-        let mut state = self.state();
-        if *state != State::Runs {
-            return Ok(());
-        }
-        let deadline = Instant::now() + timeout;
-        kill(self.pid, Signal::SIGSTOP)?;
-        let flags = WaitPidFlag::WUNTRACED | WaitPidFlag::WNOHANG;
-        *state = loop {
-            match waitpid(self.pid, Some(flags)) {
-                Ok(WaitStatus::Stopped(..)) => break State::Frozen,
-                Ok(WaitStatus::Exited(..) | WaitStatus::Signaled(..)) | Err(Errno::ECHILD) => {
-                    break State::Ended;
-                }
-                Ok(_) | Err(Errno::EINTR) => {}
-                Err(error) => return Err(error.into()),
-            }
-            if Instant::now() > deadline {
-                return Err(io::ErrorKind::TimedOut.into());
-            }
-            std::thread::sleep(LOOK);
+impl Starter<'_> {
+    fn start(&self, taps: Vec<PluggedTap>) -> Result<Started, StartError> {
+        let (file, pc) = (self.spec.file(), self.pc);
+        let program = installed::qemu(&self.qemu.program)?;
+        let is_uefi = pc.firmware != Firmware::Bios;
+        let flash = (is_uefi && self.qemu.firmware.is_none())
+            .then(|| installed::uefi(pc.firmware))
+            .transpose()?;
+        // Before anything is lent to QEMU: swtpm would inherit it too.
+        let (tpm, far_tpm) = pc.tpm.then(|| self.start_tpm()).transpose()?.unzip();
+        let mut lent = Lent::default();
+        let (qmp, serial, agent) = (lent.pair()?, lent.pair()?, lent.pair()?);
+        let (variables, far_variables) = is_uefi.then(|| lent.pair()).transpose()?.unzip();
+        let seen = (0..file.disks.len()).filter(|number| file.disks[*number].bus != Bus::Nvram);
+        let (disks, far_disks): (Vec<_>, _) = seen
+            .clone()
+            .map(|_| lent.pair())
+            .collect::<io::Result<_>>()?;
+        let (cdroms, far_cdroms) = file
+            .wishes
+            .cdroms
+            .iter()
+            .map(|_| lent.pair())
+            .collect::<io::Result<_>>()?;
+        let code = self.in_memory(c"firmware", &[])?;
+        let vsock = pc
+            .vsock
+            .then(|| File::options().read(true).write(true).open(VSOCK))
+            .transpose();
+        let vsock = vsock.map_err(|_| NotInstalled::Vsock)?;
+        let inherited = Inherited {
+            qmp: qmp.1,
+            serial: serial.1,
+            agent: agent.1,
+            code: lent.lend(&code)?,
+            variables: far_variables,
+            disks: far_disks,
+            cdroms: far_cdroms,
+            taps: taps
+                .iter()
+                .map(|tap| lent.lend(tap.file()))
+                .collect::<Result<_, _>>()?,
+            seed: self.seed()?.map(|seed| lent.lend(seed)).transpose()?,
+            tpm: far_tpm.map(|far| lent.lend(far)).transpose()?,
+            vsock: vsock.map(|device| lent.lend(device)).transpose()?,
         };
-        Ok(())
+        let Line {
+            arguments,
+            hardware,
+        } = Line::of(file, pc, self.qemu, &inherited);
+        let (pid, waiting) = Launch {
+            kvm: self.qemu.kvm,
+            ..self.launch(program, arguments)
+        }
+        .spawn("qemu")?;
+        Ok(Started {
+            process: Process::youngest(pid),
+            waiting,
+            hardware,
+            qmp: qmp.0,
+            serial: serial.0,
+            agent: agent.0,
+            disks: seen.zip(disks).collect(),
+            cdroms,
+            variables,
+            code,
+            flash,
+            tpm,
+            taps,
+        })
     }
 
-    /// Lets it go on where it stood; also after a freeze that it was too late for, and which has come about since.
-    ///
-    /// # Errors
-    /// What the kernel says.
-    pub fn thaw(&self) -> io::Result<()> {
-        let mut state = self.state();
-        if *state != State::Ended {
-            kill(self.pid, Signal::SIGCONT)?;
-            *state = State::Runs;
-        }
-        Ok(())
+    /// Answers QEMU's end of its control channel too.
+    fn start_tpm(&self) -> Result<(StartedTpm, UnixStream), StartError> {
+        let mut lent = Lent::default();
+        let nameless = self.in_memory(c"tpm", &[])?;
+        let ((swtpm, far), link) = (lent.pair()?, lent.lend(&nameless)?);
+        let line = format!("socket --tpm2 --ctrl type=unixio,clientfd={far} --tpmstate");
+        let arguments = line.split(' ').map(str::to_owned).collect();
+        let launch = Launch {
+            written: Some(TPM_STATE.into()),
+            ..self.launch(installed::swtpm()?, arguments)
+        };
+        let (_, mut waiting) = launch.spawn("swtpm")?;
+        // Newer ones follow no link to their state: it has a name wherever they have a root to keep it in.
+        let named =
+            process::of_youngest(&format!("root{TPM_STATE}")).filter(|_| waiting.has_root());
+        let (state, path) =
+            match named.map(|path| File::options().read(true).write(true).open(path)) {
+                Some(Ok(named)) => (named, TPM_STATE.to_owned()),
+                _ => (nameless, format!("/proc/self/fd/{link}")),
+            };
+        waiting.last_argument = format!("backend-uri=file://{path}");
+        let (qemu, far) = UnixStream::pair()?;
+        Ok((
+            StartedTpm {
+                waiting,
+                state,
+                swtpm,
+                qemu,
+            },
+            far,
+        ))
     }
-}
 
-impl Drop for Process {
-    fn drop(&mut self) {
-        if *self.state() != State::Ended {
-            // It may have ended by itself; nobody else has its number before it was waited for.
-            let _ = kill(self.pid, Signal::SIGKILL);
-            let _ = waitpid(self.pid, None);
+    fn launch(&self, program: PathBuf, arguments: Vec<String>) -> Launch {
+        Launch {
+            program,
+            arguments,
+            kvm: false,
+            written: None,
+            uid: self.spec.file().confinement.uid,
+            folder: self.folder.to_owned(),
         }
+    }
+
+    /// The disk that cloud-init looks for.
+    fn seed(&self) -> io::Result<Option<File>> {
+        let (file, Some(told)) = (self.spec.file(), &self.pc.cloud_init) else {
+            return Ok(None);
+        };
+        let disk = seed::disk(told, &arguments::identity(file), &file.vm_name)?;
+        self.in_memory(c"cloud-init", &disk).map(Some)
+    }
+
+    /// A file of the machine's user that is gone with its descriptors.
+    fn in_memory(&self, name: &CStr, content: &[u8]) -> io::Result<File> {
+        let mut file = File::from(memfd_create(name, MFdFlags::MFD_CLOEXEC)?);
+        file.write_all(content)?;
+        let user = self.spec.file().confinement.uid;
+        std::os::unix::fs::fchown(&file, user, user)?;
+        Ok(file)
     }
 }

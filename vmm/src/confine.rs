@@ -12,6 +12,7 @@
 //! the host refuses is told as a [`Measure`] that does not hold.
 
 mod cards;
+pub mod child;
 mod files;
 mod privileges;
 mod root;
@@ -89,18 +90,7 @@ pub fn enter(
     } else {
         not_root("mounts")
     });
-    match asked.uid {
-        Some(uid) => {
-            privileges::become_user(uid).map_err(|source| ConfineError::User { uid, source })?;
-            measures.push(holds("uid", format!("runs as {uid}, alone")));
-        }
-        None if privileged => measures.push(Measure {
-            name: "uid".into(),
-            applied: false,
-            detail: "no user of its own was given to it".into(),
-        }),
-        None => measures.push(not_root("uid")),
-    }
+    measures.push(become_user(asked.uid)?);
     privileges::drop_all().map_err(ConfineError::Capabilities)?;
     measures.push(holds("capabilities", "none, and none to be had"));
     measures.push(measure(
@@ -121,16 +111,24 @@ pub fn enter(
             detail: "the host's, as any process has it".into(),
         },
     });
-    if child.is_some() {
-        measures.push(holds(
-            "hypervisor",
-            "QEMU, under a filter of its own; as root with no network but what it was given",
-        ));
-    }
+
     measures.push(measure(SECCOMP, filtered, |()| {
         "a filter for each kind of thread".into()
     }));
     Ok(measures)
+}
+
+fn become_user(uid: Option<u32>) -> Result<Measure, ConfineError> {
+    Ok(match uid {
+        Some(uid) => {
+            privileges::become_user(uid).map_err(|source| ConfineError::User { uid, source })?;
+            holds("uid", format!("runs as {uid}, alone"))
+        }
+        None if nix::unistd::geteuid().is_root() => {
+            Measure::missing("uid", "no user of its own was given to it")
+        }
+        None => not_root("uid"),
+    })
 }
 
 /// The first thread that kept the rights of its process, and why.

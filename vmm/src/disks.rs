@@ -6,26 +6,26 @@ use cluster_model::ids::Token;
 use migration_core::HostError;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::watched::WatchedDisk;
-use storage_disk::disk::{Disk, LocalDisk, LocalFile, Ways, open_disk};
+use storage_disk::disk::{Disk, DiskSpec, LocalDisk, LocalFile, Ways, open_disk};
 use storage_disk::snapshot::Kept;
 use storage_disk::volume::VolumeUrl;
 
 use crate::build_error::BuildError;
 use crate::handed::Handed;
-use crate::spec::ValidatedSpec;
+use crate::spec::{MachineImage, ValidatedSpec};
 
-/// Opens the files of snapshots that are taken while the machine runs.
-#[derive(Debug)]
-pub struct SnapshotFiles {
+/// Opens files beside the disks: those of snapshots that are taken while the machine runs, and images.
+#[derive(Clone, Debug)]
+pub struct OtherFiles {
     spec: ValidatedSpec,
     /// Files that came after it had given up opening any.
     handed: Handed,
 }
 
-impl SnapshotFiles {
+impl OtherFiles {
     /// Of the machine of that file.
-    pub fn new(spec: ValidatedSpec, handed: Handed) -> SnapshotFiles {
-        SnapshotFiles { spec, handed }
+    pub fn new(spec: ValidatedSpec, handed: Handed) -> OtherFiles {
+        OtherFiles { spec, handed }
     }
 
     /// Opens one on the volume of a disk.
@@ -42,15 +42,27 @@ impl SnapshotFiles {
         let known = self.spec.disks().get(disk).ok_or("there is no such disk")?;
         let mut open = known.snapshot(path.parse()?, token);
         open.arrives = false;
-        if !matches!(open.volume, VolumeUrl::Nfs(_)) {
-            let file = self.handed.take(path);
-            let file = file.ok_or("it was not handed over before")?;
-            return Ok(Arc::new(LocalDisk::from_file(file, &open)));
-        }
         if let Some(ways) = ways {
             open.relay = ways.get(&open.volume).cloned();
         }
-        Ok(open_disk(&open, &dialer(&self.spec)).await?)
+        self.open_as(&open).await
+    }
+
+    /// Opens a file that is only read.
+    ///
+    /// # Errors
+    /// When it cannot be had.
+    pub async fn open_image(&self, image: &MachineImage) -> Result<Arc<dyn Disk>, HostError> {
+        self.open_as(&self.spec.image(image)?).await
+    }
+
+    async fn open_as(&self, open: &DiskSpec) -> Result<Arc<dyn Disk>, HostError> {
+        if matches!(open.volume, VolumeUrl::Nfs(_)) {
+            return Ok(open_disk(open, &dialer(&self.spec)).await?);
+        }
+        let file = self.handed.take(open.path.as_str());
+        let file = file.ok_or("it was not handed over before")?;
+        Ok(Arc::new(LocalDisk::from_file(file, open)))
     }
 }
 

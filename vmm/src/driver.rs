@@ -113,10 +113,11 @@ impl Hypervisor for KvmDriver {
         self.platform.snapshots.open(disk, path, token, ways).await
     }
 
-    fn disk_has_grown(&self, disk: usize) {
+    async fn disk_has_grown(&self, disk: usize) -> Result<(), HostError> {
         if let Some(block) = self.platform.blocks.get(disk) {
             block.has_grown();
         }
+        Ok(())
     }
 
     fn console(&self) -> &Arc<Console> {

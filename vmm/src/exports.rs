@@ -25,7 +25,7 @@ use crate::build_error::BuildError;
 use crate::clock;
 use crate::confine::{self, ThreadKind, narrow};
 use crate::console::Console;
-use crate::disks::{SnapshotFiles, open_disks};
+use crate::disks::{OtherFiles, open_disks};
 use crate::driver::usage;
 use crate::gate::{Gate, OnLapse};
 use crate::handles::Handles;
@@ -63,7 +63,7 @@ struct ExportDriver {
     asking: Arc<Asking>,
     disks: Vec<Arc<WatchedDisk>>,
     exports: Arc<[Export]>,
-    snapshots: SnapshotFiles,
+    snapshots: OtherFiles,
     console: Arc<Console>,
     memory_counts: Option<File>,
     measures: Vec<Measure>,
@@ -83,7 +83,7 @@ pub async fn start(
     let happenings = Happenings::default();
     let disks = open_disks(spec, handles.local_disks, handles.local_snapshots).await?;
     let asking = Arc::<Asking>::default();
-    let exports = served::exports(&disks, &asking);
+    let exports = served::exports(&disks, &asking, None);
     let held = disks.iter().map(|disk| disk.clone() as Arc<dyn Disk>);
     let gate = Gate::new(
         Arc::new(Programs(asking.clone())),
@@ -96,7 +96,7 @@ pub async fn start(
         asking,
         disks,
         exports,
-        snapshots: SnapshotFiles::new(spec.clone(), handles.handed),
+        snapshots: OtherFiles::new(spec.clone(), handles.handed),
         console: Arc::default(),
         memory_counts: handles.memory_counts,
         measures,

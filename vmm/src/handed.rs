@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -63,7 +63,8 @@ impl Handed {
         Ok(())
     }
 
-    fn add(&self, file: (String, LocalFile)) {
+    /// Keeps a file until somebody speaks of it.
+    pub fn add(&self, file: (String, LocalFile)) {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.retain(|(name, _)| *name != file.0);
         waiting.truncate(WAITING_MAX - 1);
@@ -78,13 +79,16 @@ impl Handed {
     }
 }
 
-async fn take(connection: &UnixStream) -> io::Result<(String, LocalFile)> {
-    let mut name = [0; NAME_BYTES_MAX];
-    let (length, file) = connection
+/// Reads into `bytes`; answers how many came, and the descriptor that came beside them.
+pub(crate) async fn receive(
+    connection: &UnixStream,
+    bytes: &mut [u8],
+) -> io::Result<(usize, Option<OwnedFd>)> {
+    connection
         .async_io(Interest::READABLE, || {
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
             let mut beside = RecvAncillaryBuffer::new(&mut space);
-            let mut parts = [IoSliceMut::new(&mut name)];
+            let mut parts = [IoSliceMut::new(bytes)];
             let flags = RecvFlags::CMSG_CLOEXEC;
             let received = recvmsg(connection.as_fd(), &mut parts, &mut beside, flags)?;
             if received.flags.contains(ReturnFlags::CTRUNC) {
@@ -96,7 +100,12 @@ async fn take(connection: &UnixStream) -> io::Result<(String, LocalFile)> {
             });
             Ok((received.bytes, file))
         })
-        .await?;
+        .await
+}
+
+async fn take(connection: &UnixStream) -> io::Result<(String, LocalFile)> {
+    let mut name = [0; NAME_BYTES_MAX];
+    let (length, file) = receive(connection, &mut name).await?;
     let file = file.ok_or_else(|| io::Error::other("no descriptor came along"))?;
     let name = String::from_utf8_lossy(&name[..length]).into_owned();
     Ok((name, LocalFile::handed(File::from(file))?))

@@ -69,6 +69,14 @@ impl Images {
     }
 }
 
+/// The folder of the monitor that listens on `control`.
+pub fn folder_of(control: &Path) -> &Path {
+    let folder = control
+        .parent()
+        .filter(|folder| !folder.as_os_str().is_empty());
+    folder.unwrap_or(Path::new("."))
+}
+
 impl Handles {
     /// Opens what `spec` names, and the files by which tests reach in, for a monitor that listens on `control`.
     ///
@@ -88,9 +96,15 @@ impl Handles {
         });
         let local_snapshots = local_snapshots.collect::<Result<_, _>>()?;
         let taps = file.nics.iter();
-        let taps = taps.map(|nic| PluggedTap::open(&nic.tap, &nic.bridge));
+        let taps = taps.map(|nic| PluggedTap::open(&nic.tap, &nic.bridge, nic.vlan));
         let mut taps: Vec<PluggedTap> = taps.collect::<Result<_, _>>()?;
-        let qemu = prepare(spec, &mut taps)?;
+        let qemu = prepare(spec, folder_of(control), &mut taps)?;
+        let handed = Handed::default();
+        for image in spec.images() {
+            if let Some(opened) = LocalDisk::open_file(&spec.image(image)?)? {
+                handed.add((image.file.path.clone(), opened));
+            }
+        }
         let images = match &file.boot {
             _ if file.exported => None,
             Boot::Linux { kernel, initrd, .. } => match Images::open(kernel, initrd.as_deref()) {
@@ -123,7 +137,7 @@ impl Handles {
             qemu,
             local_disks,
             local_snapshots,
-            handed: Handed::default(),
+            handed,
             images,
             witness,
             memory_counts: File::open("/proc/self/statm").ok(),

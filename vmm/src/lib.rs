@@ -22,6 +22,7 @@ pub mod layout;
 pub mod machine;
 pub mod memory;
 pub mod no_memory;
+pub mod nvram;
 pub mod platform;
 pub mod qemu;
 pub mod run_log;

@@ -2,8 +2,9 @@
 
 #![forbid(unsafe_code)]
 
+use std::fmt::Display;
 use std::os::unix::net::UnixListener;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -11,12 +12,13 @@ use anyhow::{Context, ensure};
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 use vmm::accelerator::Accelerator;
+use vmm::child::installed;
 use vmm::confine::{self, Cards};
 use vmm::control::Control;
 use vmm::driver;
 use vmm::exports;
 use vmm::handed;
-use vmm::handles::Handles;
+use vmm::handles::{Handles, folder_of};
 use vmm::monitor::Monitor;
 use vmm::qemu;
 use vmm::spec::{Measure, ValidatedSpec};
@@ -33,6 +35,9 @@ struct Cli {
     /// Print what this host's processor can do, as guests can be told of it, and end.
     #[arg(long, exclusive = true)]
     cpu_features: bool,
+    /// Print what that QEMU can be on this host with that accelerator (kvm or tcg), as JSON, and end.
+    #[arg(long, exclusive = true, num_args = 2, value_names = ["PROGRAM", "ACCELERATOR"])]
+    qemu_facts: Vec<String>,
     #[command(flatten)]
     machine: Option<Arguments>,
 }
@@ -54,10 +59,19 @@ struct Arguments {
 const THREADS_MIN: usize = 2;
 
 fn main() -> ExitCode {
-    vmm::confine::close_inherited();
-    let arguments = match Cli::parse().machine {
-        Some(arguments) => arguments,
-        None => return print_cpu_features(),
+    if let Some(error) = confine::child::Launch::become_it() {
+        eprintln!("vmm: {error}");
+        return ExitCode::FAILURE;
+    }
+    confine::close_inherited();
+    let cli = Cli::parse();
+    let arguments = match (cli.machine, &cli.qemu_facts[..]) {
+        (Some(arguments), _) => arguments,
+        (None, [program, accelerator]) => {
+            let facts = installed::facts(program.as_ref(), accelerator == "kvm");
+            return print(facts.map(|facts| serde_json::json!(facts)));
+        }
+        (None, _) => return print(Accelerator::open().and_then(|it| it.cpu_features())),
     };
     let begun = match begin(&arguments) {
         Ok(begun) => begun,
@@ -91,10 +105,10 @@ fn main() -> ExitCode {
     }
 }
 
-fn print_cpu_features() -> ExitCode {
-    match Accelerator::open().and_then(|accelerator| accelerator.cpu_features()) {
-        Ok(features) => {
-            println!("{features}");
+fn print(answer: Result<impl Display, impl Display>) -> ExitCode {
+    match answer {
+        Ok(answer) => {
+            println!("{answer}");
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -130,10 +144,7 @@ fn begin(arguments: &Arguments) -> anyhow::Result<Begun> {
         .with_context(|| format!("cannot listen beside {}", control.display()))?;
     let mut handles = Handles::open(&spec, control)?;
     let cards = Cards::look();
-    let folder = control
-        .parent()
-        .filter(|folder| !folder.as_os_str().is_empty())
-        .unwrap_or(Path::new("."));
+    let folder = folder_of(control);
     let child = handles.qemu.as_ref().map(|qemu| qemu.process.id());
     let measures = confine::enter(&spec, folder, &cards, child)?;
     handles.rdma = cards.open();

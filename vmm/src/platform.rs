@@ -24,7 +24,7 @@ use crate::devices::virtio::net::announce::MacAddress;
 use crate::devices::virtio::net::tap::Tap;
 use crate::devices::virtio::net::{Net, NetConfig};
 use crate::devices::{DeviceContext, GuestMemory, MachineEvent};
-use crate::disks::{SnapshotFiles, open_copies, open_disks};
+use crate::disks::{OtherFiles, open_copies, open_disks};
 use crate::gate::{Lapsed, OnLapse};
 use crate::guest::{GuestDisk, REPORT_ADDRESS, boot_params};
 use crate::handles::{Handles, Images};
@@ -57,7 +57,7 @@ pub struct Platform {
     /// Second handles of the disks that come along with it, until they are taken.
     pub copies: Mutex<Vec<Arc<dyn Disk>>>,
     /// Opens the files of its snapshots.
-    pub snapshots: SnapshotFiles,
+    pub snapshots: OtherFiles,
     /// What it boots, for a reset.
     spec: ValidatedSpec,
     images: Option<Images>,
@@ -216,7 +216,7 @@ pub async fn build(
         memory_counts,
         user_faults: user_faults.map(Arc::new),
         copies: Mutex::new(copies),
-        snapshots: SnapshotFiles::new(spec.clone(), handed),
+        snapshots: OtherFiles::new(spec.clone(), handed),
         spec: spec.clone(),
         images,
     })

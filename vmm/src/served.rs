@@ -13,6 +13,8 @@ use nbd::Export;
 use storage_disk::disk::{DiskError, DiskStatistics, DiskStatus, Drained, Extent};
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, watch};
 
+use crate::nvram::Nvram;
+
 /// Whether those who have the disks may ask, and who is asking.
 #[derive(Debug)]
 pub struct Asking {
@@ -45,8 +47,13 @@ impl Asking {
         self.may.send_replace(false);
     }
 
+    /// Whether the machine may have effects, now and at each change.
+    pub fn watch(&self) -> watch::Receiver<bool> {
+        self.may.subscribe()
+    }
+
     /// Waits until requests may be made; they may while what this answers with is there.
-    async fn admitted(&self) -> RwLockReadGuard<'_, ()> {
+    pub async fn admitted(&self) -> RwLockReadGuard<'_, ()> {
         let mut may = self.may.subscribe();
         loop {
             // Its sender is this one's.
@@ -72,6 +79,8 @@ impl Asking {
         timeout: Duration,
     ) -> Result<(), DrainError> {
         let all = async {
+            // They may be drained a second time without having been let go.
+            self.keep_shut(None);
             let shut = self.requests.clone().write_owned().await;
             self.keep_shut(Some(shut));
             try_join_all(disks.iter().map(|disk| disk.drain(timeout))).await
@@ -82,13 +91,18 @@ impl Asking {
     }
 }
 
-/// The disks as exports, each called after its number.
-pub fn exports(disks: &[Arc<WatchedDisk>], asking: &Arc<Asking>) -> Arc<[Export]> {
+/// The disks as exports, each called after its number. A flush of one covers `nvram` too.
+pub fn exports(
+    disks: &[Arc<WatchedDisk>],
+    asking: &Arc<Asking>,
+    nvram: Option<&Arc<Nvram>>,
+) -> Arc<[Export]> {
     let exports = disks.iter().enumerate().map(|(number, disk)| Export {
         name: number.to_string(),
         disk: Arc::new(ServedDisk {
             disk: disk.clone(),
             asking: asking.clone(),
+            nvram: nvram.cloned(),
         }),
         read_only: false,
     });
@@ -100,6 +114,7 @@ pub fn exports(disks: &[Arc<WatchedDisk>], asking: &Arc<Asking>) -> Arc<[Export]
 struct ServedDisk {
     disk: Arc<WatchedDisk>,
     asking: Arc<Asking>,
+    nvram: Option<Arc<Nvram>>,
 }
 
 #[async_trait]
@@ -140,6 +155,9 @@ impl Disk for ServedDisk {
 
     async fn flush(&self) -> Result<(), DiskError> {
         let _admitted = self.asking.admitted().await;
+        if let Some(nvram) = &self.nvram {
+            nvram.save().await?;
+        }
         self.disk.flush().await
     }
 

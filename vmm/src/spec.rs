@@ -11,7 +11,7 @@ use migration_core::Ticket;
 use monitor_core::told::{self, Told};
 use proto::machine_file::ReadMachineFileError;
 pub use proto::machine_file::{
-    Confinement, Incoming, MachineDisk, MachineFile, MachineNic, Measure,
+    Confinement, Incoming, MachineDisk, MachineFile, MachineImage, MachineNic, Measure,
 };
 use storage_disk::disk::DiskSpec;
 use storage_disk::relay::Relay;
@@ -185,6 +185,28 @@ impl ValidatedSpec {
         &self.disks
     }
 
+    /// The files that it only reads, as it begins.
+    pub fn images(&self) -> impl Iterator<Item = &MachineImage> {
+        let qemu = self.file.qemu.iter();
+        let own = qemu.flat_map(|qemu| qemu.firmware.iter().chain(&qemu.memory));
+        own.chain(&self.file.wishes.cdroms)
+    }
+
+    /// What to open for such a file.
+    ///
+    /// # Errors
+    /// See [`SpecError`].
+    pub fn image(&self, image: &MachineImage) -> Result<DiskSpec, SpecError> {
+        // What is only read needs no fence.
+        let reader = MachineFile {
+            token: image.token,
+            on_isolation: OnIsolation::Freeze,
+            incoming: None,
+            ..self.file.clone()
+        };
+        check_disk(&reader, 0, &image.file)
+    }
+
     /// The snapshots of each disk.
     pub fn snapshots(&self) -> &[Vec<SnapshotSpec>] {
         &self.snapshots
@@ -203,6 +225,7 @@ impl ValidatedSpec {
             vm_name: self.file.vm_name.clone(),
             token: self.file.token,
             on_reboot: self.file.on_reboot,
+            wishes: self.file.wishes.wishes,
             incoming: incoming.map(|(incoming, ticket)| told::Incoming {
                 migration: incoming.migration_id,
                 ticket,

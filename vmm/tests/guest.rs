@@ -92,6 +92,8 @@ impl Host {
                 size_bytes: DISK_BYTES,
                 tls_ca: String::new(),
                 relay: None,
+                bus: Default::default(),
+                slot: None,
             }],
             nics: Vec::new(),
             free_pages: false,
@@ -109,6 +111,8 @@ impl Host {
             }),
             log: None,
             confinement: Default::default(),
+            qemu: None,
+            wishes: Default::default(),
         };
         let spec = ValidatedSpec::new(file).unwrap();
         let (sender, events) = mpsc::channel(16);

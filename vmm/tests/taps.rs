@@ -76,8 +76,8 @@ fn an_announcement_moves_the_bridges_entry() {
         run("ip link set br0 up");
         let mac: MacAddress = "52:54:00:aa:bb:cc".parse().unwrap();
         runtime.block_on(async {
-            let source = Tap::new(PluggedTap::open("tap-s", "br0").unwrap()).unwrap();
-            let destination = Tap::new(PluggedTap::open("tap-d", "br0").unwrap()).unwrap();
+            let source = Tap::new(PluggedTap::open("tap-s", "br0", None).unwrap()).unwrap();
+            let destination = Tap::new(PluggedTap::open("tap-d", "br0", None).unwrap()).unwrap();
             // The kernel looks at carriers that went once a second.
             let deadline = Instant::now() + Duration::from_secs(10);
             while !run("ip -br link show tap-s").contains("NO-CARRIER") {
@@ -109,10 +109,10 @@ fn a_tap_without_its_bridge_or_with_an_impossible_name_is_refused() {
                 .build()
                 .unwrap();
             runtime.block_on(async {
-            let refused = PluggedTap::open("tap-x", "no-bridge").unwrap_err();
+            let refused = PluggedTap::open("tap-x", "no-bridge", None).unwrap_err();
             assert!(matches!(&refused, TapError::Bridge { source, .. } if source.kind() != io::ErrorKind::Other));
             for name in ["", "a name", "sixteen-letters-", "../x"] {
-                assert!(matches!(PluggedTap::open(name, "br0"), Err(TapError::Name(_))), "{name:?}");
+                assert!(matches!(PluggedTap::open(name, "br0", None), Err(TapError::Name(_))), "{name:?}");
             }
         });
         },
@@ -132,7 +132,7 @@ fn a_tap_that_would_not_be_in_its_vlan_is_refused() {
             ("tap-x", 4095, "1 to 4094"),
             ("old", 30, "another bridge"),
         ] {
-            let refused = PluggedTap::open_in_vlan(tap, "br0", Some(vlan)).unwrap_err();
+            let refused = PluggedTap::open(tap, "br0", Some(vlan)).unwrap_err();
             assert!(refused.to_string().contains(words), "{refused}");
         }
     });
@@ -169,7 +169,7 @@ fn a_tap_hears_and_reaches_its_vlan_alone() {
             ("other", Some(40)),
             ("uplink", None),
         ];
-        let taps = ports.map(|(name, vlan)| PluggedTap::open_in_vlan(name, "br0", vlan).unwrap());
+        let taps = ports.map(|(name, vlan)| PluggedTap::open(name, "br0", vlan).unwrap());
         run("bridge vlan add dev uplink vid 30");
         for tap in &taps {
             tap.set_link(true).unwrap();

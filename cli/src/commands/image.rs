@@ -1,10 +1,13 @@
-//! `clusterctl image`: disks from which machines' disks are made.
+//! `clusterctl image`: disks from which machines' disks are made, CDs, and firmware.
 
-use std::path::PathBuf;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use proto::admin::{ImageDeleteRequest, ImageListRequest, ImageVerifyRequest, ImageView};
+use proto::admin::{
+    ImageDeleteRequest, ImageKind, ImageListRequest, ImageVerifyRequest, ImageView,
+};
 
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
@@ -14,7 +17,7 @@ use crate::{Context, commands::volume};
 /// What can be done with images.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Bring a disk image to a volume: raw or qcow2, and with qemu-img here also VMDK, VHDX, VHD and VDI.
+    /// Bring an image to a volume: a disk (raw or qcow2, and with qemu-img here also VMDK, VHDX, VHD and VDI), a CD, or a firmware.
     Import {
         /// The file, here.
         file: PathBuf,
@@ -24,6 +27,9 @@ pub enum Command {
         /// What it is to be called. Left out: like the file.
         #[arg(long)]
         name: Option<String>,
+        /// What it is: disk, iso or firmware. Left out: iso for FILE.iso, firmware for FILE.fd, else disk.
+        #[arg(long, value_parser = |word: &str| ImageKind::of_word(word).ok_or("write disk, iso or firmware"))]
+        kind: Option<ImageKind>,
     },
     /// Every image.
     #[command(alias = "ls")]
@@ -46,43 +52,112 @@ async fn list(connection: &mut Connection) -> Result<Vec<ImageView>, CliError> {
     Ok(reply.into_inner().images)
 }
 
+fn kind_of(file: &Path) -> ImageKind {
+    match file.extension().map(|end| end.to_ascii_lowercase()) {
+        Some(end) if end == "iso" => ImageKind::Iso,
+        Some(end) if end == "fd" => ImageKind::Firmware,
+        _ => ImageKind::Disk,
+    }
+}
+
+async fn import(
+    c: &Context,
+    file: &Path,
+    (name, kind): (String, ImageKind),
+    volume: Option<&str>,
+) -> Result<ImageView, CliError> {
+    let path = file.to_owned();
+    let local = tokio::task::spawn_blocking(move || Local::open(&path)).await;
+    let local = local.map_err(std::io::Error::other)??;
+    local
+        .is(kind)
+        .map_err(|why| CliError::Local(format!("{} {why}", file.display())))?;
+    let mut connection = c.connect().await?;
+    let volume = match volume {
+        Some(volume) => volume.to_owned(),
+        None => volume::only_one(&mut connection).await?,
+    };
+    upload::file(
+        c,
+        &mut connection,
+        &To {
+            name,
+            volume,
+            as_disk: false,
+            kind,
+        },
+        local,
+    )
+    .await
+}
+
+/// The image that people mean: the cluster's of that name, or that file here, which is brought to `volume` unless it was before.
+///
+/// # Errors
+/// When it is neither, or the file is no such image.
+pub async fn meant(
+    c: &Context,
+    connection: &mut Connection,
+    (text, kind): (&str, ImageKind),
+    volume: Option<&str>,
+) -> Result<ImageView, CliError> {
+    let known = list(connection).await?;
+    let named = |name: &str| known.iter().find(|image| image.name == name).cloned();
+    if let Some(image) = named(text) {
+        return Ok(image);
+    }
+    let file = Path::new(text);
+    let about = file.metadata().map_err(|error| {
+        CliError::Local(format!(
+            "`{text}` is neither an image (clusterctl image list) nor a file: {error}"
+        ))
+    })?;
+    // Another file of the same name, or the same one fetched anew, is another image.
+    let mut mark = DefaultHasher::new();
+    (file.canonicalize()?, about.len(), about.modified()?, kind).hash(&mut mark);
+    let name = format!("{:.40}-{:08x}", upload::name_of(file), mark.finish() as u32);
+    if let Some(image) = named(&name) {
+        return Ok(image);
+    }
+    let image = import(c, file, (name, kind), volume).await?;
+    eprintln!("{text} is the image {} now", image.name);
+    Ok(image)
+}
+
 /// Does it.
 ///
 /// # Errors
 /// What the node refused.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
-        Command::Import { file, volume, name } => {
-            let to = To {
-                name: name.unwrap_or_else(|| upload::name_of(&file)),
-                volume: String::new(),
-                as_disk: false,
+        Command::Import {
+            file,
+            volume,
+            name,
+            kind,
+        } => {
+            let name = name.unwrap_or_else(|| upload::name_of(&file));
+            let kind = kind.unwrap_or_else(|| kind_of(&file));
+            let image = import(c, &file, (name, kind), volume.as_deref()).await?;
+            let ImageView { name, volume, .. } = &image;
+            let flag = match kind {
+                ImageKind::Disk => {
+                    format!("--image {name} --disk {volume}:{}", size(image.size_bytes))
+                }
+                ImageKind::Iso => format!("--cdrom {name}"),
+                ImageKind::Firmware => format!("--firmware-image {name}"),
             };
-            let local = tokio::task::spawn_blocking(move || Local::open(&file)).await;
-            let local = local.map_err(std::io::Error::other)??;
-            let mut connection = c.connect().await?;
-            let volume = match volume {
-                Some(volume) => volume,
-                None => volume::only_one(&mut connection).await?,
-            };
-            let to = To { volume, ..to };
-            let image = upload::file(c, &mut connection, &to, local).await?;
-            match c.output {
-                Format::Json => output::json(&image)?,
-                Format::Table => output::text(format!(
-                    "✔ image {0} on {1}; to use it: clusterctl vm create NAME --disk {1}:{2}:{0}",
-                    image.name,
-                    image.volume,
-                    size(image.size_bytes)
-                ))?,
-            }
+            c.tell(
+                &image,
+                format!("✔ image {name} on {volume}; to use it: clusterctl vm create NAME {flag}"),
+            )?;
         }
         Command::List => {
             let images = list(&mut c.connect().await?).await?;
             match c.output {
                 Format::Json => output::json(&images)?,
                 Format::Table => output::table_with(
-                    &["NAME", "VOLUME", "SIZE", "SINCE", "CONTENT"],
+                    &["NAME", "KIND", "VOLUME", "SIZE", "SINCE", "CONTENT"],
                     &["CONTENT"],
                     images.iter().map(row).collect(),
                 )?,
@@ -137,6 +212,7 @@ fn row(image: &ImageView) -> Vec<String> {
     };
     vec![
         image.name.clone(),
+        image.kind().to_string(),
         image.volume.clone(),
         output::bytes(image.size_bytes),
         since,

@@ -211,6 +211,12 @@ async fn show(c: &Context, name: &str) -> Result<ExitCode, CliError> {
         node.version,
         node.incarnation,
     ))?;
+    let qemu = if node.qemu.is_empty() {
+        "none"
+    } else {
+        &node.qemu
+    };
+    output::text(format!("QEMU         {qemu}"))?;
     if !node.note.is_empty() {
         output::text(format!("note         {}", node.note))?;
     }

@@ -1,13 +1,20 @@
 //! `clusterctl vm`: machines.
 
+mod apply;
 mod backup;
+mod changes;
 mod clone;
 mod cloud_init;
 mod console;
 pub mod create;
+mod devices;
 mod export;
 mod import;
+mod power;
+mod screen;
 mod set;
+mod show;
+mod sizes;
 mod snapshot;
 
 use std::process::ExitCode;
@@ -15,8 +22,8 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use proto::admin::{
-    HotGuest, Transport, VmDeleteRequest, VmListRequest, VmMigrateRequest, VmResizeRequest,
-    VmStartRequest, VmState, VmStopRequest, VmView,
+    HotGuest, NetworkListRequest, Transport, VmDeleteRequest, VmListRequest, VmMigrateRequest,
+    VmResizeRequest, VmStartRequest, VmState, VmStopRequest, VmView, Wish,
 };
 
 use crate::Context;
@@ -24,7 +31,7 @@ use crate::client::{CliError, Connection};
 use crate::commands::migration;
 use crate::output::{self, Format};
 
-pub use create::parse_bytes;
+pub use sizes::{parse_bytes, parse_mib};
 
 /// How often a machine is looked at while it starts or stops.
 const LOOK: Duration = Duration::from_millis(50);
@@ -34,6 +41,8 @@ const LOOK: Duration = Duration::from_millis(50);
 pub enum Command {
     /// Make a machine, and its disks.
     Create(Box<create::CreateArgs>),
+    /// Have a machine be what a file says; it is made where it is not there.
+    Apply(apply::ApplyArgs),
     /// Every machine.
     #[command(alias = "ls")]
     List,
@@ -42,13 +51,20 @@ pub enum Command {
         /// Its name.
         name: String,
     },
-    /// Change its processors, memory, priority or policies.
+    /// Change its processors, memory, devices, CDs, tags or policies: at once where that can be, else at its next start.
     Set {
         /// Its name.
         name: String,
         /// What is to be otherwise.
         #[command(flatten)]
-        args: set::SetArgs,
+        args: Box<set::SetArgs>,
+    },
+    /// Give it another name.
+    Rename {
+        /// Its name.
+        name: String,
+        /// Its new one.
+        to: String,
     },
     /// Run it, on the best node.
     Start {
@@ -58,7 +74,36 @@ pub enum Command {
         #[arg(long, value_name = "NODE", default_value = "")]
         on: String,
     },
-    /// Stop it.
+    /// Ask its guest to shut down, and wait for that for as long as --timeout says.
+    Shutdown {
+        /// Its name.
+        name: String,
+        /// Switch it off when that time is over.
+        #[arg(long, conflicts_with = "no_wait")]
+        force: bool,
+    },
+    /// Ask its guest to shut down, and start it again: what waits for its next start holds then.
+    Reboot {
+        /// Its name.
+        name: String,
+    },
+    /// Have it begin anew at once, as by a reset button.
+    Reset {
+        /// Its name.
+        name: String,
+    },
+    /// Have it stand still. It keeps its memory, and can move.
+    #[command(alias = "suspend")]
+    Pause {
+        /// Its name.
+        name: String,
+    },
+    /// Let it go on after a pause.
+    Resume {
+        /// Its name.
+        name: String,
+    },
+    /// Stop it; a guest with a power button has half a minute to shut down.
     Stop {
         /// Its name.
         name: String,
@@ -91,6 +136,21 @@ pub enum Command {
         /// Its name.
         name: String,
     },
+    /// Its screen, keyboard and mouse, for a VNC viewer on this host.
+    Vnc {
+        /// Its name.
+        name: String,
+        /// Where viewers connect, on 127.0.0.1 [the first that is free from 5900 on].
+        #[arg(long)]
+        port: Option<u16>,
+    },
+    /// A picture of its screen.
+    Screenshot {
+        /// Its name.
+        name: String,
+        /// The PNG file [NAME.png].
+        file: Option<std::path::PathBuf>,
+    },
     /// What its disks held at some moments: take, list, delete, go back.
     #[command(subcommand)]
     Snapshot(snapshot::Command),
@@ -108,6 +168,18 @@ pub enum Command {
     Migrate(MigrateArgs),
     /// Move a machine's disks to another volume while it runs; it stays on its node.
     MoveStorage(MoveStorageArgs),
+}
+
+/// A node of an older release passes over what it does not know of a request: it would carry out a dry run, and leave out a VLAN.
+/// So it is asked first for what came with these.
+async fn is_understood(connection: &mut Connection) -> Result<(), CliError> {
+    match connection.api.network_list(NetworkListRequest {}).await {
+        Err(status) if status.code() == tonic::Code::Unimplemented => Err(CliError::Local(
+            "this node's release cannot do that yet; look: clusterctl cluster upgrade status"
+                .into(),
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Has a disk grow, and waits for it where the machine runs.
@@ -211,6 +283,15 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Resize { name, size, disk } => resize(c, &name, size, disk).await,
         Command::Clone(args) => clone::run(c, args).await,
         Command::Set { name, args } => set::run(c, name, &args).await,
+        Command::Apply(args) => apply::run(c, args).await,
+        Command::Rename { name, to } => set::rename(c, name, to).await,
+        Command::Shutdown { name, force } => power::run(c, &name, Wish::Shutdown, force).await,
+        Command::Reboot { name } => power::run(c, &name, Wish::Reboot, false).await,
+        Command::Reset { name } => power::run(c, &name, Wish::Reset, false).await,
+        Command::Pause { name } => power::run(c, &name, Wish::Pause, false).await,
+        Command::Resume { name } => power::run(c, &name, Wish::Resume, false).await,
+        Command::Vnc { name, port } => screen::vnc(c, &name, port).await,
+        Command::Screenshot { name, file } => screen::screenshot(c, &name, file).await,
         Command::List => {
             let vms = list(&mut c.connect().await?, "").await?;
             match c.output {
@@ -221,7 +302,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                         "PRIORITY",
                     ],
                     &["PRIORITY", "TOKEN", "FAILOVER"],
-                    vms.iter().map(row).collect(),
+                    vms.iter().map(show::row).collect(),
                 )?,
             }
             Ok(ExitCode::SUCCESS)
@@ -229,8 +310,9 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Show { name } => {
             let vm = find(&mut c.connect().await?, &name).await?;
             match c.output {
+                Format::Json if output::is_yaml() => output::json(&apply::Document::of(&vm))?,
                 Format::Json => output::json(&vm)?,
-                Format::Table => output::text(describe(&vm))?,
+                Format::Table => output::text(show::describe(&vm))?,
             }
             Ok(ExitCode::SUCCESS)
         }
@@ -360,6 +442,41 @@ pub async fn wait_for(
     state: VmState,
     timeout: Duration,
 ) -> Result<VmView, CliError> {
+    let is_stuck = |vm: &VmView| {
+        state == VmState::Running && (!vm.held.is_empty() || vm.state() == VmState::Paused)
+    };
+    let vm = watch(connection, name, timeout, |vm| {
+        vm.state() == state || is_stuck(vm)
+    })
+    .await?;
+    let (code, message) = match vm.state() {
+        now if now == state => return Ok(vm),
+        VmState::Paused if is_stuck(&vm) => (
+            "E-PAUSED",
+            format!("{name} is paused; let it go on: clusterctl vm resume {name}"),
+        ),
+        _ if is_stuck(&vm) => ("E-HELD", format!("{name} does not run: {}", vm.held)),
+        now => (
+            "E-TIMEOUT",
+            format!(
+                "{name} is {now}, not {state}, after {} s; see: clusterctl why vm/{name}",
+                timeout.as_secs()
+            ),
+        ),
+    };
+    Err(CliError::Refused {
+        code: code.into(),
+        message,
+    })
+}
+
+/// Looks at a machine until that is so or the time is over; answers how it was last.
+async fn watch(
+    connection: &mut Connection,
+    name: &str,
+    timeout: Duration,
+    is_so: impl Fn(&VmView) -> bool,
+) -> Result<VmView, CliError> {
     let deadline = Instant::now() + timeout;
     loop {
         let vm = match find(connection, name).await {
@@ -370,133 +487,11 @@ pub async fn wait_for(
             }
             found => found?,
         };
-        if vm.state() == state {
+        if is_so(&vm) || Instant::now() > deadline {
             return Ok(vm);
-        }
-        if !vm.held.is_empty() && state == VmState::Running {
-            return Err(CliError::Refused {
-                code: "E-HELD".into(),
-                message: format!("{name} does not run: {}", vm.held),
-            });
-        }
-        if Instant::now() > deadline {
-            return Err(CliError::Refused {
-                code: "E-TIMEOUT".into(),
-                message: format!(
-                    "{name} is {}, not {state}, after {} s; see: clusterctl why vm/{name}",
-                    vm.state(),
-                    timeout.as_secs()
-                ),
-            });
         }
         tokio::time::sleep(LOOK).await;
     }
-}
-
-fn row(vm: &VmView) -> Vec<String> {
-    let disks: u64 = vm.disks.iter().map(|disk| disk.size_bytes).sum();
-    vec![
-        vm.name.clone(),
-        vm.state().to_string(),
-        vm.node.clone(),
-        vm.vcpus.to_string(),
-        format!("{} MiB", vm.memory_mib),
-        if vm.disks.is_empty() {
-            String::new()
-        } else {
-            output::bytes(disks)
-        },
-        format!("t{}", vm.token),
-        if vm.failover {
-            "restart".into()
-        } else {
-            "off".into()
-        },
-        vm.priority.to_string(),
-    ]
-}
-
-fn describe(vm: &VmView) -> String {
-    let mut lines = vec![
-        format!(
-            "{}  {}{}",
-            vm.name,
-            vm.state(),
-            if vm.node.is_empty() {
-                String::new()
-            } else {
-                format!(" on {}", vm.node)
-            }
-        ),
-        format!(
-            "size         {}, {} MiB",
-            output::counted(vm.vcpus, "vCPU"),
-            vm.memory_mib
-        ),
-        format!(
-            "ownership    token t{} since entry {} ({}), should be {}",
-            vm.token, vm.since_index, vm.cause, vm.desired
-        ),
-    ];
-    let tags = vm.spec.as_ref().map_or(&[][..], |spec| &spec.tags);
-    if !tags.is_empty() {
-        lines.push(format!("tags         {}", tags.join(", ")));
-    }
-    if !vm.held.is_empty() {
-        lines.push(format!("held         {}", vm.held));
-    }
-    if !vm.memory_on.is_empty() {
-        lines.push(format!(
-            "needs        {}: a part of its memory is still there",
-            vm.memory_on
-        ));
-    }
-    if !vm.storage_says.is_empty() {
-        lines.push(format!("waits        {}", vm.storage_says));
-    }
-    for disk in &vm.disks {
-        lines.push(format!(
-            "disk         {}:{} {} ({})",
-            disk.volume,
-            disk.path,
-            output::bytes(disk.size_bytes),
-            disk.state()
-        ));
-    }
-    let shown = vm.snapshots.iter().filter(|known| !known.changes_only);
-    let snapshots: Vec<&str> = shown.map(|known| known.name.as_str()).collect();
-    if !snapshots.is_empty() {
-        lines.push(format!("snapshots    {}", snapshots.join(", ")));
-    }
-    if !vm.reverts_to.is_empty() {
-        lines.push(format!(
-            "goes back    to snapshot {} when it starts",
-            vm.reverts_to
-        ));
-    }
-    if let Some(migration) = &vm.migration {
-        lines.push(format!(
-            "migration    {} → {}: {} {}",
-            migration.from,
-            migration.to,
-            migration.state(),
-            migration.stage
-        ));
-    }
-    if let Some(guest) = &vm.guest {
-        lines.push(format!(
-            "guest says   {} steps, {} memory and {} disk checks, {} errors{}, flushed block {}, longest gap {}",
-            guest.steps,
-            guest.memory_checks,
-            guest.disk_checks,
-            guest.errors,
-            if guest.error.is_empty() { String::new() } else { format!(" ({})", guest.error) },
-            guest.flushed,
-            output::micros(guest.longest_gap_us),
-        ));
-    }
-    lines.push(format!("why here     clusterctl why vm/{}", vm.name));
-    lines.join("\n")
 }
 
 async fn move_storage(c: &Context, args: MoveStorageArgs) -> Result<ExitCode, CliError> {
@@ -588,28 +583,4 @@ async fn begin_migration(c: &Context, request: VmMigrateRequest) -> Result<ExitC
     }
     let end = migration::follow(&mut connection, &view.id, c.timeout).await?;
     migration::print_end(c, &end)
-}
-
-#[cfg(test)]
-mod tests {
-    use proto::admin::VmSpec;
-
-    use super::*;
-
-    #[test]
-    fn a_machines_tags_are_shown_and_none_are_not() {
-        let vm = |tags: &[&str]| VmView {
-            name: "web-1".into(),
-            spec: Some(VmSpec {
-                tags: tags.iter().map(|tag| (*tag).to_owned()).collect(),
-                ..VmSpec::default()
-            }),
-            ..VmView::default()
-        };
-        let shown = describe(&vm(&["db", "web"]));
-        assert!(shown.contains("\ntags         db, web\n"), "{shown}");
-        for none in [vm(&[]), VmView::default()] {
-            assert!(!describe(&none).contains("tags"), "{none:?}");
-        }
-    }
 }

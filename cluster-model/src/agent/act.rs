@@ -44,6 +44,13 @@ pub enum Act {
         /// Which monitor.
         nonce: u64,
     },
+    /// Tell a monitor what people want of its machine.
+    TellWishes {
+        /// Which machine.
+        vm: VmId,
+        /// Which monitor.
+        nonce: u64,
+    },
     /// Propose [`crate::Command::Rekey`].
     Rekey {
         /// Which machine.
@@ -239,6 +246,7 @@ impl Act {
             Act::Start { vm, .. }
             | Act::Revert { vm, .. }
             | Act::KeepSnapshots { vm, .. }
+            | Act::TellWishes { vm, .. }
             | Act::Rekey { vm, .. }
             | Act::TakeUpToken { vm, .. }
             | Act::Thaw { vm, .. }
@@ -273,6 +281,7 @@ impl Act {
             | Act::ProposeCutover { .. }
             | Act::RunAfterCutover { .. } => true,
             Act::KeepSnapshots { .. }
+            | Act::TellWishes { .. }
             | Act::Rekey { .. }
             | Act::Kill { .. }
             | Act::StopGuest { .. }
@@ -316,6 +325,7 @@ impl Act {
             Act::Kill { .. } | Act::DiscardIncoming { .. } => None,
             Act::Start { .. } => Some(FlowKind::Start),
             Act::Revert { .. } => Some(FlowKind::Revert),
+            Act::TellWishes { .. } => Some(FlowKind::TellWishes),
             Act::KeepSnapshots { .. } => Some(FlowKind::KeepSnapshots),
             Act::TakeUpToken { .. } => Some(FlowKind::TakeUpToken),
             Act::Thaw { .. } => Some(FlowKind::Thaw),

@@ -194,6 +194,7 @@ impl Memory {
             | Act::ProposeAbort { .. }
             | Act::RunAfterCutover { .. }
             | Act::DiscardIncoming { .. }
+            | Act::TellWishes { .. }
             | Act::ReportMigration { .. } => {}
         }
     }

@@ -37,6 +37,7 @@ fn monitor(vm: VmId, token: Token, phase: MonitorPhase) -> MonitorView {
         failure: None,
         write_latency_p999_us: 0,
         lease_deadline_passed: false,
+        attends: Default::default(),
     }
 }
 

@@ -62,6 +62,8 @@ pub enum FlowKind {
     End,
     /// [`super::Act::PrepareIncoming`].
     PrepareIncoming,
+    /// [`super::Act::TellWishes`].
+    TellWishes,
     /// [`super::Act::Revert`].
     Revert,
     /// [`super::Act::KeepSnapshots`].
@@ -104,12 +106,26 @@ pub struct MonitorView {
     /// The snapshots that it keeps up: what it writes over goes there first.
     #[serde(default)]
     pub snapshots: Vec<SnapshotId>,
+    /// How far it has come with what people want of its machine.
+    #[serde(default)]
+    pub attends: Attends,
     /// The migration that it has, or last had, a part in.
     pub migration: Option<MonitorMigration>,
     /// Why it failed.
     pub failure: Option<String>,
     /// Its lease deadline is past. For people: it is the phase that decides.
     pub lease_deadline_passed: bool,
+}
+
+/// What a monitor has done of what people want of its machine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attends {
+    /// The [`crate::Wishes::since`] of the wishes that it has carried out; `None`: it is of a release that knows none.
+    pub wishes: Option<LogIndex>,
+    /// Whether it is saving its machine's memory.
+    pub saving: bool,
+    /// The last snapshot for which it has.
+    pub saved: Option<SnapshotId>,
 }
 
 /// The phases of `monitor.proto`.

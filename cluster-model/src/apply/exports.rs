@@ -58,6 +58,8 @@ impl ClusterState {
             });
         }
         known.exported = true;
+        // Programs may change what that memory remembers.
+        known.resumes_from = None;
         known.is_wanted(on);
         let name = known.name.clone();
         self.note(

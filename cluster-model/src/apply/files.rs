@@ -9,7 +9,7 @@
 use super::snapshots::left_files;
 use super::{Applied, Entry};
 use crate::event::{Object, Severity, counted};
-use crate::ids::{NodeId, Token, VolumeId};
+use crate::ids::{DiskId, NodeId, Token, VolumeId};
 use crate::rejection::Rejection;
 use crate::reply::Outcome;
 use crate::state::{
@@ -17,11 +17,23 @@ use crate::state::{
 };
 
 impl ClusterState {
-    /// The disks of a machine that was just forgotten.
-    pub(super) fn leave_disks(&mut self, entry: &mut Entry<'_>, vm: &Vm, keep: bool) {
+    /// Disks that a machine has no more: their files wait for whoever takes them.
+    pub(super) fn keep_disks(&mut self, entry: &Entry<'_>, vm: &Vm, disks: &[Disk]) {
+        self.leave_files_of(entry, vm, disks, true);
+    }
+
+    /// Kept files that are a machine's disks now.
+    pub(super) fn take_kept_files(&mut self, disks: &[Disk]) {
+        for disk in disks.iter().filter(|disk| disk.made) {
+            self.leftovers
+                .remove(&Leftover::key(disk.volume, &disk.path));
+        }
+    }
+
+    fn leave_files_of(&mut self, entry: &Entry<'_>, vm: &Vm, disks: &[Disk], keep: bool) {
         // What may be another machine's by now is not removed with this one.
         let anothers = vm.unheard.is_some();
-        for disk in &vm.disks {
+        for disk in disks {
             // A device is no file: the next machine takes it as it is.
             if self
                 .volumes
@@ -36,7 +48,11 @@ impl ClusterState {
                 size_bytes: disk.size_bytes,
                 of: vm.name.to_string(),
                 since: disk.since,
-                token: vm.ownership.token,
+                // One that it was given after its last token may be under any that was given before.
+                token: match disk.id.0 / DiskId::EACH == vm.id.0 {
+                    true => vm.ownership.token,
+                    false => self.token_last,
+                },
                 at_ms: entry.at_ms,
                 // Never made: there is nothing to keep. What a start began is deleted in any case.
                 keep: anothers || (keep && disk.made),
@@ -44,6 +60,20 @@ impl ClusterState {
             self.leftovers
                 .insert(Leftover::key(disk.volume, &disk.path), leftover);
         }
+    }
+
+    /// The disks of a machine that was just forgotten.
+    pub(super) fn leave_disks(&mut self, entry: &mut Entry<'_>, vm: &Vm, keep: bool) {
+        // One that it was to give up was promised to be kept, and one that it was to get is not its own yet.
+        let (wanted, mut disks) = (vm.wanted().disks, vm.disks.clone());
+        let leaves = |disk: &mut Disk| wanted.iter().all(|it| it.id != disk.id);
+        let kept: Vec<Disk> = disks
+            .extract_if(.., leaves)
+            .chain(vm.files_promised())
+            .collect();
+        self.leave_files_of(entry, vm, &disks, keep);
+        self.keep_disks(entry, vm, &kept);
+        let anothers = vm.unheard.is_some();
         let (of, token) = (vm.name.to_string(), self.token_last);
         for snapshot in &vm.snapshots {
             for mut left in left_files(snapshot, &of, token, entry.at_ms) {
@@ -68,7 +98,7 @@ impl ClusterState {
                 what: volume.to_string(),
             });
         };
-        if !super::vms::file_name_is_plain(path) {
+        if !super::specs::file_name_is_plain(path) {
             return Err(Rejection::BadSpec {
                 field: "file".into(),
                 problem: format!("`{path}` is no name of a disk file"),
@@ -208,7 +238,9 @@ impl ClusterState {
         let mut vms = self.vms.values();
         let user = vms.find(|vm| {
             let mut snapshots = vm.snapshots.iter().flat_map(|known| &known.files);
-            vm.disks.iter().any(is_it) || vm.left_behind.iter().any(was_it) || snapshots.any(is_it)
+            vm.disks_spoken_for().any(is_it)
+                || vm.left_behind.iter().any(was_it)
+                || snapshots.any(is_it)
         });
         user.or_else(|| {
             let mut migrations = self.migrations.values();

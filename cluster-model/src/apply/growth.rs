@@ -15,7 +15,7 @@ use crate::ids::{Token, VmId};
 use crate::limits;
 use crate::rejection::Rejection;
 use crate::reply::Outcome;
-use crate::state::{ClusterState, Keeps, OwnershipCause, Vm, Volume};
+use crate::state::{Bus, ClusterState, Keeps, OwnershipCause, Vm, Volume};
 
 fn bad<T>(problem: impl Into<String>) -> Result<T, Rejection> {
     Err(Rejection::BadSpec {
@@ -70,6 +70,11 @@ impl ClusterState {
         if disk.grows_to == Some(size_bytes) {
             // Asked for twice; the guest may be yet to hear of it.
             return Ok(Outcome::Nothing);
+        }
+        if disk.bus == Bus::Nvram {
+            return bad(format!(
+                "disk {number} of {name} is its NVRAM, which has one size"
+            ));
         }
         let has = disk.size_bytes;
         if size_bytes < has || (size_bytes == has && disk.grows_to.is_none()) {

@@ -9,11 +9,11 @@
 use super::{Applied, Entry, name_taken};
 use crate::event::{Object, Severity};
 use crate::ids::{Name, NodeId, Token, VolumeId};
-use crate::limits::{DISK_BYTES, SECTOR_BYTES};
+use crate::limits::{DISK_BYTES, FIRMWARE_BYTES_MAX, SECTOR_BYTES};
 use crate::rejection::Rejection;
 use crate::reply::Outcome;
 use crate::state::{
-    ClusterState, Image, ImageChange, LEFTOVERS_MAX, Leftover, Liveness, Vm, Volume,
+    ClusterState, Image, ImageChange, ImageKind, LEFTOVERS_MAX, Leftover, Liveness, Pc, Vm, Volume,
 };
 use crate::trust::Sha256;
 
@@ -51,7 +51,8 @@ impl ClusterState {
                 volume,
                 size_bytes,
                 through,
-            } => self.begin_image(entry, name, *volume, *size_bytes, *through),
+                kind,
+            } => self.begin_image(entry, (name, *kind), *volume, *size_bytes, *through),
             ImageChange::Whole { token, content } => {
                 self.image_whole(entry, name, *token, *content)
             }
@@ -66,7 +67,7 @@ impl ClusterState {
     fn begin_image(
         &mut self,
         entry: &Entry<'_>,
-        name: &Name,
+        (name, kind): (&Name, ImageKind),
         volume: VolumeId,
         size_bytes: u64,
         through: NodeId,
@@ -102,8 +103,14 @@ impl ClusterState {
                 DISK_BYTES.end()
             ));
         }
+        if kind == ImageKind::Firmware && size_bytes > FIRMWARE_BYTES_MAX {
+            return bad(format!(
+                "{size_bytes} bytes; a firmware has {FIRMWARE_BYTES_MAX} at most"
+            ));
+        }
         let token = self.take_token()?;
         let image = Image {
+            kind,
             volume,
             path: file_of(name, token),
             size_bytes,
@@ -172,6 +179,16 @@ impl ClusterState {
                 vm.name
             ));
         }
+        let reads_it = |vm: &&Vm| {
+            let pcs = vm.specs().filter_map(|spec| spec.boot.pc());
+            pcs.flat_map(Pc::images).any(|image| image == name)
+        };
+        if let Some(vm) = self.vms.values().find(reads_it) {
+            return bad(format!(
+                "{0} has {name} as a CD or as its firmware; take it out first: clusterctl vm set {0} --eject",
+                vm.name
+            ));
+        }
         let volume = match self.images.get(name) {
             Some(known) => known.volume,
             None => return self.give_up_disk(name),
@@ -197,7 +214,7 @@ impl ClusterState {
     fn to_be_filled_from(&self, name: &Name) -> Option<&Vm> {
         let mut vms = self.vms.values();
         vms.find(|vm| {
-            let mut unmade = vm.disks.iter().filter(|disk| !disk.made);
+            let mut unmade = vm.disks_spoken_for().filter(|disk| !disk.made);
             unmade.any(|disk| disk.image.as_deref() == Some(name.as_str()))
         })
     }
@@ -249,10 +266,11 @@ impl ClusterState {
         stranded.map(|(name, image)| (name, image.token))
     }
 
-    /// Volumes that a node needs for making a machine's disks.
+    /// Volumes that a node needs for making a machine's disks, and for the images that it reads while it runs.
     pub fn filled_from<'s>(&'s self, vm: &'s Vm) -> impl Iterator<Item = &'s Volume> {
         let unmade = vm.disks.iter().filter(|disk| !disk.made);
         let images = unmade.filter_map(|disk| Name::new(disk.image.as_deref()?).ok());
+        let images = images.chain(vm.pc().into_iter().flat_map(Pc::images).cloned());
         let images = images.filter_map(|name| self.images.get(&name));
         images.filter_map(|image| self.volumes.get(&image.volume))
     }
@@ -282,6 +300,7 @@ mod tests {
             volume: volumes.copied().next().unwrap(),
             size_bytes: BYTES,
             through: THROUGH,
+            kind: Default::default(),
         })
     }
 

@@ -41,6 +41,7 @@ impl ClusterState {
                 }
             }
         }
+        self.forget_pending(entry);
         let before: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in before {
             self.abort_migrations_of(entry, node, "the cluster was recovered");

@@ -1,5 +1,7 @@
 //! Rules for snapshots; see [`crate::snapshots`].
 
+mod memory;
+
 use super::vms::stale;
 use super::{Applied, Entry};
 use crate::event::{Object, Severity};
@@ -29,9 +31,21 @@ impl ClusterState {
             SnapshotChange::Take { name, keeps } => self.take_snapshot(entry, vm, name, *keeps),
             SnapshotChange::Delete { snapshot } => self.delete_snapshot(entry, vm, *snapshot),
             SnapshotChange::Revert { snapshot } => self.revert(entry, vm, *snapshot),
+            SnapshotChange::TakeWithMemory { name } => self.take_with_memory(entry, vm, name),
+            SnapshotChange::Resume { snapshot } => self.resume(entry, vm, *snapshot),
+            SnapshotChange::Resumed { token } => {
+                self.under(vm, *token)?.resumes_from = None;
+                Ok(Outcome::Nothing)
+            }
             SnapshotChange::Stay => self.stay(entry, vm),
             SnapshotChange::Made { token, until } => self.snapshots_made(vm, *token, *until),
-            SnapshotChange::Kept { token, snapshots } => {
+            SnapshotChange::Kept {
+                token,
+                snapshots,
+                saved,
+            } => {
+                self.under(vm, *token)?;
+                self.miss_memory(entry, vm, snapshots, *saved);
                 self.snapshots_kept(entry, vm, *token, snapshots)
             }
             SnapshotChange::Reverted { token } => self.reverted(entry, vm, *token),
@@ -52,6 +66,9 @@ impl ClusterState {
                 "{} has a snapshot {name} already; choose another name",
                 known.name
             ));
+        }
+        if known.saving().is_some() {
+            return Err(Rejection::Saving { vm });
         }
         let files = known.disks.len();
         if known.snapshots.len() >= SNAPSHOTS_MAX
@@ -107,6 +124,8 @@ impl ClusterState {
             grows_to: None,
             grown_under: None,
             since,
+            bus: Default::default(),
+            slot: None,
         };
         let snapshot = Snapshot {
             id,
@@ -118,6 +137,7 @@ impl ClusterState {
             // Nobody writes the disks of a machine that is off.
             taken: known.ownership.owner.is_none(),
             deleted: false,
+            memory: None,
         };
         let taken = snapshot.taken;
         self.vm_mut(vm)?.snapshots.push(snapshot);
@@ -145,7 +165,7 @@ impl ClusterState {
     fn delete_snapshot(&mut self, entry: &mut Entry<'_>, vm: VmId, id: SnapshotId) -> Applied {
         let name = self.wanted_snapshot(vm, id)?.name.clone();
         let known = self.vm_mut(vm)?;
-        if known.reverts_to == Some(id) {
+        if known.reverts_to == Some(id) || known.resumes_from == Some(id) {
             return bad(format!(
                 "{} is yet to go back to {name}; start it first",
                 known.name
@@ -155,6 +175,7 @@ impl ClusterState {
         let is_off = known.ownership.owner.is_none();
         for known in known.snapshots.iter_mut().filter(|known| known.id == id) {
             known.deleted = true;
+            known.memory = None;
         }
         if is_off {
             self.forget_snapshots(entry.at_ms, vm, &[]);
@@ -184,6 +205,7 @@ impl ClusterState {
         let through = known.read_through(id);
         let differs = through.is_some_and(|files| !files.is_empty());
         known.reverts_to = differs.then_some(id);
+        known.resumes_from = None;
         let when = match differs {
             true => "goes back to it when it starts",
             false => "is still as it was then",
@@ -205,6 +227,7 @@ impl ClusterState {
         if let Some(owner) = known.ownership.owner {
             return Err(Rejection::Owned { vm, owner });
         }
+        known.resumes_from = None;
         if known.reverts_to.take().is_some() {
             let detail = format!("the disks of {} stay as they are", known.name);
             let objects = vec![Object::Vm(vm)];
@@ -294,6 +317,7 @@ impl ClusterState {
             return;
         };
         for snapshot in known.snapshots.iter_mut().filter(|known| !known.taken) {
+            snapshot.memory = None;
             snapshot.taken = true;
             snapshot.at_ms = at_ms;
         }
@@ -305,6 +329,7 @@ impl ClusterState {
         let Some(known) = self.vms.get_mut(&vm) else {
             return 0;
         };
+        known.resumes_from = None;
         if known.reverts_to.take().is_some() {
             known.held = Some(format!(
                 "its disks were to go back to a snapshot when the cluster was recovered, and may have done so in part: \

@@ -749,6 +749,9 @@ fn nic() -> NicSpec {
     NicSpec {
         bridge: "br0".into(),
         mac: "52:54:00:12:34:56".into(),
+        model: Default::default(),
+        slot: None,
+        vlan: None,
     }
 }
 

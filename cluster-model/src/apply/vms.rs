@@ -2,21 +2,21 @@
 
 use std::collections::BTreeSet;
 
+use super::specs::check_policy;
 use super::{Applied, Entry, name_taken};
 use crate::command::ReleaseReason;
 use crate::event::{Object, Severity, Why, counted};
-use crate::ids::{DiskId, LogIndex, Name, NodeId, Token, VmId};
+use crate::ids::{Name, NodeId, Token, VmId};
 use crate::limits;
 use crate::placement;
+use crate::qemu;
 use crate::rejection::Rejection;
 use crate::reply::Outcome;
 use crate::safeguards::Safeguard;
 use crate::state::{
-    ClusterState, DEVICE_DISK, Desired, Disk, DiskSource, DiskSpec, FenceClass, LEFTOVERS_MAX,
-    Leftover, MigrationState, NicSpec, OnEnd, OnIsolation, Ownership, OwnershipCause, Vm, VmChange,
-    VmSpec, Volume, own_file,
+    Boot, ClusterState, Definition, Desired, DiskSpec, LEFTOVERS_MAX, MigrationState, OnEnd,
+    Ownership, OwnershipCause, Vm, VmChange, VmSpec,
 };
-use crate::trust::TAGS_MAX;
 
 /// Machines in a cluster at most.
 const VMS_MAX: usize = 100_000;
@@ -46,7 +46,7 @@ impl ClusterState {
         &mut self,
         entry: &mut Entry<'_>,
         name: &Name,
-        (spec, asked): (&VmSpec, &[DiskSpec]),
+        asked: (&VmSpec, &[DiskSpec]),
         desired: Desired,
     ) -> Applied {
         if self.vm_named(name).is_some() {
@@ -58,30 +58,12 @@ impl ClusterState {
                 max: VMS_MAX as u64,
             });
         }
-        let mut asked = asked.to_vec();
-        for (number, disk) in asked.iter_mut().enumerate() {
-            let volume = self.volume_named(&disk.volume);
-            if let Some(device) = volume.filter(|volume| volume.is_device()) {
-                self.check_device(device, disk, number)?;
-            } else if disk.path.is_empty() {
-                disk.path = own_file(name, VmId(entry.index.0), number);
-            }
-        }
-        self.check_spec(spec, &asked)?;
-        let mut disks = Vec::with_capacity(asked.len());
-        for number in 0..asked.len() {
-            disks.push(self.disk(entry.index, spec, &asked, number)?);
-        }
         let id = VmId(entry.index.0);
+        let Definition { spec, mut disks } = self.definition(entry.index, (id, name), asked)?;
         let token = self.take_token()?;
-        for disk in &mut disks {
-            match disk.made {
-                true => drop(
-                    self.leftovers
-                        .remove(&Leftover::key(disk.volume, &disk.path)),
-                ),
-                false => disk.since = token,
-            }
+        self.take_kept_files(&disks);
+        for disk in disks.iter_mut().filter(|disk| !disk.made) {
+            disk.since = token;
         }
         let (count, settle) = (disks.len(), disks.iter().any(|disk| disk.made));
         self.vms.insert(
@@ -118,6 +100,12 @@ impl ClusterState {
                 left_behind: Vec::new(),
                 snapshots: Vec::new(),
                 reverts_to: None,
+                resumes_from: None,
+                pending: None,
+                started: Default::default(),
+                defined: Default::default(),
+                wishes: Default::default(),
+                qemu_cpu: None,
             },
         );
         self.note(
@@ -134,166 +122,6 @@ impl ClusterState {
             None,
         );
         Ok(Outcome::Vm(id))
-    }
-
-    /// Whether a machine can be so: its measures, then what it names in this cluster.
-    fn check_spec(&self, spec: &VmSpec, disks: &[DiskSpec]) -> Result<(), Rejection> {
-        limits::check_spec(spec, disks.iter().map(|disk| disk.size_bytes))?;
-        check_policy(spec)?;
-        for (number, nic) in spec.nics.iter().enumerate() {
-            check_nic(number, nic)?;
-            self.check_mac(spec, number, nic)?;
-        }
-        Ok(())
-    }
-
-    /// Two machines of one address on one network take each other's traffic.
-    fn check_mac(&self, spec: &VmSpec, number: usize, nic: &NicSpec) -> Result<(), Rejection> {
-        let mac = limits::parse_mac(&nic.mac);
-        let same =
-            |other: &NicSpec| other.bridge == nic.bridge && limits::parse_mac(&other.mac) == mac;
-        let others = self.vms.values().filter(|vm| vm.spec.nics.iter().any(same));
-        let taken = match others.map(|vm| vm.name.to_string()).next() {
-            None if spec.nics[..number].iter().any(same) => "this machine itself".to_owned(),
-            None => return Ok(()),
-            Some(other) => other,
-        };
-        bad(
-            &format!("nics[{number}]"),
-            format!(
-                "{} on {} is the address of {taken} already; leave it out to have one made",
-                nic.mac, nic.bridge
-            ),
-        )
-    }
-
-    /// Whether a machine can have a whole device as this disk; one that is asked for without a size has the device's.
-    fn check_device(
-        &self,
-        device: &Volume,
-        disk: &mut DiskSpec,
-        number: usize,
-    ) -> Result<(), Rejection> {
-        let (name, size_bytes) = (&device.name, device.size_bytes);
-        let problem = if let Some(other) = self.disk_user(device.id, DEVICE_DISK) {
-            format!(
-                "{name} is a whole device, and {} has it already: a device has one machine",
-                other.name
-            )
-        } else if disk.image().is_some() {
-            format!(
-                "{name} is a whole device, and nothing is written to it: copy the image there yourself, and leave it out"
-            )
-        } else if !disk.path.is_empty() && disk.path != DEVICE_DISK {
-            format!("{name} is a whole device and has no files; write `--disk {name}`")
-        } else if disk.size_bytes > size_bytes {
-            format!(
-                "{} bytes, and the device {name} has {size_bytes}; write `--disk {name}` for all of it",
-                disk.size_bytes
-            )
-        } else {
-            disk.path = DEVICE_DISK.into();
-            if disk.size_bytes == 0 {
-                disk.size_bytes = size_bytes;
-            }
-            return Ok(());
-        };
-        bad(&format!("disks[{number}]"), problem)
-    }
-
-    /// The record of a disk that a machine is to have, if it can have it.
-    fn disk(
-        &self,
-        index: LogIndex,
-        spec: &VmSpec,
-        disks: &[DiskSpec],
-        number: usize,
-    ) -> Result<Disk, Rejection> {
-        let field = format!("disks[{number}]");
-        let disk = &disks[number];
-        let Some(volume) = self.volume_named(&disk.volume) else {
-            return Err(Rejection::Unknown {
-                kind: "volume".into(),
-                what: disk.volume.to_string(),
-            });
-        };
-        let fenced = volume.fence == FenceClass::GidToken;
-        if spec.on_isolation == OnIsolation::RunUntilFenced && !fenced {
-            return bad(
-                "on_isolation",
-                format!(
-                    "run-until-fenced needs storage that fences; {} has class {}",
-                    volume.name,
-                    volume.fence.as_str()
-                ),
-            );
-        }
-        if !file_name_is_plain(&disk.path) {
-            return bad(
-                &field,
-                format!(
-                    "path `{}`; use a plain file name: letters, digits, '.', '-', '_', not beginning with '.'",
-                    disk.path
-                ),
-            );
-        }
-        let same = |other: &DiskSpec| other.volume == disk.volume && other.path == disk.path;
-        if disks[..number].iter().any(same) {
-            return bad(&field, format!("{} appears twice", disk.path));
-        }
-        if let Some(other) = self.disk_user(volume.id, &disk.path) {
-            return bad(
-                &field,
-                format!(
-                    "{} on {} is a disk of {} already",
-                    disk.path, disk.volume, other.name
-                ),
-            );
-        }
-        if let Some(image) = self.image_at(volume.id, &disk.path) {
-            return bad(
-                &field,
-                format!(
-                    "{} on {} is the image {image}; to have a disk made from it: {}:SIZE:{image}",
-                    disk.path, disk.volume, disk.volume
-                ),
-            );
-        }
-        let left = self.leftovers.get(&Leftover::key(volume.id, &disk.path));
-        let (made, image, since) = match &disk.source {
-            // It was there before the cluster, and nothing is ever made on it.
-            _ if volume.is_device() => (true, None, Token::NONE),
-            DiskSource::Existing => (true, None, self.existing(disk, left, &field)?.since),
-            _ if left.is_some() => {
-                let of = left.map_or("", |left| &left.of);
-                return bad(
-                    &field,
-                    format!(
-                        "{} on {} was left by {of}; take it with `--disk {}:existing:{}`, or choose another name",
-                        disk.path, disk.volume, disk.volume, disk.path
-                    ),
-                );
-            }
-            DiskSource::Image(path) if !path_fits(path) => {
-                if let Err(problem) = self.image_for(path, disk.size_bytes) {
-                    return bad(&field, problem);
-                }
-                (false, Some(path.clone()), Token::NONE)
-            }
-            DiskSource::Image(path) => (false, Some(path.clone()), Token::NONE),
-            DiskSource::Blank => (false, None, Token::NONE),
-        };
-        Ok(Disk {
-            id: DiskId::of(index, number),
-            volume: volume.id,
-            path: disk.path.clone(),
-            size_bytes: disk.size_bytes,
-            made,
-            image,
-            grows_to: None,
-            grown_under: None,
-            since,
-        })
     }
 
     pub(super) fn change_vm(
@@ -318,7 +146,11 @@ impl ClusterState {
             }
         }
         if spec != self.vm(vm)?.spec || change.accept_disks {
-            self.vm_mut(vm)?.spec = spec;
+            let known = self.vm_mut(vm)?;
+            known.spec = spec;
+            if let Some(pending) = &mut known.pending {
+                pending.spec = change.of(&pending.spec);
+            }
             self.note(
                 entry,
                 Severity::Info,
@@ -394,10 +226,11 @@ impl ClusterState {
         if let Some(node) = on {
             self.node(node)?;
         }
-        let known = self.vm_mut(vm)?;
-        if known.exported && desired == Desired::Running {
+        if self.vm(vm)?.exported && desired == Desired::Running {
             return Err(Rejection::Exported { vm });
         }
+        self.take_up_pending(entry, vm);
+        let known = self.vm_mut(vm)?;
         let name = known.name.clone();
         let forced = forced && desired == Desired::Stopped;
         let changed = known.desired != desired || (forced && !known.stop_forced);
@@ -463,8 +296,18 @@ impl ClusterState {
         placement::may_run(self, known, host)?;
         let settle = known.ownership.settle;
         let cpu = placement::told_of_cpu(self, known, host);
+        let unpinned = known.pc().filter(|pc| pc.machine_type.is_none());
+        let pinned = unpinned.and_then(|_| {
+            let owners = placement::possible_owners(self, vm, &known.disks);
+            qemu::newest_common_type(owners)
+                .or_else(|| qemu::newest_common_type(std::iter::once(host)))
+        });
         let known = self.vm_mut(vm)?;
-        known.cpu = cpu;
+        (known.cpu, known.qemu_cpu) = cpu;
+        if let Boot::Disk(pc) = &mut known.spec.boot {
+            pc.machine_type = pc.machine_type.take().or(pinned);
+            known.started = entry.index;
+        }
         known.home = known.home.filter(|home| *home != node);
         let token = self.change_owner(entry, vm, Some(node), OwnershipCause::Start, settle)?;
         let detail = format!(
@@ -533,7 +376,9 @@ impl ClusterState {
             self.leave_old_disks(vm);
         }
         if owner.is_none() {
-            self.vm_mut(vm)?.is_released();
+            let known = self.vm_mut(vm)?;
+            known.is_released();
+            known.wishes = Default::default();
             self.rest_snapshots(entry.at_ms, vm);
         }
         let ownership = Ownership {
@@ -720,6 +565,15 @@ impl ClusterState {
                     format!("{name} stopped on {node_name} without waiting for its disks"),
                 )
             }
+            ReleaseReason::GuestShutDown if known.is_rebooting(at_ms) => {
+                settle = false;
+                known.home = known.home.or(Some(node));
+                (
+                    Severity::Info,
+                    "vm.rebooted",
+                    format!("{name} has shut down on {node_name} in order to reboot"),
+                )
+            }
             ReleaseReason::GuestShutDown => {
                 settle = false;
                 known.desired = Desired::Stopped;
@@ -807,6 +661,13 @@ impl ClusterState {
             }
         }
         self.change_owner(entry, vm, None, OwnershipCause::Release, settle)?;
+        // Nobody is there to see what comes of a change after a crash.
+        if matches!(
+            reason,
+            ReleaseReason::Stopped | ReleaseReason::StoppedUndrained | ReleaseReason::GuestShutDown
+        ) {
+            self.take_up_pending(entry, vm);
+        }
         self.note(
             entry,
             severity,
@@ -898,72 +759,4 @@ pub(super) fn stale(vm: &Vm, expected: String) -> Rejection {
         token: vm.ownership.token,
         expected,
     }
-}
-
-/// A name that stays inside its volume on every file system, and hides from nobody.
-fn bad<T>(field: &str, problem: impl Into<String>) -> Result<T, Rejection> {
-    Err(Rejection::BadSpec {
-        field: field.to_owned(),
-        problem: problem.into(),
-    })
-}
-
-/// What the cluster is to do with a machine, whatever hardware it has.
-fn check_policy(spec: &VmSpec) -> Result<(), Rejection> {
-    if spec.priority > 1_000 {
-        return bad("priority", format!("{}; use 0 to 1000", spec.priority));
-    }
-    if spec
-        .downtime_max_ms
-        .is_some_and(|ms| ms == 0 || ms > 60_000)
-    {
-        return bad("downtime_max_ms", "use 1 to 60000");
-    }
-    if spec.tags.len() > TAGS_MAX {
-        return bad(
-            "tags",
-            format!("{}; use at most {TAGS_MAX}", spec.tags.len()),
-        );
-    }
-    if spec.witness.as_ref().is_some_and(|path| !path_fits(path)) {
-        return bad("witness", "use an absolute path");
-    }
-    Ok(())
-}
-
-fn check_nic(number: usize, nic: &NicSpec) -> Result<(), Rejection> {
-    /// An interface's name, without its closing zero.
-    const NAME_BYTES_MAX: usize = 15;
-    let field = format!("nics[{number}]");
-    if limits::parse_mac(&nic.mac).is_none() {
-        return bad(
-            &field,
-            format!(
-                "`{}` is not a unicast MAC address like 52:54:00:12:34:56",
-                nic.mac
-            ),
-        );
-    }
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    if nic.bridge.is_empty() || nic.bridge.len() > NAME_BYTES_MAX || !nic.bridge.bytes().all(plain)
-    {
-        return bad(
-            &field,
-            format!("`{}` is not the name of a bridge", nic.bridge),
-        );
-    }
-    Ok(())
-}
-
-fn path_fits(path: &str) -> bool {
-    path.starts_with('/') && path.len() <= limits::PATH_BYTES_MAX
-}
-
-pub(super) fn file_name_is_plain(path: &str) -> bool {
-    !path.is_empty()
-        && path.len() <= 128
-        && !path.starts_with('.')
-        && path
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || b".-_".contains(&b))
 }

@@ -176,7 +176,7 @@ impl ClusterState {
             .values()
             .filter(|vm| {
                 let coming = self.active_migration(vm.id).map(|known| known.disks.iter());
-                let mut disks = vm.disks.iter().chain(coming.into_iter().flatten());
+                let mut disks = vm.disks_spoken_for().chain(coming.into_iter().flatten());
                 disks.any(|disk| disk.volume == volume)
             })
             .map(|vm| vm.name.to_string())
@@ -239,6 +239,7 @@ mod tests {
             path: String::new(),
             size_bytes: 0,
             source: DiskSource::Blank,
+            bus: Default::default(),
         };
         disk(&mut asked);
         Command::CreateVm {

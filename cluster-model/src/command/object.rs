@@ -53,6 +53,8 @@ impl Command {
             Command::CreateVm { name, .. } => format!("vm/{name}"),
             Command::DeleteVm { vm, .. }
             | Command::ChangeVm { vm, .. }
+            | Command::DefineVm { vm, .. }
+            | Command::Wish { vm, .. }
             | Command::SetDesired { vm, .. }
             | Command::ExportDisks { vm, .. }
             | Command::StartVm { vm, .. }
@@ -74,6 +76,7 @@ impl Command {
             | Command::AbortMigration { migration, .. }
             | Command::LimitMigration { migration, .. }
             | Command::ReportMigration { migration, .. } => named_migration(*migration),
+            Command::SetNetwork { name, .. } => format!("network/{name}"),
             Command::SetRule { name, .. } => format!("rule/{name}"),
             Command::SetAlert { kind, .. } => named(state, kind.objects().first()),
             Command::Note { objects, .. } => named(state, objects.first()),

@@ -4,12 +4,12 @@
 //! confirm, run. What a line needs from an earlier one (a claim, a confirm, a monitor) it takes from the flow's proofs.
 
 use super::Flow;
-use crate::agent::Act;
+use crate::agent::{Act, MonitorView};
 use crate::apply::growth::Growth;
 use crate::command::Command;
 use crate::ids::{MigrationId, SnapshotId, Token, VmId};
 use crate::safeguards::Safeguard;
-use crate::state::{MigrationState, SnapshotChange, Vm};
+use crate::state::{MigrationState, Pc, SnapshotChange, Vm};
 
 /// One operation of an act; see the [`super::Step`] of the same name.
 #[derive(Clone, Debug, PartialEq)]
@@ -28,6 +28,9 @@ pub(super) enum Op {
     KeepSnapshots(Vec<SnapshotId>),
     /// The same, unless it keeps all of them up.
     KeepMore(Vec<SnapshotId>),
+    /// The log hears that this monitor keeps these up, unless it is still saving memory for one.
+    SayKept(u64, Token, Vec<SnapshotId>),
+    TellWishes(u64),
     Build(Token, Option<MigrationId>),
     Built,
     Confirm,
@@ -104,12 +107,18 @@ impl Flow {
                     ops.push(Op::LookAtDisks);
                 }
                 ops.extend(self.make_files(machine, token));
-                // The monitor only looks its disks up before its first permit, so it may be built meanwhile.
-                ops.push(Op::Build(token, None));
-                if self.safeguards.hold(Safeguard::ClaimBeforeRun) {
+                // A monitor only looks its disks up before its first permit, so it may be built meanwhile: unless it is built out of
+                // what they hold, which it may read when they are claimed and nothing more comes of their last owner.
+                let resumes = machine.resumes_from.is_some();
+                let reads = resumes || machine.pc().is_some_and(Pc::has_nvram);
+                let claims = self.safeguards.hold(Safeguard::ClaimBeforeRun);
+                ops.extend((!reads || !claims).then_some(Op::Build(token, None)));
+                if claims {
                     ops.push(Op::Claim(token, None));
                     ops.extend(self.settle(token, settle));
+                    ops.extend(reads.then_some(Op::Build(token, None)));
                     ops.push(Op::Built);
+                    ops.extend(resumes.then(|| snapshots(vm, SnapshotChange::Resumed { token })));
                     ops.push(self.confirm());
                     ops.push(Op::Run);
                 } else {
@@ -155,15 +164,10 @@ impl Flow {
                 vec![
                     Op::FindMonitor(nonce),
                     Op::KeepSnapshots(kept.clone()),
-                    snapshots(
-                        vm,
-                        SnapshotChange::Kept {
-                            token,
-                            snapshots: kept,
-                        },
-                    ),
+                    Op::SayKept(nonce, token, kept),
                 ]
             }
+            Act::TellWishes { nonce, .. } => vec![Op::TellWishes(nonce)],
             Act::TakeUpToken {
                 vm,
                 token,
@@ -350,6 +354,30 @@ impl Flow {
             ops.push(snapshots(vm, SnapshotChange::Made { token, until }));
         }
         ops
+    }
+
+    /// See [`Op::SayKept`].
+    pub(super) fn say_kept(
+        &self,
+        monitor: Option<&MonitorView>,
+        token: Token,
+        kept: &[SnapshotId],
+    ) -> Option<Op> {
+        let machine = self.machine()?;
+        let saved = match machine.saving() {
+            None => None,
+            Some(snapshot) => {
+                let is_done =
+                    |it: &&MonitorView| !it.attends.saving && it.snapshots.contains(&snapshot.id);
+                monitor.filter(is_done)?.attends.saved
+            }
+        };
+        let change = SnapshotChange::Kept {
+            token,
+            snapshots: kept.to_vec(),
+            saved,
+        };
+        Some(snapshots(machine.id, change))
     }
 
     fn confirm(&self) -> Op {

@@ -42,6 +42,7 @@ fn monitor(vm: VmId, token: Token, phase: MonitorPhase) -> MonitorView {
         migration: None,
         failure: None,
         lease_deadline_passed: false,
+        attends: Default::default(),
     }
 }
 
@@ -102,6 +103,7 @@ fn name(step: &Step) -> String {
     match step {
         Step::Revert { .. } => "revert".into(),
         Step::KeepSnapshots { .. } => "keep snapshots".into(),
+        Step::TellWishes { .. } => "tell wishes".into(),
         Step::EnsureBroker => "broker".into(),
         Step::MakeDisks { .. } => "make disks".into(),
         Step::Propose(command) => match &**command {
@@ -111,6 +113,10 @@ fn name(step: &Step) -> String {
             Command::Cutover { .. } => "cutover".into(),
             Command::Rekey { .. } => "propose re-key".into(),
             Command::Release { .. } => "release".into(),
+            Command::Snapshot {
+                change: crate::state::SnapshotChange::Resumed { .. },
+                ..
+            } => "resumed".into(),
             other => format!("{other:?}"),
         },
         Step::Claim { token, .. } => format!("claim {token}"),
@@ -161,6 +167,28 @@ fn good(world: &World, vm: VmId, token: Token) -> impl FnMut(&str, &Step, &mut S
         Step::AskReady { .. } => Answer::Ready(Ready::default()),
         _ => Answer::Done,
     }
+}
+
+#[test]
+fn what_a_monitor_is_built_of_is_read_after_the_claim_and_memory_is_used_up_before_it_runs() {
+    let steps_when = |change: fn(&mut crate::Vm)| {
+        let (mut world, vm, token) = taken_over();
+        change(world.state.vms.get_mut(&vm).expect("it is there"));
+        let settle = true;
+        let mut bench = Bench::new(&world, S, Act::Start { vm, token, settle });
+        bench.run(good(&world, vm, token));
+        bench.steps.join(", ")
+    };
+    let steps = steps_when(|vm| vm.spec = crate::testing::pc(|pc| pc.tpm = true));
+    assert!(
+        steps.contains("verify, build, built, confirm, run"),
+        "{steps}"
+    );
+    let steps = steps_when(|vm| vm.resumes_from = Some(SnapshotId(1)));
+    assert!(
+        steps.contains("verify, build, built, resumed, confirm, run"),
+        "{steps}"
+    );
 }
 
 #[test]

@@ -69,6 +69,9 @@ pub const DISCARDS: u32 = 2;
 /// From here on hosts protect shared directories by their watchdogs ([`crate::watchdog`]).
 pub const WATCHDOGS: u32 = 2;
 
+/// From here on machines are defined anew while they run, are paused and reset, and are in named networks and VLANs.
+pub const DAILY_VERBS: u32 = 2;
+
 /// What this build can work at.
 pub const LEVELS: Levels = Levels {
     oldest: FIRST,

@@ -92,6 +92,7 @@ fn the_owner_ends_the_monitor_first_and_then_lets_go_and_nothing_counts_as_a_cra
         migration: None,
         failure: None,
         lease_deadline_passed: false,
+        attends: Default::default(),
     };
     let mut view = NodeView {
         me: S,

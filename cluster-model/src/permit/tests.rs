@@ -51,6 +51,7 @@ fn monitor() -> MonitorView {
         migration: None,
         failure: None,
         lease_deadline_passed: false,
+        attends: Default::default(),
     }
 }
 

@@ -49,10 +49,12 @@ impl Rejection {
             | Rejection::Held { vm, .. }
             | Rejection::AlreadyMigrating { vm, .. }
             | Rejection::HasSnapshots { vm }
+            | Rejection::Saving { vm }
             | Rejection::Exported { vm }
             | Rejection::NoFence { vm } => (Some(*vm), [None, None]),
             Rejection::SameNode { vm, node }
             | Rejection::CpuLacks { vm, node, .. }
+            | Rejection::Hypervisor { vm, node, .. }
             | Rejection::RuleForbids { vm, node, .. } => (Some(*vm), [Some(*node), None]),
             Rejection::NodeUnfit { node, .. }
             | Rejection::NoRoom { node, .. }

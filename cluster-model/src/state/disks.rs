@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{DiskId, MigrationId, Name, NodeId, Token, VmId, VolumeId};
+use super::pc::{Bus, is_default};
+use crate::ids::{DiskId, MigrationId, Name, NodeId, Token, VolumeId};
 
 /// How a volume's server enforces the fence, strongest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -145,6 +146,9 @@ pub struct DiskSpec {
     /// What is on it at first.
     #[serde(default)]
     pub source: DiskSource,
+    /// How the guest reaches it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub bus: Bus,
 }
 
 impl DiskSpec {
@@ -158,8 +162,13 @@ impl DiskSpec {
 }
 
 /// The file name that the cluster finds for a machine's disk: another machine of the same name, later, has another.
-pub fn own_file(name: &Name, vm: VmId, number: usize) -> String {
-    format!("{name}-{}-{number}.raw", vm.0)
+pub fn own_file(name: &Name, disk: DiskId) -> String {
+    format!("{name}{}", own_ending(disk))
+}
+
+/// What makes it the only one: the entry that asked for the disk, and which of that entry's it is.
+pub(super) fn own_ending(disk: DiskId) -> String {
+    format!("-{}-{}.raw", disk.0 / DiskId::EACH, disk.0 % DiskId::EACH)
 }
 
 /// The file name of a disk that has moved to another volume by that migration: no other has had it.
@@ -205,4 +214,10 @@ pub struct Disk {
     pub grown_under: Option<Token>,
     /// The oldest token that its file may be under: under an older one it is another's.
     pub since: Token,
+    /// How the guest reaches it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub bus: Bus,
+    /// Where a PC has it, whichever disks come and go beside it; `None`: by its place among them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub slot: Option<u8>,
 }

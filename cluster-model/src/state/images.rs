@@ -2,12 +2,29 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::pc::is_default;
 use crate::ids::{NodeId, Token, VolumeId};
 use crate::trust::Sha256;
+
+/// What an image is for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ImageKind {
+    /// Disks are made from it.
+    #[default]
+    Disk,
+    /// It goes into CD drives.
+    Iso,
+    /// Machines begin with it, in place of their nodes' firmware.
+    Firmware,
+}
 
 /// An image.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {
+    /// What it is for.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub kind: ImageKind,
     /// On which volume.
     pub volume: VolumeId,
     /// File name within the volume.
@@ -30,6 +47,9 @@ pub struct Image {
 pub enum ImageChange {
     /// One comes.
     Begin {
+        /// What it is for.
+        #[serde(default, skip_serializing_if = "is_default")]
+        kind: ImageKind,
         /// Onto which volume.
         volume: VolumeId,
         /// Bytes.

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::disks::{Disk, first_path, own_file};
+use super::disks::{Disk, first_path, own_ending};
+use super::pc::{NicModel, Pc, is_default};
+use super::wishes::Wishes;
 use super::{Leftover, Snapshot};
 use crate::cpu::{CpuFeatures, CpuModel};
 use crate::fencing::Unfenced;
@@ -13,13 +15,22 @@ use crate::recovery::Unheard;
 use crate::settings::{HotGuest, Transport};
 
 /// A network interface of a machine.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NicSpec {
-    /// The bridge on each node that it is plugged into.
+    /// What it is plugged into: the cluster's network of that name, or else that bridge of each node.
     pub bridge: String,
     /// Its MAC address, `aa:bb:cc:dd:ee:ff`.
     pub mac: String,
+    /// The VLAN that it is in; `None`: as its network says.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub vlan: Option<u16>,
+    /// What it is to the guest.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub model: NicModel,
+    /// Where a PC has it, as [`Disk::slot`]; the log finds it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub slot: Option<u8>,
 }
 
 /// What a machine boots.
@@ -43,34 +54,17 @@ pub enum Boot {
         cmdline: String,
     },
     /// What its first disk has, as on a PC: it runs on QEMU.
-    Disk {
-        /// What finds it there.
-        firmware: Firmware,
-        /// What its guest finds at its first boot, where that is a cloud image.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        cloud_init: Option<CloudInit>,
-    },
+    Disk(Box<Pc>),
 }
 
-/// What a guest's cloud-init is told, in its own words (the data source NoCloud).
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct CloudInit {
-    /// `#cloud-config`, a script, or anything else that it takes.
-    pub user_data: String,
-    /// How its network is set up; empty: as its image has it, mostly by DHCP.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub network_config: String,
-}
-
-/// What a PC begins with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Firmware {
-    /// A BIOS, which boots by a master boot record.
-    Bios,
-    /// UEFI, which boots by a file of the disk's system partition.
-    Uefi,
+impl Boot {
+    /// What it is made of, where it runs on QEMU.
+    pub fn pc(&self) -> Option<&Pc> {
+        match self {
+            Boot::Disk(pc) => Some(pc),
+            Boot::SelfCheck { .. } | Boot::Linux { .. } => None,
+        }
+    }
 }
 
 /// What to do with a running machine whose node lost its lease.
@@ -141,6 +135,37 @@ pub struct VmSpec {
     /// What access tokens are narrowed by: who may only touch one of these tags may touch this machine.
     #[serde(default)]
     pub tags: BTreeSet<Name>,
+}
+
+impl VmSpec {
+    /// The machine as it is when all of `wanted` holds that needs no new monitor.
+    #[must_use]
+    pub fn at_once(&self, wanted: &VmSpec) -> VmSpec {
+        let mut boot = self.boot.clone();
+        if let (Boot::Disk(pc), Some(wanted)) = (&mut boot, wanted.boot.pc()) {
+            pc.cdroms.clone_from(&wanted.cdroms);
+        }
+        VmSpec {
+            boot,
+            priority: wanted.priority,
+            failover: wanted.failover,
+            on_crash: wanted.on_crash,
+            downtime_max_ms: wanted.downtime_max_ms,
+            hot_guest: wanted.hot_guest,
+            migration_transport: wanted.migration_transport,
+            tags: wanted.tags.clone(),
+            ..self.clone()
+        }
+    }
+}
+
+/// All that a machine is to be.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Definition {
+    /// Its disks apart.
+    pub spec: VmSpec,
+    /// Its disks. Of those that it has already only bus and slot count here: they may move or grow meanwhile.
+    pub disks: Vec<Disk>,
 }
 
 /// What of a machine is to be otherwise; `None`: it stays as it is.
@@ -338,15 +363,71 @@ pub struct Vm {
     /// Its disks are to be as they were then, before it runs again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reverts_to: Option<SnapshotId>,
+    /// Its next start goes on with the memory of that snapshot, and boots nothing.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub resumes_from: Option<SnapshotId>,
+    /// What it is to be from its next start on, where that is otherwise.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub pending: Option<Box<Definition>>,
+    /// The entry that defined it anew last.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub defined: LogIndex,
+    /// The entry that started it last, of a machine on QEMU: whoever has asked it to reboot sees by this that it has.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub started: LogIndex,
+    /// What is wanted of it while it runs.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub wishes: Wishes,
+    /// QEMU's processor model that it last started with; `None`: all that its node had.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub qemu_cpu: Option<String>,
 }
 
 impl Vm {
     /// Whether only this machine can have files of these names: the cluster found the names.
     pub fn has_names_of_its_own(&self) -> bool {
-        let own = |(number, disk): (usize, &Disk)| {
-            first_path(&disk.path) == own_file(&self.name, self.id, number)
+        let own = |disk: &Disk| first_path(&disk.path).ends_with(&own_ending(disk.id));
+        self.disks.iter().all(own)
+    }
+
+    /// What it is to be from its next start on.
+    pub fn wanted(&self) -> Definition {
+        let Some(pending) = &self.pending else {
+            return Definition {
+                spec: self.spec.clone(),
+                disks: self.disks.clone(),
+            };
         };
-        self.disks.iter().enumerate().all(own)
+        let as_it_is = |wanted: &Disk| {
+            let known = self.disks.iter().find(|known| known.id == wanted.id);
+            Disk {
+                bus: wanted.bus,
+                slot: wanted.slot,
+                ..known.unwrap_or(wanted).clone()
+            }
+        };
+        Definition {
+            spec: pending.spec.clone(),
+            disks: pending.disks.iter().map(as_it_is).collect(),
+        }
+    }
+
+    /// Its disks, and those that it is to get at its next start.
+    pub fn disks_spoken_for(&self) -> impl Iterator<Item = &Disk> {
+        let wanted = self.pending.iter().flat_map(|pending| &pending.disks);
+        let is_new = |disk: &&Disk| self.disks.iter().all(|known| known.id != disk.id);
+        self.disks.iter().chain(wanted.filter(is_new))
+    }
+
+    /// What it is, and what it is to be where that is otherwise.
+    pub(crate) fn specs(&self) -> impl Iterator<Item = &VmSpec> {
+        let pending = self.pending.iter().map(|pending| &pending.spec);
+        std::iter::once(&self.spec).chain(pending)
+    }
+
+    /// What QEMU is to be for it; nothing where its monitor needs no QEMU.
+    pub fn pc(&self) -> Option<&Pc> {
+        self.spec.boot.pc().filter(|_| !self.exported)
     }
 }
 

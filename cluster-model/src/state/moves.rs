@@ -47,6 +47,8 @@ impl MigrationOptions {
             .or(vm.spec.migration_transport)
             .or_else(|| owner?.facts.migration_transport)
             .unwrap_or(settings.migration_transport);
+        // QEMU's stream is one, and is carried as it is.
+        let transport = vm.pc().map_or(transport, |_| Transport::Tcp);
         let or = |asked: u32, otherwise: u32| if asked == 0 { otherwise } else { asked };
         let downtime_max_ms = vm.spec.downtime_max_ms.unwrap_or(settings.downtime_max_ms);
         MigrationOptions {

@@ -2,9 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::pc::QemuFacts;
 use crate::cpu::CpuFeatures;
 use crate::ids::{Incarnation, LogIndex, Name, NodeId, NodeRole};
-use crate::level::{CPU_FEATURES, Levels, TRANSPORTS};
+use crate::level::{CPU_FEATURES, DISK_BOOTS, Levels, TRANSPORTS};
 use crate::settings::Transport;
 use crate::trust::Sha256;
 
@@ -66,6 +67,9 @@ pub struct NodeFacts {
     /// How much the fastest link carries that its memory may move over, Mbit/s; 0: not known.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub link_mbit_s: u32,
+    /// What it has for machines that boot from their disks; `None`: no QEMU.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub qemu: Option<Box<QemuFacts>>,
 }
 
 fn is_zero(number: &u32) -> bool {
@@ -78,6 +82,9 @@ impl NodeFacts {
     pub fn at_level(mut self, level: u32) -> NodeFacts {
         if level < CPU_FEATURES {
             self.cpu_features = CpuFeatures::default();
+        }
+        if level < DISK_BOOTS {
+            self.qemu = None;
         }
         if level < TRANSPORTS {
             self.migration_transport = None;

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::Disk;
+use super::pc::Qemu;
+use crate::cpu::CpuFeatures;
 use crate::ids::{LogIndex, Name, SnapshotId, Token};
 
 /// What a snapshot keeps of a disk that goes on being written.
@@ -27,7 +29,7 @@ pub struct Snapshot {
     pub keeps: Keeps,
     /// When it was taken; until it is, when it was asked for. Ms since the Unix epoch.
     pub at_ms: u64,
-    /// A file for each of the machine's disks, in their order.
+    /// A file for each of the machine's disks, in their order; then one for its memory, where that was asked for.
     pub files: Vec<Disk>,
     /// How large each disk was.
     pub disk_bytes: Vec<u64>,
@@ -36,9 +38,30 @@ pub struct Snapshot {
     /// Whether people want it no more.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deleted: bool,
+    /// What ran at that moment, where it is kept too; until the snapshot is taken, where it is to be.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<Box<SavedMemory>>,
+}
+
+/// What a snapshot's memory can go on in.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedMemory {
+    /// What the machine was made of, in words: another that is made so has the same.
+    pub hardware: String,
+    /// What saved it.
+    pub qemu: Qemu,
+    /// What its guest was told of its processor: see [`crate::Vm::cpu`].
+    pub cpu: CpuFeatures,
+    /// See [`crate::Vm::qemu_cpu`].
+    pub qemu_cpu: Option<String>,
 }
 
 impl Snapshot {
+    /// The file of its memory, where that was asked for.
+    pub fn memory_file(&self) -> Option<&Disk> {
+        self.files.get(self.disk_bytes.len())
+    }
+
     /// Whether its files are there.
     pub fn is_made(&self) -> bool {
         self.files.iter().all(|file| file.made)
@@ -55,6 +78,22 @@ pub enum SnapshotChange {
         name: Name,
         /// What it keeps.
         keeps: Keeps,
+    },
+    /// One is to be taken of a machine that runs, with its memory.
+    TakeWithMemory {
+        /// Its name.
+        name: Name,
+    },
+    /// As [`SnapshotChange::Revert`], and the machine goes on with the memory that it had then.
+    Resume {
+        /// Which.
+        snapshot: SnapshotId,
+    },
+    /// The owner's monitor has the memory that the machine goes on with. From now on the disks may be otherwise than that
+    /// remembers them, so nobody goes on with it a second time.
+    Resumed {
+        /// Under which token.
+        token: Token,
     },
     /// One is not wanted any more.
     Delete {
@@ -81,6 +120,9 @@ pub enum SnapshotChange {
         token: Token,
         /// Which.
         snapshots: Vec<SnapshotId>,
+        /// The one whose memory it has saved.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        saved: Option<SnapshotId>,
     },
     /// The owner has put the disks back.
     Reverted {
@@ -95,9 +137,12 @@ impl SnapshotChange {
         match self {
             SnapshotChange::Made { .. }
             | SnapshotChange::Kept { .. }
+            | SnapshotChange::Resumed { .. }
             | SnapshotChange::Reverted { .. } => true,
             SnapshotChange::Take { .. }
             | SnapshotChange::Delete { .. }
+            | SnapshotChange::TakeWithMemory { .. }
+            | SnapshotChange::Resume { .. }
             | SnapshotChange::Revert { .. }
             | SnapshotChange::Stay => false,
         }

@@ -180,6 +180,7 @@ fn whose_disks_move_within_its_node_runs_there_before_its_predecessor_is_ended()
         }),
         failure: None,
         lease_deadline_passed: false,
+        attends: Default::default(),
     };
     let source = monitor(1, expects, MonitorPhase::Quiet, Side::Source);
     let view = |monitors: Vec<MonitorView>| NodeView {

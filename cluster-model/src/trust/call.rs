@@ -98,6 +98,11 @@ calls! {
     VmBackup:        Operator, Machine, Reads;
     VmExport:        Operator, Machine, Changes;
     VmDisks:         Operator, Machine, Reads;
+    VmWish:          Operator, Machine, Changes;
+    VmScreen:        Operator, Machine, Reads;
+
+    NetworkSet:      Admin,    Cluster, Changes;
+    NetworkList:     Viewer,   Look,    Reads;
 
     VolumeAdd:       Admin,    Cluster, Changes;
     VolumeList:      Viewer,   Look,    Reads;

@@ -182,6 +182,18 @@ impl ClusterState {
         };
         match command {
             Command::CreateVm { spec, disks, .. } => authorise_new(who, spec, disks),
+            Command::DefineVm {
+                vm, spec, disks, ..
+            } => authorise_tagged(who, call, self.tags_touched(command))
+                .and_then(|()| authorise_new(who, spec, &self.new_disks(*vm, disks)))
+                .and_then(|()| {
+                    // Who shares a machine does not shut the others out.
+                    let had = self.vms.get(vm).into_iter();
+                    let mut gone = had.flat_map(|had| had.spec.tags.difference(&spec.tags));
+                    gone.try_for_each(|tag| {
+                        authorise_tagged(who, call, Some(&[tag.clone()].into()))
+                    })
+                }),
             _ => authorise_tagged(who, call, self.tags_touched(command)),
         }
         .map_err(NotYours::Denied)?;
@@ -278,6 +290,8 @@ impl ClusterState {
             | Command::CreateVm { .. }
             | Command::DeleteVm { .. }
             | Command::ChangeVm { .. }
+            | Command::DefineVm { .. }
+            | Command::Wish { .. }
             | Command::LeaveFile { .. }
             | Command::SetDesired { .. }
             | Command::ExportDisks { .. }
@@ -287,6 +301,7 @@ impl ClusterState {
             | Command::SetSettings { .. }
             | Command::LongerLeasesEnded { .. }
             | Command::SetRule { .. }
+            | Command::SetNetwork { .. }
             | Command::FoundTrust { .. }
             | Command::CreateJoinToken { .. }
             | Command::RevokeJoinToken { .. }
@@ -306,6 +321,8 @@ impl ClusterState {
             Command::CreateVm { spec, .. } => Some(&spec.tags),
             Command::DeleteVm { vm, .. }
             | Command::ChangeVm { vm, .. }
+            | Command::DefineVm { vm, .. }
+            | Command::Wish { vm, .. }
             | Command::SetDesired { vm, .. }
             | Command::ExportDisks { vm, .. }
             | Command::Snapshot { vm, .. }
@@ -358,6 +375,7 @@ impl ClusterState {
             | Command::SetSettings { .. }
             | Command::LongerLeasesEnded { .. }
             | Command::SetRule { .. }
+            | Command::SetNetwork { .. }
             | Command::FoundTrust { .. }
             | Command::CreateJoinToken { .. }
             | Command::RevokeJoinToken { .. }
@@ -410,7 +428,9 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::CertifyVolume { .. } => Some(Call::VolumeCheck),
         Command::CreateVm { .. } => Some(Call::VmCreate),
         Command::DeleteVm { .. } => Some(Call::VmDelete),
-        Command::ChangeVm { .. } => Some(Call::VmSet),
+        Command::ChangeVm { .. } | Command::DefineVm { .. } => Some(Call::VmSet),
+        Command::Wish { .. } => Some(Call::VmWish),
+        Command::SetNetwork { .. } => Some(Call::NetworkSet),
         Command::LeaveFile { .. } => Some(Call::VolumeFileLeave),
         Command::SetDesired {
             desired: Desired::Running,

@@ -40,6 +40,15 @@ pub type ConsoleChunks = mpsc::Receiver<Result<VmConsoleOutput, Status>>;
 /// What a program hears that has disks, or why that ended.
 pub type DiskAnswers = mpsc::Receiver<Result<VmDisksOutput, Status>>;
 
+/// What a program has of a machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Served {
+    /// Its disks, by NBD.
+    Disks,
+    /// Its screen, by RFB.
+    Screen,
+}
+
 /// The node, as the admin API sees it.
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {
@@ -123,11 +132,11 @@ pub trait Backend: Send + Sync + 'static {
         vm: VmId,
         typed: mpsc::Receiver<Vec<u8>>,
     ) -> Result<ConsoleChunks, BackendError>;
-    /// One program that has a machine's disks, wherever they are served: what it says comes on `asks`.
-    async fn disks(
+    /// One program that has a machine's disks or its screen, wherever it runs: what it says comes on `asks`.
+    async fn serve(
         &self,
         asker: &Asker,
-        vm: VmId,
+        what: (VmId, Served),
         asks: mpsc::Receiver<Vec<u8>>,
     ) -> Result<DiskAnswers, BackendError>;
 }

@@ -131,7 +131,10 @@ pub fn rejected(state: &ClusterState, rejection: &Rejection) -> Status {
         Rejection::RuleForbids { .. } => (Code::FailedPrecondition, "E-RULE"),
         Rejection::NoFence { .. } => (Code::FailedPrecondition, "E-FENCE"),
         Rejection::Exported { .. } => (Code::FailedPrecondition, "E-EXPORTED"),
-        Rejection::HasSnapshots { .. } => (Code::FailedPrecondition, "E-SNAPSHOT"),
+        Rejection::Hypervisor { .. } => (Code::FailedPrecondition, "E-QEMU"),
+        Rejection::HasSnapshots { .. } | Rejection::Saving { .. } => {
+            (Code::FailedPrecondition, "E-SNAPSHOT")
+        }
         Rejection::TokensUsedUp => (Code::ResourceExhausted, "E-TOKENS"),
         Rejection::Trust(refusal) => trust(refusal),
         Rejection::TooLarge { .. } => (Code::InvalidArgument, "E-LARGE"),

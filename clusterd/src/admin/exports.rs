@@ -1,4 +1,4 @@
-//! Disks that programs have in place of their machine's guest.
+//! Disks that programs have in place of their machine's guest, and screens that viewers have.
 
 use cluster_model::{Command, Rejection};
 use proto::admin::{VmDisksInput, VmDisksOutput, VmExportRequest, VmReply};
@@ -7,6 +7,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::asker::Asker;
+use super::backend::Served;
 use super::error::{invalid, rejected};
 use super::service::{AdminService, Answers, asked, node_named, vm_named};
 
@@ -34,9 +35,10 @@ impl AdminService {
         self.vm_reply(vm).await
     }
 
-    pub(super) async fn vm_disks(
+    pub(super) async fn serve(
         &self,
         asker: &Asker,
+        what: Served,
         mut input: Streaming<VmDisksInput>,
     ) -> Result<Answers<VmDisksOutput>, Status> {
         let first = input.message().await?;
@@ -47,7 +49,7 @@ impl AdminService {
             return Err(rejected(&state, &Rejection::NotRunning { vm: vm.id }));
         }
         let (sender, asks) = mpsc::channel(QUEUE);
-        let answers = self.backend.disks(asker, vm.id, asks).await?;
+        let answers = self.backend.serve(asker, (vm.id, what), asks).await?;
         tokio::spawn(async move {
             let mut next = Some(first);
             while let Some(message) = next {

@@ -39,6 +39,7 @@ fn view(state: &ClusterState, name: &Name, image: &Image) -> ImageView {
         path: image.path.clone(),
         size_bytes: image.size_bytes,
         at_ms: image.at_ms,
+        kind: proto::admin::ImageKind::from(image.kind).into(),
         sha256: image.content.map(|sum| sum.to_string()).unwrap_or_default(),
     }
 }
@@ -164,6 +165,7 @@ impl AdminService {
             volume: volume.id,
             size_bytes: begins.size_bytes,
             through: me,
+            kind: begins.kind().into(),
         });
         let is_again = self.answered(&change)?.is_some();
         let (_, outcome) = self.propose(&change, begin).await?;

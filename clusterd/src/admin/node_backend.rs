@@ -21,7 +21,7 @@ use tonic::{Status, Streaming};
 
 use super::asker::Asker;
 use super::backend::{Backend, BackendError, ConsoleChunks, DiskAnswers};
-use super::backend::{DiskParts, Wanted};
+use super::backend::{DiskParts, Served, Wanted};
 use super::disk_parts;
 use super::soft::{Soft, SoftNode};
 use crate::backup::Backups;
@@ -433,18 +433,20 @@ impl Backend for NodeBackend {
         Ok(pass_on(output.into_inner(), |chunk| chunk))
     }
 
-    async fn disks(
+    async fn serve(
         &self,
         asker: &Asker,
-        vm: VmId,
+        (vm, what): (VmId, Served),
         asks: mpsc::Receiver<Vec<u8>>,
     ) -> Result<DiskAnswers, BackendError> {
-        let failed = |status: Status| {
-            BackendError::Failed(format!("the disks cannot be reached: {}", status.message()))
-        };
+        let failed = |status: Status| BackendError::Failed(status.message().to_owned());
         if let Some(monitor) = self.node.monitor_of(vm) {
             let input = ReceiverStream::new(asks).map(|data| DiskBytes { data });
-            let output = monitor.disks(input).await.map_err(failed)?;
+            let output = match what {
+                Served::Disks => monitor.disks(input).await,
+                Served::Screen => monitor.screen(input).await,
+            };
+            let output = output.map_err(failed)?;
             return Ok(pass_on(output, |sent| VmDisksOutput { data: sent.data }));
         }
         let mut request = tonic::Request::new(for_owner(vm, asks, |name, data| VmDisksInput {
@@ -453,7 +455,11 @@ impl Backend for NodeBackend {
         }));
         asker.hand_on(request.metadata_mut());
         let mut owner = AdminClient::new(self.channel_to_owner(vm)?);
-        let output = owner.vm_disks(request).await.map_err(failed)?;
+        let output = match what {
+            Served::Disks => owner.vm_disks(request).await,
+            Served::Screen => owner.vm_screen(request).await,
+        };
+        let output = output.map_err(failed)?;
         Ok(pass_on(output.into_inner(), |sent| sent))
     }
 }

@@ -12,7 +12,7 @@ use proto::admin::*;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::asker::Asker;
-use super::backend::Backend;
+use super::backend::{Backend, Served};
 pub(super) use super::error::name;
 use super::error::{invalid, not_found, rejected};
 use super::views;
@@ -254,7 +254,17 @@ macro_rules! hand_on {
                 request: Request<Streaming<VmDisksInput>>,
             ) -> Result<Response<Self::VmDisksStream>, Status> {
                 let asker = self.asker("VmDisks", &request)?;
-                let answers = AdminService::vm_disks(self, &asker, request.into_inner()).await?;
+                let answers = self.serve(&asker, Served::Disks, request.into_inner()).await?;
+                Ok(Response::new(answers))
+            }
+
+            type VmScreenStream = Answers<VmDisksOutput>;
+            async fn vm_screen(
+                &self,
+                request: Request<Streaming<VmDisksInput>>,
+            ) -> Result<Response<Self::VmScreenStream>, Status> {
+                let asker = self.asker("VmScreen", &request)?;
+                let answers = self.serve(&asker, Served::Screen, request.into_inner()).await?;
                 Ok(Response::new(answers))
             }
 
@@ -336,6 +346,9 @@ hand_on! {
     vm_snapshot(VmSnapshotRequest) -> VmReply;
     vm_resize(VmResizeRequest) -> VmReply;
     vm_export(VmExportRequest) -> VmReply;
+    vm_wish(VmWishRequest) -> VmReply;
+    network_set(NetworkSetRequest) -> Done;
+    network_list(NetworkListRequest) -> NetworkListReply;
     volume_add(VolumeAddRequest) -> VolumeView;
     volume_list(VolumeListRequest) -> VolumeListReply;
     volume_check(VolumeCheckRequest) -> VolumeView;

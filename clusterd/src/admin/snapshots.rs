@@ -53,6 +53,12 @@ impl AdminService {
                 SnapshotAction::Revert => SnapshotChange::Revert {
                     snapshot: snapshot()?,
                 },
+                SnapshotAction::TakeWithMemory => SnapshotChange::TakeWithMemory {
+                    name: name(&request.snapshot)?,
+                },
+                SnapshotAction::Resume => SnapshotChange::Resume {
+                    snapshot: snapshot()?,
+                },
                 SnapshotAction::Stay => SnapshotChange::Stay,
                 SnapshotAction::Unknown => {
                     return Err(invalid("`action`: take, delete or revert a snapshot"));

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use cluster_model::{
-    Boot, CloudInit, ClusterState, CpuModel, DiskSource, DiskSpec, Firmware, HotGuest, Name,
-    NicSpec, OnEnd, OnIsolation, Transport, Vm, VmChange, VmSpec,
+    Boot, CloudInit, ClusterState, CpuModel, Disk, DiskSource, DiskSpec, HotGuest, Name, NicSpec,
+    OnEnd, OnIsolation, Pc, Transport, VmChange, VmSpec,
 };
 use proto::admin as wire;
 use tonic::Status;
@@ -32,16 +32,7 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
             initrd: linux.initrd,
             cmdline: linux.cmdline,
         },
-        Some(wire::vm_spec::Boot::Disk(disk)) => Boot::Disk {
-            firmware: match disk.firmware() {
-                wire::Firmware::Bios => Firmware::Bios,
-                wire::Firmware::Uefi => Firmware::Uefi,
-            },
-            cloud_init: disk.cloud_init.map(|told| CloudInit {
-                user_data: told.user_data,
-                network_config: told.network_config,
-            }),
-        },
+        Some(wire::vm_spec::Boot::Disk(disk)) => Boot::Disk(Box::new(pc(disk)?)),
         None => {
             return Err(invalid(
                 "the machine boots nothing: give `boot` a disk, a Linux kernel, or the self-checking guest",
@@ -49,6 +40,9 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         }
     };
     let nic = |nic: wire::NicSpec| NicSpec {
+        model: nic.model().into(),
+        vlan: nic.vlan.map(narrow),
+        slot: None,
         bridge: nic.bridge,
         mac: nic.mac,
     };
@@ -59,7 +53,7 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         memory_mib: spec.memory_mib,
         boot,
         nics: spec.nics.into_iter().map(nic).collect(),
-        priority: self::priority(spec.priority.unwrap_or(PRIORITY)),
+        priority: narrow(spec.priority.unwrap_or(PRIORITY)),
         failover: spec.failover.unwrap_or(true),
         on_isolation: match on_isolation {
             wire::OnIsolation::Freeze => OnIsolation::Freeze,
@@ -75,6 +69,55 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         tags: tags?,
     };
     Ok((spec, disks?))
+}
+
+fn pc(boot: wire::DiskBoot) -> Result<Pc, Status> {
+    Ok(Pc {
+        firmware: boot.firmware().into(),
+        os: boot.os().into(),
+        firmware_image: boot.firmware_image.as_deref().map(name).transpose()?,
+        cloud_init: boot.cloud_init.map(|told| CloudInit {
+            user_data: told.user_data,
+            network_config: told.network_config,
+        }),
+        tpm: boot.tpm,
+        local_time: boot.local_time,
+        vsock: boot.vsock,
+        cdroms: boot
+            .cdroms
+            .iter()
+            .map(|image| name(image))
+            .collect::<Result<_, _>>()?,
+        cdrom_first: boot.cdrom_first,
+        machine_type: boot.machine_type,
+        // Without a version QEMU means the first.
+        cpu: boot.cpu.map(|model| {
+            if model.contains("-v") {
+                model
+            } else {
+                format!("{model}-v1")
+            }
+        }),
+    })
+}
+
+fn pc_of(pc: Pc) -> wire::DiskBoot {
+    wire::DiskBoot {
+        firmware: wire::Firmware::from(pc.firmware).into(),
+        os: wire::Os::from(pc.os).into(),
+        firmware_image: pc.firmware_image.as_ref().map(Name::to_string),
+        cloud_init: pc.cloud_init.map(|told| wire::CloudInit {
+            user_data: told.user_data,
+            network_config: told.network_config,
+        }),
+        tpm: pc.tpm,
+        local_time: pc.local_time,
+        vsock: pc.vsock,
+        cdroms: pc.cdroms.iter().map(Name::to_string).collect(),
+        cdrom_first: pc.cdrom_first,
+        machine_type: pc.machine_type,
+        cpu: pc.cpu,
+    }
 }
 
 fn on_end(what: wire::OnEnd) -> OnEnd {
@@ -134,7 +177,7 @@ pub fn change(change: &wire::VmChange) -> VmChange {
     VmChange {
         vcpus: change.vcpus,
         memory_mib: change.memory_mib,
-        priority: change.priority.map(priority),
+        priority: change.priority.map(narrow),
         failover: change.failover,
         on_reboot: end(change.on_reboot),
         on_crash: end(change.on_crash),
@@ -147,11 +190,12 @@ pub fn change(change: &wire::VmChange) -> VmChange {
 }
 
 /// Beyond what it may be it stays so: the log says what it may be.
-fn priority(priority: u32) -> u16 {
-    u16::try_from(priority).unwrap_or(u16::MAX)
+pub fn narrow(number: u32) -> u16 {
+    u16::try_from(number).unwrap_or(u16::MAX)
 }
 
 fn disk(disk: wire::DiskSpec) -> Result<DiskSpec, Status> {
+    let bus = disk.bus().into();
     let source = match (disk.image.as_str(), disk.existing) {
         ("", false) => DiskSource::Blank,
         ("", true) => DiskSource::Existing,
@@ -168,12 +212,12 @@ fn disk(disk: wire::DiskSpec) -> Result<DiskSpec, Status> {
         path: disk.path,
         size_bytes: disk.size_bytes,
         source,
+        bus,
     })
 }
 
 /// What a machine is by the log, in the API's words.
-pub fn of(state: &ClusterState, vm: &Vm) -> wire::VmSpec {
-    let spec = &vm.spec;
+pub fn of(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> wire::VmSpec {
     let boot = match spec.boot.clone() {
         Boot::SelfCheck {
             working_set_mib,
@@ -182,20 +226,7 @@ pub fn of(state: &ClusterState, vm: &Vm) -> wire::VmSpec {
             working_set_mib,
             dirty_mib_s,
         }),
-        Boot::Disk {
-            firmware,
-            cloud_init,
-        } => wire::vm_spec::Boot::Disk(wire::DiskBoot {
-            cloud_init: cloud_init.map(|told| wire::CloudInit {
-                user_data: told.user_data,
-                network_config: told.network_config,
-            }),
-            firmware: match firmware {
-                Firmware::Bios => wire::Firmware::Bios,
-                Firmware::Uefi => wire::Firmware::Uefi,
-            }
-            .into(),
-        }),
+        Boot::Disk(pc) => wire::vm_spec::Boot::Disk(pc_of(*pc)),
         Boot::Linux {
             kernel,
             initrd,
@@ -210,7 +241,8 @@ pub fn of(state: &ClusterState, vm: &Vm) -> wire::VmSpec {
         OnEnd::Restart => wire::OnEnd::Restart,
         OnEnd::Stop => wire::OnEnd::Stop,
     };
-    let disks = vm.disks.iter().map(|disk| wire::DiskSpec {
+    let disks = disks.iter().map(|disk| wire::DiskSpec {
+        bus: wire::Bus::from(disk.bus).into(),
         volume: state.volume_label(disk.volume),
         path: disk.path.clone(),
         size_bytes: disk.size_bytes,
@@ -220,6 +252,8 @@ pub fn of(state: &ClusterState, vm: &Vm) -> wire::VmSpec {
     let nics = spec.nics.iter().map(|nic| wire::NicSpec {
         bridge: nic.bridge.clone(),
         mac: nic.mac.clone(),
+        vlan: nic.vlan.map(u32::from),
+        model: wire::NicModel::from(nic.model).into(),
     });
     wire::VmSpec {
         vcpus: spec.vcpus,

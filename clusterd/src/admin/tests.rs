@@ -22,7 +22,7 @@ use tonic::{Code, Request, Status};
 
 use super::backend::{DiskParts, Wanted};
 use super::soft::Soft;
-use super::{AdminService, Asker, Backend, BackendError, ConsoleChunks, DiskAnswers};
+use super::{AdminService, Asker, Backend, BackendError, ConsoleChunks, DiskAnswers, Served};
 use crate::backup::Backups;
 use crate::host::broker::Broker;
 use crate::node::{Founded, NodeHandle, OldVolume};
@@ -166,10 +166,10 @@ impl Backend for Fixed {
         none()
     }
 
-    async fn disks(
+    async fn serve(
         &self,
         _: &Asker,
-        _: VmId,
+        _: (VmId, Served),
         _: mpsc::Receiver<Vec<u8>>,
     ) -> Result<DiskAnswers, BackendError> {
         none()
@@ -276,6 +276,7 @@ fn cluster() -> ClusterState {
                 path: "web-1.raw".into(),
                 size_bytes: 1 << 20,
                 source: DiskSource::Blank,
+                bus: Default::default(),
             }],
             desired: Desired::Running,
         },

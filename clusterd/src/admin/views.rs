@@ -59,6 +59,12 @@ pub fn node(state: &ClusterState, soft: &Soft, leader: Option<NodeId>, node: &No
         incarnation: node.incarnation.0,
         cpu_load: known.map_or(0.0, |known| known.cpu_load),
         note: note(soft, known, node),
+        qemu: node
+            .facts
+            .qemu
+            .as_ref()
+            .map(|facts| facts.qemu.to_string())
+            .unwrap_or_default(),
         migration_transport: spec::transport_of(node.facts.migration_transport),
         serves: state
             .served_by(node.id)
@@ -137,7 +143,27 @@ pub fn vm(state: &ClusterState, soft: &Soft, vm: &Vm) -> VmView {
             error: guest.error.clone(),
             longest_gap_us: guest.longest_gap_ns / 1_000,
         }),
-        spec: Some(spec::of(state, vm)),
+        spec: Some(spec::of(state, &vm.spec, &vm.disks)),
+        next: vm
+            .pending
+            .as_ref()
+            .map(|pending| spec::of(state, &pending.spec, &vm.wanted().disks)),
+        defined: vm.defined.0,
+        started: vm.started.0,
+        resumes_from: vm
+            .resumed()
+            .map(|known| known.name.to_string())
+            .unwrap_or_default(),
+        wish_waits: monitor.and_then(|monitor| monitor.wishes).unwrap_or(0) < vm.wishes.since.0,
+        could_not: monitor
+            .map(|monitor| monitor.could_not.clone())
+            .unwrap_or_default(),
+        agent: monitor.is_some_and(|monitor| monitor.agent),
+        addresses: monitor
+            .map(|monitor| monitor.addresses.clone())
+            .unwrap_or_default(),
+        qemu_cpu: vm.qemu_cpu.clone().unwrap_or_default(),
+        balloon_mib: vm.wishes.balloon_mib.unwrap_or(0),
         monitor_pid: monitor.map_or(0, |monitor| monitor.pid),
         cpu_load: 0.0,
         storage_says: soft.storage_says(state, vm).unwrap_or_default(),
@@ -178,6 +204,7 @@ fn vm_state(state: &ClusterState, vm: &Vm, monitor: Option<&MonitorStatus>) -> V
         _ if !vm.ownership.activated => VmState::Starting,
         Some(Phase::Running) if state.active_migration(vm.id).is_some() => VmState::Migrating,
         Some(Phase::Quiet) => VmState::Migrating,
+        _ if alive && vm.wishes.paused => VmState::Paused,
         Some(Phase::Running | Phase::Ready) | None if alive && vm.exported => VmState::Exported,
         // No report of it here (away from the leader): the log says that it runs.
         Some(Phase::Running) | None if alive => VmState::Running,
@@ -282,6 +309,7 @@ pub fn snapshots(vm: &Vm) -> Vec<SnapshotView> {
         name: known.name.to_string(),
         at_ms: known.at_ms,
         taken: known.taken,
+        memory: known.memory.is_some(),
         changes_only: known.keeps == Keeps::Changes,
     });
     views.collect()

@@ -3,13 +3,12 @@
 use cluster_model::placement::on_networks;
 use cluster_model::storage_move::{StorageMove, bytes_moved};
 use cluster_model::{
-    Boot, Command, Desired, DiskSource, DiskSpec, Leftover, MigrationCause, MigrationId,
-    MigrationOptions, NodeId, Outcome, VmId, VmSpec, Why,
+    Boot, ClusterState, Command, Desired, DiskSource, DiskSpec, Leftover, Liveness, MigrationCause,
+    MigrationId, MigrationOptions, NicSpec, Node, NodeId, NodeRole, Outcome, VmId, VmSpec, Why,
 };
 use proto::admin::{
     Check, Done, VmConsoleInput, VmConsoleOutput, VmCreateRequest, VmDeleteRequest, VmListReply,
-    VmListRequest, VmMigrateReply, VmMigrateRequest, VmReply, VmSetRequest, VmStartRequest,
-    VmStopRequest,
+    VmListRequest, VmMigrateReply, VmMigrateRequest, VmReply, VmStartRequest, VmStopRequest,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -25,6 +24,14 @@ use super::{page, spec, views};
 
 /// Typed input that waits for a console at most.
 const CONSOLE_QUEUE: usize = 256;
+
+/// The nodes that run machines, and have said what they have.
+fn hosts(state: &ClusterState) -> impl Iterator<Item = &Node> {
+    state
+        .nodes
+        .values()
+        .filter(|node| node.role != NodeRole::Witness && node.liveness != Liveness::Joining)
+}
 
 impl AdminService {
     pub(super) async fn vm_create(
@@ -45,35 +52,9 @@ impl AdminService {
         for disk in &mut disks {
             self.measure(disk)?;
         }
-        let kernels = match &spec.boot {
-            Boot::SelfCheck { .. } | Boot::Disk { .. } => Vec::new(),
-            Boot::Linux { kernel, initrd, .. } => [Some(kernel), initrd.as_ref()]
-                .into_iter()
-                .flatten()
-                .collect(),
-        };
-        // Others are the cluster's own, which the log knows.
-        let images = || {
-            disks
-                .iter()
-                .filter_map(DiskSpec::image)
-                .filter(|path| path.starts_with('/'))
-        };
-        let files = kernels.into_iter().map(String::as_str).chain(images());
-        asker.may_create((&spec, &disks), files)?;
-        self.fits_some_node(&spec)?;
+        self.may_have(asker, (&spec, &disks), None)?;
         if request.start {
             self.could_start(&spec)?;
-        }
-        if let Some(path) = images().find(|path| !std::path::Path::new(path).is_file()) {
-            return Err(status(
-                Code::NotFound,
-                "E-IMAGE",
-                format!(
-                    "there is no image {path} on this node ({}); give the path of an image (raw or qcow2) that every node has, or bring it in: clusterctl image import",
-                    self.backend.name()
-                ),
-            ));
         }
         let desired = if request.start {
             Desired::Running
@@ -97,8 +78,69 @@ impl AdminService {
         }
     }
 
+    /// Whether who asks may have a machine be so, with these new disks, and whether it can be. Files of the hosts that it named
+    /// `before` were looked at then.
+    pub(super) fn may_have(
+        &self,
+        asker: &Asker,
+        (spec, disks): (&VmSpec, &[DiskSpec]),
+        before: Option<&VmSpec>,
+    ) -> Result<(), Status> {
+        // Others are the cluster's own, which the log knows.
+        let mut images = disks
+            .iter()
+            .filter_map(DiskSpec::image)
+            .filter(|path| path.starts_with('/'));
+        let known = before.map(kernels).unwrap_or_default();
+        let new = kernels(spec)
+            .into_iter()
+            .filter(|path| !known.contains(path));
+        let witness = spec
+            .witness
+            .clone()
+            .filter(|_| before.is_none_or(|it| it.witness != spec.witness));
+        asker.may_create(
+            (
+                &VmSpec {
+                    witness,
+                    ..spec.clone()
+                },
+                disks,
+            ),
+            new.chain(images.clone()),
+        )?;
+        self.fits_some_node(spec)?;
+        match images.find(|path| !std::path::Path::new(path).is_file()) {
+            None => Ok(()),
+            Some(path) => Err(status(
+                Code::NotFound,
+                "E-IMAGE",
+                format!(
+                    "there is no image {path} on this node ({}); give the path of an image (raw or qcow2) that every node has, or bring it in: clusterctl image import",
+                    self.backend.name()
+                ),
+            )),
+        }
+    }
+
+    /// Refuses a machine that no node's QEMU can be: it would wait for ever.
+    pub(super) fn has_qemu(&self, spec: &VmSpec) -> Result<(), Status> {
+        let (state, Some(pc)) = (self.cluster_state()?, spec.boot.pc()) else {
+            return Ok(());
+        };
+        let offers = hosts(&state).map(|node| (node, cluster_model::qemu::offers(node, pc)));
+        match offers.min_by_key(|(node, offer)| (offer.is_err(), node.facts.qemu.is_none())) {
+            Some((node, Err(why))) => Err(status(
+                Code::FailedPrecondition,
+                "E-QEMU",
+                format!("no node can run this machine; of {}: {why}", node.name),
+            )),
+            Some((_, Ok(_))) | None => Ok(()),
+        }
+    }
+
     /// A kept file that becomes a disk has the size that it has, and so has a device; any other disk needs one.
-    fn measure(&self, disk: &mut DiskSpec) -> Result<(), Status> {
+    pub(super) fn measure(&self, disk: &mut DiskSpec) -> Result<(), Status> {
         let state = self.cluster_state()?;
         if disk.source != DiskSource::Existing {
             let volume = state.volume_named(&disk.volume);
@@ -124,44 +166,44 @@ impl AdminService {
     /// and then hold the machine.
     fn could_start(&self, spec: &VmSpec) -> Result<(), Status> {
         let here = self.backend.name();
-        let refused = |stable, what: String| Err(status(Code::NotFound, stable, what));
-        if let Boot::Linux { kernel, initrd, .. } = &spec.boot {
-            for path in std::iter::once(kernel).chain(initrd) {
-                if !std::path::Path::new(path).is_file() {
-                    return refused(
-                        "E-KERNEL",
-                        format!(
-                            "there is no {path} on this node ({here}); kernel and initramfs lie at the same path on every node. With --no-start the machine is only recorded"
-                        ),
-                    );
-                }
+        if let Some(path) = kernels(spec)
+            .into_iter()
+            .find(|path| !std::path::Path::new(path).is_file())
+        {
+            let what = format!(
+                "there is no {path} on this node ({here}); kernel and initramfs lie at the same path on every node. With --no-start the machine is only recorded"
+            );
+            return Err(status(Code::NotFound, "E-KERNEL", what));
+        }
+        self.has_qemu(spec)?;
+        self.has_bridges(spec.nics.iter())
+    }
+
+    pub(super) fn has_bridges<'n>(
+        &self,
+        nics: impl Iterator<Item = &'n NicSpec>,
+    ) -> Result<(), Status> {
+        let (state, here) = (self.cluster_state()?, self.backend.name());
+        let me = node_named(&state, &here)
+            .map(|node| node.id)
+            .unwrap_or_default();
+        for nic in nics {
+            let (bridge, _) = state.port_of(nic, me);
+            if !self.backend.has_bridge(bridge) {
+                let what = format!(
+                    "there is no bridge {bridge} on this node ({here}); make it on every node, or say what it is called there: clusterctl network add. With --no-start a new machine is only recorded"
+                );
+                return Err(status(Code::NotFound, "E-BRIDGE", what));
             }
         }
-        match spec
-            .nics
-            .iter()
-            .find(|nic| !self.backend.has_bridge(&nic.bridge))
-        {
-            None => Ok(()),
-            Some(nic) => refused(
-                "E-BRIDGE",
-                format!(
-                    "there is no bridge {} on this node ({here}); make it on every node, or say what it is called there: bridge in clusterd.toml. With --no-start the machine is only recorded",
-                    nic.bridge
-                ),
-            ),
-        }
+        Ok(())
     }
 
     /// Refuses a machine that is larger than every node: it could never run. One that only waits for room
     /// is let in.
-    fn fits_some_node(&self, spec: &VmSpec) -> Result<(), Status> {
+    pub(super) fn fits_some_node(&self, spec: &VmSpec) -> Result<(), Status> {
         let state = self.cluster_state()?;
-        let largest = state
-            .nodes
-            .values()
-            .filter(|node| node.role != cluster_model::NodeRole::Witness)
-            .max_by_key(|node| node.facts.memory_mib);
+        let largest = hosts(&state).max_by_key(|node| node.facts.memory_mib);
         match largest {
             Some(node) if node.facts.memory_mib < spec.memory_mib => Err(status(
                 Code::ResourceExhausted,
@@ -208,23 +250,6 @@ impl AdminService {
         })
     }
 
-    pub(super) async fn vm_set(
-        &self,
-        asker: &Asker,
-        request: VmSetRequest,
-    ) -> Result<VmReply, Status> {
-        let asked = asked(asker, request.change)?;
-        let change = spec::change(&request.vm.unwrap_or_default());
-        let state = self.cluster_state()?;
-        let vm = vm_named(asker, &state, &request.name)?;
-        if self.answered(&asked)?.is_none() {
-            self.fits_some_node(&change.of(&vm.spec))?;
-            let command = Command::ChangeVm { vm: vm.id, change };
-            self.propose(&asked, command).await?;
-        }
-        self.vm_reply(vm.id).await
-    }
-
     pub(super) async fn vm_start(
         &self,
         asker: &Asker,
@@ -267,7 +292,12 @@ impl AdminService {
                 Err(_) => Ok(VmReply::default()),
             };
         }
-        let vm = vm_named(change.asker, &*self.cluster_state()?, text)?.id;
+        let state = self.cluster_state()?;
+        let vm = vm_named(change.asker, &state, text)?;
+        if desired == Desired::Running && !vm.goes_on() {
+            self.has_qemu(&vm.wanted().spec)?;
+        }
+        let vm = vm.id;
         let command = Command::SetDesired {
             vm,
             desired,
@@ -343,6 +373,8 @@ impl AdminService {
         let preflight = state
             .may_migrate(vm.id, from, to, storage.as_ref())
             .and_then(|()| on_networks(&state, &[to, from]));
+        let sends = self.sends(&vm, (from, to)).await;
+        let preflight = preflight.and(sends.clone().unwrap_or(Ok(())));
         let options = MigrationOptions {
             channels: request.channels.min(16),
             bandwidth_max_bytes_s: request.bandwidth_max_bytes_s,
@@ -355,7 +387,7 @@ impl AdminService {
         let basis = Basis::of(&state, Some(vm.id)).capped(options.bandwidth_max_bytes_s);
         let mut reply = VmMigrateReply {
             migration: None,
-            checks: checks(&state, &vm, (from, to), storage),
+            checks: checks(&state, &vm, (from, to), storage, sends),
             predicted_ms: basis
                 .predicted_ms(vm.spec.memory_mib + disks_mib(&state, &vm, to, storage)),
             predicted_blackout_ms: u64::from(options.in_force(&vm, &state).blackout_max_ms()),
@@ -377,6 +409,27 @@ impl AdminService {
             reply.migration = self.migration_view(id).await;
         }
         Ok(reply)
+    }
+
+    /// Whether a machine's QEMU would send it, as its monitor last said; nothing of a machine that has none.
+    async fn sends(
+        &self,
+        vm: &cluster_model::Vm,
+        (from, to): (NodeId, NodeId),
+    ) -> Option<Result<(), cluster_model::Rejection>> {
+        vm.pc()?;
+        let soft = self.backend.soft().await;
+        let blocked = soft
+            .monitor(from, vm.id)
+            .map(|monitor| monitor.move_blocked.clone());
+        Some(match blocked.filter(|why| !why.is_empty()) {
+            None => Ok(()),
+            Some(why) => Err(cluster_model::Rejection::Hypervisor {
+                vm: vm.id,
+                node: to,
+                why,
+            }),
+        })
     }
 
     pub(super) async fn vm_console(
@@ -430,6 +483,17 @@ impl AdminService {
     }
 }
 
+/// The files of the hosts that a machine boots.
+fn kernels(spec: &VmSpec) -> Vec<&str> {
+    match &spec.boot {
+        Boot::SelfCheck { .. } | Boot::Disk(_) => Vec::new(),
+        Boot::Linux { kernel, initrd, .. } => std::iter::once(kernel)
+            .chain(initrd)
+            .map(String::as_str)
+            .collect(),
+    }
+}
+
 /// How much of its disks goes along, MiB.
 fn disks_mib(
     state: &cluster_model::ClusterState,
@@ -449,6 +513,7 @@ fn checks(
     vm: &cluster_model::Vm,
     (from, to): (NodeId, NodeId),
     storage: Option<&StorageMove>,
+    sends: Option<Result<(), cluster_model::Rejection>>,
 ) -> Vec<Check> {
     let (Some(source), Some(destination)) = (state.nodes.get(&from), state.nodes.get(&to)) else {
         return Vec::new();
@@ -463,6 +528,7 @@ fn checks(
     let preflight = cluster_model::placement::preflight(state, &vm, source, destination);
     std::iter::once(("not migrating", open))
         .chain(preflight)
+        .chain(sends.map(|sends| ("not blocked", sends)))
         .chain(std::iter::once((
             "networks",
             on_networks(state, &[to, from]),

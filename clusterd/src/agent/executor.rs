@@ -218,6 +218,17 @@ impl Executor {
             Step::KeepSnapshots { nonce, snapshots } => {
                 self.keep_snapshots(nonce, &snapshots).await?;
             }
+            Step::TellWishes { nonce } => {
+                let monitor = means.host.monitors.get(nonce)?;
+                let wanted = machine_file::wishes(
+                    &self.state,
+                    self.vm(monitor.vm())?,
+                    means.host.broker.relays(),
+                )?;
+                let told = monitor.tell_wishes(&wanted).await;
+                means.host.monitors.refresh(nonce).await;
+                told?;
+            }
             Step::Built => {
                 let building = self.building.take().ok_or(StepError::NotBuilding)?;
                 let built = building.await.map_err(|_| StepError::BuildEnded)??;
@@ -395,6 +406,7 @@ impl Executor {
             node: self.means.me.node,
             address: self.means.me.config.source_address(),
             relays: self.means.host.broker.relays(),
+            qemu: &self.means.me.config.qemu,
         };
         let bridges = &self.means.me.config.bridges;
         let file = machine_file::write(&self.state, vm, token, place, bridges, incoming)?;
@@ -490,6 +502,7 @@ fn name(act: &Act) -> &'static str {
     match act {
         Act::Start { .. } => "start",
         Act::Revert { .. } => "revert",
+        Act::TellWishes { .. } => "tell wishes",
         Act::KeepSnapshots { .. } => "keep snapshots",
         Act::Rekey { .. } => "rekey",
         Act::TakeUpToken { .. } => "take up token",

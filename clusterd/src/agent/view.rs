@@ -1,7 +1,9 @@
 //! What the agent sees when it looks.
 
-use cluster_model::agent::{Arrival, MonitorMigration, MonitorPhase, MonitorView, Side, Sight};
-use cluster_model::{ClusterState, MigrationId, NodeId, SnapshotId};
+use cluster_model::agent::{
+    Arrival, Attends, MonitorMigration, MonitorPhase, MonitorView, Side, Sight,
+};
+use cluster_model::{ClusterState, LogIndex, MigrationId, NodeId, SnapshotId};
 use proto::monitor as wire;
 
 use super::Means;
@@ -45,6 +47,11 @@ pub(super) fn monitor_view(
         undrained: status.undrained,
         reboots: status.reboots,
         to_restart: status.to_restart,
+        attends: Attends {
+            wishes: status.wishes.map(LogIndex),
+            saving: status.saving,
+            saved: status.saved.map(SnapshotId),
+        },
         snapshots: status.snapshots.iter().copied().map(SnapshotId).collect(),
         migration: monitor.migration().map(|id| MonitorMigration {
             id,

@@ -6,6 +6,7 @@ use proto::monitor as wire;
 use super::Finding;
 use crate::host::cgroups::{Controller, Groups};
 use crate::host::confine::UidRange;
+use crate::host::process;
 use proto::machine_file::Measure;
 
 /// What this host lets clusterd do to its monitors.
@@ -72,6 +73,8 @@ pub struct Seen {
     pub threads: Vec<String>,
     /// `/proc/<pid>/cgroup`.
     pub groups: String,
+    /// The same of its QEMU and its swtpm.
+    pub children: Vec<Seen>,
 }
 
 impl Seen {
@@ -90,6 +93,7 @@ impl Seen {
                 .filter(|status| !status.is_empty())
                 .collect(),
             groups: read(folder.join("cgroup")),
+            children: process::children(pid).into_iter().map(Seen::of).collect(),
         }
     }
 }
@@ -103,6 +107,13 @@ fn field<'s>(status: &'s str, name: &str) -> Option<&'s str> {
 
 /// Why a measure that is said to hold does not, as far as the kernel tells.
 fn contradiction(measure: &str, folder: &str, groups: &Groups, seen: &Seen) -> Option<String> {
+    // A process is called what it likes: what is said of one child is held against all.
+    if let Some((_, measure)) = measure.split_once(": ") {
+        return seen
+            .children
+            .iter()
+            .find_map(|child| contradiction(measure, folder, groups, child));
+    }
     let status = |name: &str| field(&seen.status, name);
     match measure {
         // Real, effective, saved, for files.
@@ -132,7 +143,10 @@ fn contradiction(measure: &str, folder: &str, groups: &Groups, seen: &Seen) -> O
         _ if seen.groups.is_empty() => None,
         _ => {
             let controller = Controller::of_measure(measure)?;
-            (groups.holds(folder, controller, &seen.groups) == Some(false))
+            let mut all = std::iter::once(seen)
+                .chain(&seen.children)
+                .filter(|one| !one.groups.is_empty());
+            all.any(|one| groups.holds(folder, controller, &one.groups) == Some(false))
                 .then(|| "its process is not in its control group".to_owned())
         }
     }
@@ -230,6 +244,7 @@ mod tests {
             status: status.into(),
             threads: vec![status.into(), CONFINED.into()],
             groups: "4:memory:/elsewhere".into(),
+            children: Default::default(),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_model::level::DISK_BOOTS;
 use cluster_model::{ClusterState, Liveness, NodeId, VmId};
 use proto::admin::FindingState;
 use proto::broker::ProbeVolumeRequest;
@@ -14,6 +15,7 @@ use super::{Finding, State};
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::host::Host;
+use crate::host::monitors::qemu_facts;
 use crate::identity::Identity;
 use crate::log::Log;
 use crate::net::Dialer;
@@ -56,7 +58,8 @@ pub async fn check(
     keeper: &Keeper,
 ) -> NodeChecked {
     let state = log.state();
-    let (facts, peers, volumes) = tokio::join!(
+    let (qemu, facts, peers, volumes) = tokio::join!(
+        qemu_facts(&me.config.vmm, &me.config.qemu, me.config.qemu_accel),
         HostFacts::read(&me.config),
         peers(me.node, log, &host.clock, dialer, &state),
         volumes(me.node, log.cluster_id(), host, &state)
@@ -68,6 +71,10 @@ pub async fn check(
         Some(state.memory_committed_mib(me.node)),
     );
     findings.push(super::cpu(&facts.cpu, &cpus(&state, me.node)));
+    if state.level >= DISK_BOOTS {
+        let told = own.and_then(|node| node.facts.qemu.as_deref());
+        findings.push(super::qemu::judge(qemu.as_deref(), told));
+    }
     let mtus: Vec<(String, u32)> = peers
         .iter()
         .map(|peer| (peer.name.clone(), peer.facts.mtu))

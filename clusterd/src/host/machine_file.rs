@@ -3,11 +3,16 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
 
 use cluster_model::level::{DISCARDS, FREE_PAGES, GUEST_ANNOUNCES};
-use cluster_model::{ClusterState, NodeId, Token, Vm, VmId};
+use cluster_model::{Bus, ClusterState, Name, NodeId, Snapshot, Token, Vm, VmId, VolumeId};
 pub use proto::machine_file::Incoming;
-use proto::machine_file::{self, MachineDisk, MachineNic, MachineRelay, MachineSnapshot};
+use proto::machine_file::{
+    self, MachineDisk, MachineImage, MachineNic, MachineQemu, MachineRelay, MachineSnapshot,
+    MachineWishes,
+};
 
 use crate::host::broker::{self, BrokerError};
 use crate::host::cgroups::{self, Limits};
@@ -25,6 +30,22 @@ pub struct MachineFile {
 }
 
 impl MachineFile {
+    /// How long its monitor may take to load a snapshot's memory, where it does.
+    pub fn loads_for(&self) -> Duration {
+        /// Of a slow volume.
+        const MIB_S: u64 = 20;
+        let loads = self
+            .contents
+            .qemu
+            .as_ref()
+            .is_some_and(|qemu| qemu.memory.is_some());
+        Duration::from_secs(if loads {
+            self.contents.memory_mib / MIB_S
+        } else {
+            0
+        })
+    }
+
     /// The file of a monitor that is confined so.
     pub fn confined(mut self, confinement: &Confinement) -> Vec<u8> {
         self.contents.confinement = confinement.clone();
@@ -41,6 +62,106 @@ pub struct Place<'r> {
     pub address: IpAddr,
     /// Through whom it reaches storage servers.
     pub relays: &'r Relays,
+    /// Its QEMU.
+    pub qemu: &'r Path,
+}
+
+/// Finds a machine's files for its monitor.
+#[derive(Clone, Copy)]
+struct Files<'s> {
+    state: &'s ClusterState,
+    vm: &'s Vm,
+    relays: &'s Relays,
+}
+
+impl Files<'_> {
+    fn missing(self, volume: String) -> BrokerError {
+        BrokerError::NoVolume {
+            vm: self.vm.id,
+            volume,
+        }
+    }
+
+    fn file(
+        self,
+        volume: VolumeId,
+        path: &str,
+        size_bytes: u64,
+    ) -> Result<MachineDisk, BrokerError> {
+        let known = self.state.volumes.get(&volume);
+        let known = known.ok_or_else(|| self.missing(volume.to_string()))?;
+        let volume = broker::volume(self.state, known, self.relays);
+        Ok(MachineDisk {
+            volume: volume.url,
+            path: path.to_owned(),
+            cluster_id: volume.cluster_id,
+            broker_uid: volume.broker_uid,
+            fence_class: volume.fence_class,
+            size_bytes,
+            tls_ca: volume.tls_ca,
+            relay: volume.relay.map(|relay| MachineRelay {
+                address: relay.address,
+                certificate: relay.certificate,
+                ticket: relay.ticket,
+            }),
+            snapshots: Vec::new(),
+            bus: Bus::default(),
+            slot: None,
+        })
+    }
+
+    fn image(self, name: &Name) -> Result<MachineImage, BrokerError> {
+        let image = self.state.images.get(name);
+        let image = image.ok_or_else(|| self.missing(format!("of image {name}")))?;
+        Ok(MachineImage {
+            file: self.file(image.volume, &image.path, image.size_bytes)?,
+            token: image.token,
+        })
+    }
+
+    fn qemu(self, place: Place<'_>, token: Token) -> Result<Option<MachineQemu>, BrokerError> {
+        let Some(pc) = self.vm.pc() else {
+            return Ok(None);
+        };
+        // What the node has told the log, which has placed the machine by it.
+        let facts = self
+            .state
+            .nodes
+            .get(&place.node)
+            .and_then(|node| node.facts.qemu.as_ref());
+        let memory = self.vm.resumed().and_then(Snapshot::memory_file);
+        let memory = memory.map(|it| self.file(it.volume, &it.path, it.size_bytes));
+        Ok(Some(MachineQemu {
+            program: place.qemu.to_owned(),
+            kvm: facts.is_some_and(|facts| facts.qemu.kvm),
+            cpu: self.vm.qemu_cpu.clone(),
+            firmware: pc
+                .firmware_image
+                .as_ref()
+                .map(|name| self.image(name))
+                .transpose()?,
+            memory: memory.transpose()?.map(|file| MachineImage { file, token }),
+        }))
+    }
+}
+
+/// What is wanted of a machine, as its monitor is told.
+///
+/// # Errors
+/// When the record names an image or a volume that there is not.
+pub fn wishes(
+    state: &ClusterState,
+    vm: &Vm,
+    relays: &Relays,
+) -> Result<MachineWishes, BrokerError> {
+    let files = Files { state, vm, relays };
+    let cdroms = vm.pc().into_iter().flat_map(|pc| &pc.cdroms);
+    Ok(MachineWishes {
+        wishes: vm.wishes,
+        cdroms: cdroms
+            .map(|name| files.image(name))
+            .collect::<Result<_, _>>()?,
+    })
 }
 
 /// Writes the machine file of `vm` for a monitor on this node under `token`; `bridges` are those that
@@ -56,29 +177,20 @@ pub fn write(
     bridges: &BTreeMap<String, String>,
     incoming: Option<Incoming>,
 ) -> Result<MachineFile, BrokerError> {
-    let disks = vm
-        .disks
-        .iter()
-        .zip(broker::files(state, vm, place.relays)?)
-        .map(|(disk, file)| {
-            let volume = file.volume.unwrap_or_default();
-            MachineDisk {
-                volume: volume.url,
-                path: disk.path.clone(),
-                cluster_id: volume.cluster_id,
-                broker_uid: volume.broker_uid,
-                fence_class: volume.fence_class,
-                size_bytes: disk.size_bytes,
-                tls_ca: volume.tls_ca,
-                relay: volume.relay.map(|relay| MachineRelay {
-                    address: relay.address,
-                    certificate: relay.certificate,
-                    ticket: relay.ticket,
-                }),
-                snapshots: Vec::new(),
-            }
-        });
-    let mut disks: Vec<MachineDisk> = disks.collect();
+    let files = Files {
+        state,
+        vm,
+        relays: place.relays,
+    };
+    let disks = vm.disks.iter().map(|disk| {
+        let file = files.file(disk.volume, &disk.path, disk.size_bytes)?;
+        Ok(MachineDisk {
+            bus: disk.bus,
+            slot: disk.slot,
+            ..file
+        })
+    });
+    let mut disks: Vec<MachineDisk> = disks.collect::<Result<_, BrokerError>>()?;
     for snapshot in vm.written_snapshots() {
         for (disk, file) in disks.iter_mut().zip(&snapshot.files) {
             disk.snapshots.push(MachineSnapshot {
@@ -88,8 +200,11 @@ pub fn write(
             });
         }
     }
+    let port = |nic| state.port_of(nic, place.node);
+    let has_vlan = vm.spec.nics.iter().any(|nic| port(nic).1.is_some());
     let version = match vm.written_snapshots().next() {
         _ if vm.exported => machine_file::VERSION_OF_EXPORTS,
+        _ if vm.pc().is_some() || has_vlan || vm.wishes.paused => machine_file::VERSION_OF_PCS,
         None => machine_file::VERSION,
         Some(_) => machine_file::VERSION_WITH_SNAPSHOTS,
     };
@@ -99,10 +214,17 @@ pub fn write(
     };
     let nics = nics
         .iter()
+        .map(|nic| (nic, port(nic)))
         .enumerate()
-        .map(|(number, nic)| MachineNic {
+        .map(|(number, (nic, (bridge, vlan)))| MachineNic {
             tap: tap_name(token, number),
-            bridge: bridges.get(&nic.bridge).unwrap_or(&nic.bridge).clone(),
+            bridge: bridges
+                .get(bridge)
+                .map_or(bridge, String::as_str)
+                .to_owned(),
+            vlan,
+            model: nic.model,
+            slot: nic.slot,
             mac: nic.mac.clone(),
             guest_announces: state.level >= GUEST_ANNOUNCES,
         })
@@ -127,18 +249,25 @@ pub fn write(
         witness: vm.spec.witness.as_ref().map(Into::into),
         on_isolation: vm.spec.on_isolation,
         on_reboot: vm.spec.on_reboot,
+        wishes: wishes(state, vm, place.relays)?,
+        qemu: files.qemu(place, token)?,
         incoming,
         // The environment of `clusterd` is its monitors' too.
         log: None,
         // Known only when it is started.
         confinement: Confinement::default(),
     };
+    // While storage stalls, the monitor holds what QEMU has asked of each disk.
+    let held_mib = vm.pc().map_or(0, |_| NBD_HELD_MIB * vm.disks.len() as u64);
     Ok(MachineFile {
         vm: vm.id,
-        limits: cgroups::limits(vm.spec.memory_mib, vm.spec.vcpus),
+        limits: cgroups::limits(vm.spec.memory_mib + held_mib, vm.spec.vcpus),
         contents,
     })
 }
+
+/// What one connection of the NBD server has in hand at most.
+const NBD_HELD_MIB: u64 = 64;
 
 /// The tap device of a machine's network interface, at most 15 bytes. A token belongs to one grant, so
 /// the taps of a migration's two sides never collide, wherever they are.
@@ -194,6 +323,7 @@ mod tests {
                     path: "0.raw".into(),
                     size_bytes: 16_777_216,
                     source: DiskSource::Blank,
+                    bus: Default::default(),
                 }],
                 desired: Desired::Running,
             },
@@ -220,6 +350,7 @@ mod tests {
             node: NodeId(1),
             address: "127.0.0.9".parse().unwrap(),
             relays: &Relays::default(),
+            qemu: "qemu".as_ref(),
         };
         let bridges = BTreeMap::from([("lan".to_owned(), "br7".to_owned())]);
         let incoming = Incoming {
@@ -262,6 +393,9 @@ mod tests {
                 bridge: "br7".into(),
                 mac: "52:54:00:12:34:56".into(),
                 guest_announces: true,
+                model: Default::default(),
+                slot: None,
+                vlan: None,
             }]
         );
         assert_eq!(read.incoming, Some(incoming));

@@ -32,8 +32,8 @@ pub use folder::{name_of_incoming, name_of_start};
 pub use monitor::{Monitor, MonitorError};
 
 use folder::{client, private_folder};
-pub use spawn::cpu_features;
 use spawn::first_status;
+pub use spawn::{cpu_features, qemu_facts};
 
 /// A monitor found at start that does not answer for this long is ended: nothing is known of it.
 const FOUND_TIMEOUT: Duration = Duration::from_secs(10);

@@ -55,6 +55,16 @@ pub fn of_folder(folder: &Path) -> Vec<u32> {
         .collect()
 }
 
+/// The processes that the main thread of `pid` has started.
+pub fn children(pid: u32) -> Vec<u32> {
+    let listed =
+        std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    listed
+        .split_whitespace()
+        .filter_map(|child| child.parse().ok())
+        .collect()
+}
+
 /// Kills `pid` if it belongs to `folder`.
 pub fn kill(pid: u32, folder: &Path) {
     let Ok(number) = i32::try_from(pid) else {

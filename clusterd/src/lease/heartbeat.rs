@@ -45,22 +45,39 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(300);
 /// Registers this life of the node, and again whenever the log counts it as lost.
 pub async fn register(me: Identity, log: Log, lease: Lease) {
     let mut state = log.raft.state();
-    let all = NodeFacts {
-        cpu_features: monitors::cpu_features(&me.config.vmm).await,
+    let config = &me.config;
+    // No lease waits for a QEMU: until that has answered, it is what the log has of it. A new node has no machines, and waits.
+    let mut probe = std::pin::pin!(async {
+        let found = monitors::qemu_facts(&config.vmm, &config.qemu, config.qemu_accel).await;
+        found
+            .inspect_err(|why| tracing::info!(why, "this node runs no machines on QEMU"))
+            .ok()
+    });
+    let mut found = None;
+    let mut all = NodeFacts {
+        cpu_features: monitors::cpu_features(&config.vmm).await,
         link_mbit_s: link_mbit_s(&state.borrow().migration_networks(), me.config.listen.ip()),
         ..me.config.facts()
     };
     loop {
         let (facts, due) = {
             let state = state.borrow_and_update();
+            let known = state
+                .nodes
+                .get(&me.node)
+                .filter(|node| node.liveness != cluster_model::Liveness::Joining);
+            let qemu = found.as_ref().or(known.map(|node| &node.facts.qemu));
+            all.qemu = qemu.cloned().flatten();
             let facts = all.clone().at_level(state.level);
             let registered = lease.session_since().is_some();
             let due = registration_due(&state, me.node, me.incarnation, registered, &facts);
-            (facts, due)
+            (facts, due.filter(|_| qemu.is_some()))
         };
         let Some(replaces) = due else {
-            if state.changed().await.is_err() {
-                return;
+            tokio::select! {
+                biased;
+                qemu = &mut probe, if found.is_none() => found = Some(qemu),
+                changed = state.changed() => if changed.is_err() { return },
             }
             continue;
         };

@@ -103,6 +103,7 @@ impl Scene {
             path: format!("{vm}.raw"),
             size_bytes: 8 << 20,
             source: DiskSource::Blank,
+            bus: Default::default(),
         };
         let created = self
             .propose(Command::CreateVm {

@@ -10,6 +10,7 @@ use migration_core::HostError;
 use storage_disk::snapshot::Kept;
 
 use super::{Monitor, NotForUs};
+use crate::gate::Standstill;
 use crate::hypervisor::{Disk, DiskState, WatchedDisk};
 use crate::phase::Phase;
 
@@ -25,6 +26,8 @@ pub struct KeptSnapshot {
     pub keeps: Keeps,
     /// A file for each disk, on the disk's volume.
     pub files: Vec<String>,
+    /// Whether the machine's memory is saved for it first, into one more file behind these.
+    pub memory: bool,
 }
 
 /// Why the disks keep what they kept before.
@@ -60,6 +63,12 @@ pub enum KeepError {
     /// Its storage does not do what is asked.
     #[error("the storage does not answer; the snapshot is taken when it does")]
     StorageWaits,
+    /// It is busy with another snapshot.
+    #[error("its memory is being saved for another snapshot")]
+    Saving,
+    /// The guest was not told of a larger disk.
+    #[error("its guest does not know of the larger disk yet: {0}")]
+    Growth(#[source] HostError),
 }
 
 impl Monitor {
@@ -70,10 +79,107 @@ impl Monitor {
     /// # Errors
     /// See [`KeepError`]; nothing has changed then.
     pub async fn keep_snapshots(
+        self: &Arc<Self>,
+        call: (Token, u64),
+        entry: u64,
+        wanted: &[KeptSnapshot],
+        grown: &[(usize, u64)],
+    ) -> Result<(), KeepError> {
+        self.check_call(call.0, Some(call.1), true)?;
+        let known = self.snapshots();
+        let mut new = wanted.iter().filter(|wanted| !known.contains(&wanted.id.0));
+        let runs = {
+            let mut state = self.lock();
+            let with_memory = new
+                .clone()
+                .find(|new| new.memory && Some(new.id) != state.tried);
+            match (state.saving, with_memory) {
+                (Some(saving), Some(snapshot)) if saving == snapshot.id => return Ok(()),
+                (Some(_), _) => return Err(KeepError::Saving),
+                (None, _) if entry < state.snapshots_by => return Err(KeepError::Late),
+                (None, Some(_)) if !self.disks_are_ready() => return Err(KeepError::StorageWaits),
+                (None, Some(snapshot)) => {
+                    state.saving = Some(snapshot.id);
+                    tokio::spawn(self.clone().keep_with_memory(
+                        call,
+                        entry,
+                        wanted.to_vec(),
+                        snapshot.clone(),
+                    ));
+                    return Ok(());
+                }
+                (None, None) => state.phase == Phase::Running,
+            }
+        };
+        let freezes = runs && self.disks_are_ready() && new.any(|new| new.keeps == Keeps::Contents);
+        let kept = self.keep(call, entry, (wanted, freezes), grown).await;
+        if freezes {
+            self.machine.thaw_file_systems();
+        }
+        kept
+    }
+
+    /// The guest stands still from before its memory is saved until its disks are kept, so both are of one moment. Memory that
+    /// cannot be saved is done without: whoever tried again and again would have the guest stand still for ever.
+    async fn keep_with_memory(
+        self: Arc<Self>,
+        call: (Token, u64),
+        entry: u64,
+        wanted: Vec<KeptSnapshot>,
+        snapshot: KeptSnapshot,
+    ) {
+        let saved = tokio::select! {
+            biased;
+            () = self.has_stopped_running() => Err("the machine was stopped meanwhile".into()),
+            saved = self.save_memory(&snapshot, call.0) => saved,
+        };
+        self.machine.settled().await;
+        let kept = self.keep(call, entry, (&wanted, false), &[]).await;
+        let went_on = self.set_standstill(Standstill::Saving, false).await;
+        let done = saved.and(kept.map_err(Into::into));
+        let saved = done.is_ok().then_some(snapshot.id);
+        let done = done.map_err(|error| format!("its memory was not saved: {error}").into());
+        self.note_outcome(done.and(went_on.map_err(Into::into)));
+        {
+            let mut state = self.lock();
+            (state.saving, state.saved, state.tried) = (None, saved, Some(snapshot.id));
+        }
+        self.tell();
+    }
+
+    async fn save_memory(&self, snapshot: &KeptSnapshot, token: Token) -> Result<(), HostError> {
+        let path = snapshot.files.get(self.machine.disks().len());
+        let path = path.ok_or("no file is named for it")?;
+        let ways = self.lock().ways.clone();
+        let file = self
+            .machine
+            .open_snapshot(0, path, token, ways.as_ref())
+            .await?;
+        self.machine
+            .gate()
+            .set_standstill(Standstill::Saving, true)?;
+        self.machine.save_memory(&*file).await
+    }
+
+    async fn has_stopped_running(&self) {
+        let mut changes = self.watch();
+        let runs = || {
+            let state = self.lock();
+            state.phase == Phase::Running && !state.stop_asked
+        };
+        while runs() && changes.changed().await.is_ok() {}
+    }
+
+    fn disks_are_ready(&self) -> bool {
+        let is_ready = |disk: &Arc<WatchedDisk>| disk.watch().borrow().state == DiskState::Ready;
+        self.machine.disks().iter().all(is_ready)
+    }
+
+    async fn keep(
         &self,
         (token, nonce): (Token, u64),
         entry: u64,
-        wanted: &[KeptSnapshot],
+        (wanted, freezes): (&[KeptSnapshot], bool),
         grown: &[(usize, u64)],
     ) -> Result<(), KeepError> {
         self.check_call(token, Some(nonce), true)?;
@@ -89,6 +195,9 @@ impl Monitor {
                 }
             }
             new.push(files);
+        }
+        if freezes {
+            self.machine.freeze_file_systems().await;
         }
         let _operation = self.operation.lock().await;
         self.check_call(token, Some(nonce), true)?;
@@ -109,7 +218,10 @@ impl Monitor {
                 return Err(KeepError::Late);
             }
             disk.has_grown(*size_bytes);
-            self.machine.disk_has_grown(*index);
+            self.machine
+                .disk_has_grown(*index)
+                .await
+                .map_err(KeepError::Growth)?;
             tracing::info!(index, size_bytes, "a disk has grown");
         }
         let ids: Vec<SnapshotId> = wanted.iter().map(|wanted| wanted.id).collect();
@@ -144,8 +256,7 @@ impl Monitor {
         new: Vec<Vec<Kept>>,
     ) -> Result<(), KeepError> {
         let disks = self.machine.disks();
-        let is_ready = |disk: &Arc<WatchedDisk>| disk.watch().borrow().state == DiskState::Ready;
-        if !disks.iter().all(is_ready) {
+        if !self.disks_are_ready() {
             return Err(KeepError::StorageWaits);
         }
         let still = try_join_all(disks.iter().map(|disk| disk.keeping().stand_still()));

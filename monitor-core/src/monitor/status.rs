@@ -33,6 +33,7 @@ impl Monitor {
         let usage = self.usage();
         let guest = machine.guest_report().map_or_else(Default::default, guest);
         let measures = machine.measures();
+        let tidings = machine.tidings();
         let state = self.lock();
         wire::MonitorStatus {
             vm_id: self.told.vm.0,
@@ -59,6 +60,18 @@ impl Monitor {
             undrained: state.undrained,
             snapshots: self.snapshots(),
             reboots: state.reboots,
+            wishes: Some(state.wishes_heard.0),
+            could_not: state.could_not.clone(),
+            saving: state.saving.is_some(),
+            saved: state.saved.map(|id| id.0),
+            agent: tidings.addresses.is_some(),
+            addresses: tidings
+                .addresses
+                .iter()
+                .flatten()
+                .map(ToString::to_string)
+                .collect(),
+            move_blocked: tidings.move_blocked.unwrap_or_default(),
             to_restart: state.to_restart,
             channel_fingerprint: self.identity.fingerprint().0.to_vec(),
             measures: measures.into_iter().map(Into::into).collect(),
@@ -66,7 +79,7 @@ impl Monitor {
     }
 
     /// Those that all its disks keep up.
-    fn snapshots(&self) -> Vec<u64> {
+    pub(super) fn snapshots(&self) -> Vec<u64> {
         let disks = self.machine.disks();
         let first = disks.first().map(|disk| disk.keeping().ids());
         first.into_iter().flatten().map(|id| id.0).collect()

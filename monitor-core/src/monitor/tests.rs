@@ -3,6 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use cluster_model::ids::{LogIndex, VmId};
+use cluster_model::state::{Pressed, Wish};
+use proto::machine_file::MachineWishes;
 
 use crate::hypervisor::Disk;
 use crate::testing::{self, FakeMachine, TOKEN, VM, told};
@@ -241,4 +243,45 @@ async fn a_machine_that_is_to_stay_off_after_a_reboot_does() {
     until(&monitor, Phase::Stopped).await;
     assert!(!monitor.status().to_restart);
     monitor.end().await;
+}
+
+fn wish(wish: Wish, entry: u64) -> MachineWishes {
+    let mut wanted = MachineWishes::default();
+    let entry = LogIndex(entry);
+    wanted.wishes.since = entry;
+    wanted.wishes.paused = wish == Wish::Pause;
+    wanted.wishes.pressed = (wish == Wish::Reset).then_some(Pressed {
+        wish,
+        entry,
+        at_ms: 0,
+    });
+    wanted
+}
+
+async fn tell(monitor: &Monitor, wanted: MachineWishes) -> Result<(), WishError> {
+    monitor.take_wishes((TOKEN, monitor.nonce), &wanted).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wish_that_is_told_twice_or_late_is_carried_out_once() {
+    let (monitor, machine) = running().await;
+    for (what, entry) in [(Wish::Reset, 5), (Wish::Reset, 5), (Wish::Pause, 4)] {
+        tell(&monitor, wish(what, entry)).await.expect("heard");
+    }
+    assert_eq!((monitor.status().reboots, runs(&machine)), (1, true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_wish_lets_a_frozen_guest_go_and_no_permit_a_paused_one() {
+    let (monitor, machine) = running_until(clock::boottime_ns() + 1_000_000_000).await;
+    tell(&monitor, wish(Wish::Pause, 1)).await.expect("heard");
+    until(&monitor, Phase::Frozen).await;
+    assert!(tell(&monitor, wish(Wish::Resume, 2)).await.is_err());
+    monitor
+        .run(&permit(&monitor, TOKEN.0))
+        .await
+        .expect("a permit");
+    assert!(!machine.guest.runs.load(Ordering::SeqCst));
+    tell(&monitor, wish(Wish::Resume, 2)).await.expect("heard");
+    assert!(runs(&machine));
 }

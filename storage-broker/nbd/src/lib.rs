@@ -19,5 +19,5 @@ mod server;
 mod wire;
 
 pub use client::{ConnectError, NbdDisk, NbdError};
-pub use server::{Export, ServeError, serve, serve_tls};
+pub use server::{Export, ServeError, serve, serve_child, serve_tls};
 pub use wire::{PAYLOAD_BYTES_MAX, PORT};

@@ -14,6 +14,7 @@ mod transmission;
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use storage_disk::disk::Disk;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -51,7 +52,30 @@ pub enum ServeError {
 ///
 /// # Errors
 /// See [`ServeError`]. The disks are none the worse for any of them.
-pub async fn serve<S>(mut stream: S, exports: &[Export]) -> Result<(), ServeError>
+pub async fn serve(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send,
+    exports: &[Export],
+) -> Result<(), ServeError> {
+    serve_within(stream, exports, transmission::CLIENT_TIMEOUT).await
+}
+
+/// The same for a process that its server stops in the middle of a request, for as long as it likes, and that cannot connect again.
+///
+/// # Errors
+/// See [`ServeError`].
+pub async fn serve_child(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send,
+    exports: &[Export],
+) -> Result<(), ServeError> {
+    const YEAR: Duration = Duration::from_secs(365 * 86_400);
+    serve_within(stream, exports, YEAR).await
+}
+
+async fn serve_within<S>(
+    mut stream: S,
+    exports: &[Export],
+    patience: Duration,
+) -> Result<(), ServeError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
@@ -60,10 +84,10 @@ where
         handshake::haggle(&mut stream, client, exports, Security::Callers).await
     })
     .await?;
-    transmit(stream, chosen).await
+    transmit(stream, chosen, patience).await
 }
 
-/// The same for a client that must protect the connection first (`NBD_OPT_STARTTLS`; "TLS support", the mode FORCEDTLS).
+/// As [`serve`], for a client that must protect the connection first (`NBD_OPT_STARTTLS`; "TLS support", the mode FORCEDTLS).
 ///
 /// # Errors
 /// See [`ServeError`].
@@ -86,15 +110,15 @@ where
     let mut stream = within(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await?;
     let options = handshake::haggle(&mut stream, client, exports, Security::Done);
     let chosen = within(HANDSHAKE_TIMEOUT, options).await?;
-    transmit(stream, chosen).await
+    transmit(stream, chosen, transmission::CLIENT_TIMEOUT).await
 }
 
-async fn transmit<S>(stream: S, chosen: Chosen) -> Result<(), ServeError>
+async fn transmit<S>(stream: S, chosen: Chosen, patience: Duration) -> Result<(), ServeError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
     match chosen {
-        Chosen::Export(session) => transmission::run(stream, &session).await,
+        Chosen::Export(session) => transmission::run(stream, &session, patience).await,
         Chosen::Nothing | Chosen::Tls => Ok(()),
     }
 }

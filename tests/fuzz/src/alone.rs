@@ -8,7 +8,8 @@ use cluster_model::trust::Authority;
 use cluster_model::{ClusterState, Envelope, LogIndex, Name, NodeId, Observed, Reply, VmId};
 use clusterd::admin::soft::Soft;
 use clusterd::admin::{
-    AdminService, Asker, Backend, BackendError, ConsoleChunks, DiskAnswers, DiskParts, Wanted,
+    AdminService, Asker, Backend, BackendError, ConsoleChunks, DiskAnswers, DiskParts, Served,
+    Wanted,
 };
 use clusterd::backup::Backups;
 use clusterd::host::broker::Broker;
@@ -154,10 +155,10 @@ impl Backend for Alone {
         Err(BackendError::Failed("there is no console".into()))
     }
 
-    async fn disks(
+    async fn serve(
         &self,
         _: &Asker,
-        _: VmId,
+        _: (VmId, Served),
         _: mpsc::Receiver<Vec<u8>>,
     ) -> Result<DiskAnswers, BackendError> {
         Err(BackendError::Failed("there is no console".into()))

@@ -30,6 +30,9 @@ pub fn spec(disk: &str) -> VmSpec {
         nics: vec![NicSpec {
             bridge: "lan".into(),
             mac: format!("52:54:00:00:00:{:02x}", disk.len()),
+            model: Default::default(),
+            slot: None,
+            vlan: None,
         }],
         priority: 500,
         failover: true,
@@ -145,6 +148,7 @@ fn create(text: &str, disk: &str) -> Command {
             path: format!("{disk}.raw"),
             size_bytes: 1 << 20,
             source: DiskSource::Blank,
+            bus: Default::default(),
         }],
         desired: Desired::Running,
     }

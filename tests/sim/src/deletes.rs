@@ -196,6 +196,7 @@ impl World {
                 path: disk.path.clone(),
                 size_bytes: disk.size_bytes,
                 source: DiskSource::Blank,
+                bus: Default::default(),
             })
         };
         let disks = vm.disks.iter().filter_map(again).collect();

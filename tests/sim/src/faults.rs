@@ -517,6 +517,13 @@ impl World {
                 size_bytes: disk.size_bytes + (1 << 20),
             });
         }
+        // Whatever it is, the machine's moves wait until its monitor has heard of it.
+        if self.rng.random_ratio(1, 4) {
+            return self.ask_for(Command::Wish {
+                vm: vm.id,
+                wish: cluster_model::state::Wish::Resume,
+            });
+        }
         let number = self.number();
         let wanted: Vec<_> = vm.snapshots.iter().filter(|known| !known.deleted).collect();
         let change = match wanted.len() {

@@ -297,6 +297,13 @@ impl World {
                 let call = MonitorCall::KeepSnapshots(token, snapshots);
                 self.ask_monitor(node, flow, nonce, call);
             }
+            Step::TellWishes { nonce } => {
+                let known = flow.core.state().vms.get(&flow.core.vm());
+                let (token, since) = known
+                    .map(|it| (it.ownership.token, it.wishes.since))
+                    .unwrap_or_default();
+                self.ask_monitor(node, flow, nonce, MonitorCall::TellWishes(token, since));
+            }
             Step::Wait { ns, .. } => {
                 let until = self.after(node, ns / 1_000);
                 self.wait_for(node, flow, Waits::Time(Answer::Done), until);
@@ -523,6 +530,10 @@ impl World {
         let mut monitor = Monitor::new(vm, nonce, token, Phase::Ready, files.unwrap_or_default());
         let snapshots = machine.as_ref().map(|machine| machine.kept_up());
         monitor.snapshots = snapshots.unwrap_or_default();
+        monitor.wishes = machine
+            .as_ref()
+            .map(|it| it.wishes.since)
+            .unwrap_or_default();
         monitor.runs_until_fenced =
             machine.is_some_and(|machine| machine.spec.on_isolation == OnIsolation::RunUntilFenced);
         if let Some(migration) = incoming {

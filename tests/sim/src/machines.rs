@@ -238,6 +238,15 @@ impl World {
                 }
                 refused.or_else(|| (!current).then(|| "it is not running under that".to_owned()))
             }
+            MonitorCall::TellWishes(token, since) => {
+                let runs = token == monitor.token && monitor.phase == Phase::Running;
+                let refused = older(monitor, token)
+                    .or_else(|| (!runs).then(|| "it is not running under that".to_owned()));
+                if refused.is_none() {
+                    monitor.wishes = monitor.wishes.max(since);
+                }
+                refused
+            }
             MonitorCall::Stop { token, forced } => {
                 let refused = older(monitor, token);
                 monitor.highest = monitor.highest.max(token);

@@ -6,7 +6,8 @@ use cluster_model::fuse::Fuse;
 use cluster_model::fuse::permit::{Expected, Offered, PermitRefused, RunPermit};
 use cluster_model::phase::{self, Phase};
 use cluster_model::{
-    Arrival, MigrationId, MonitorMigration, MonitorView, Side, SnapshotId, Token, VmId,
+    Arrival, Attends, LogIndex, MigrationId, MonitorMigration, MonitorView, Side, SnapshotId,
+    Token, VmId,
 };
 
 use crate::storage::{BLOCKS, Block, File};
@@ -97,6 +98,8 @@ pub enum MonitorCall {
     },
     /// Keep up these snapshots under that token.
     KeepSnapshots(Token, Vec<SnapshotId>),
+    /// Carry out the wishes of that entry under that token.
+    TellWishes(Token, LogIndex),
     /// Send the machine to that monitor of that node.
     Send {
         /// Which migration.
@@ -155,6 +158,8 @@ pub struct Monitor {
     pub in_doubt: bool,
     /// The snapshots that it keeps up.
     pub snapshots: Vec<SnapshotId>,
+    /// The last entry whose wishes it has carried out.
+    pub wishes: LogIndex,
     /// It was asked to stop its guest.
     pub stop_asked: bool,
     /// It was stopped with writes under way.
@@ -193,6 +198,7 @@ impl Monitor {
             rekeying: None,
             in_doubt: false,
             snapshots: Vec::new(),
+            wishes: LogIndex::default(),
             stop_asked: false,
             undrained: false,
             paused_until: 0,
@@ -275,6 +281,10 @@ impl Monitor {
             reboots: 0,
             to_restart: false,
             snapshots: self.snapshots.clone(),
+            attends: Attends {
+                wishes: Some(self.wishes),
+                ..Attends::default()
+            },
             migration: self.part.as_ref().map(|part| MonitorMigration {
                 id: part.id,
                 side: part.side,

@@ -126,6 +126,7 @@ pub fn disks(rng: &mut StdRng, machines: usize) -> Vec<Vec<DiskSpec>> {
             path: storage::path(files),
             size_bytes: 1 << 20,
             source: DiskSource::Blank,
+            bus: Default::default(),
         }
     };
     (0..machines)

@@ -75,7 +75,7 @@ async fn disks_are_made_from_an_image_that_is_checked_and_one_that_breaks_off_le
     let file = file.display().to_string();
     let imported = cluster.ctl(&["image", "import", &file]).await?.ended(0)?;
     ensure!(
-        imported.out.contains("vol-a:4MiB:debian-12"),
+        imported.out.contains("--image debian-12 --disk vol-a:4MiB"),
         "{imported:?}"
     );
     let again = cluster.ctl(&["image", "import", &file]).await?;

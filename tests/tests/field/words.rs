@@ -104,7 +104,7 @@ async fn what_cannot_be_is_refused_where_it_is_typed() -> anyhow::Result<()> {
         ("drain nope -y", 3, "E-NOTFOUND"),
         ("volume remove nope", 3, "E-NOTFOUND"),
         ("vm delete m1", 2, "E-CONFIRM"),
-        ("vm list -o yaml", 2, "yaml"),
+        ("vm list -o toml", 2, "toml"),
         ("node add Node4", 1, "E-NAME"),
         ("node add n1", 1, "n1"),
         ("vm create m1 --no-start", 1, "E-EXISTS"),

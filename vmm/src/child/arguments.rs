@@ -1,208 +1,369 @@
 //! What QEMU is told on its command line: a pure function of the machine file and of the descriptors that it inherits.
+//!
+//! Every device has an address of its own on the PCI bus, so a guest finds each where it was, whatever comes and goes beside it:
+//!
+//! ```text
+//!  01 screen  02 random numbers  03 USB  04 balloon  05 agent  06 SCSI  07 vsock
+//!  08–0f network interfaces   10–17 virtio disks   18 cloud-init   19 SATA disks 4–7   1f SATA disks 0–3, CD drives
+//! ```
 
 use std::os::fd::RawFd;
 
-use cluster_model::limits::DISKS_MAX;
-use cluster_model::state::Firmware;
+use cluster_model::limits::{CDROMS, DISKS_MAX};
+use cluster_model::state::{Bus, Firmware, NicModel, Os, Pc};
+use proto::machine_file::{MachineFile, MachineQemu};
 
-use crate::spec::ValidatedSpec;
-
-/// UEFI as Debian has it (package ovmf): the code, and the variables that a new machine begins with.
-pub const UEFI: [&str; 2] = [
-    "/usr/share/OVMF/OVMF_CODE_4M.fd",
-    "/usr/share/OVMF/OVMF_VARS_4M.fd",
-];
-
-/// Where on its bus the first network card is, and the first disk: a guest finds each where it was, whatever else it has.
 const FIRST_CARD: usize = 0x08;
 const FIRST_DISK: usize = 0x10;
 /// Behind all that there can be: guests call their disks by that order.
 const SEED: usize = FIRST_DISK + DISKS_MAX;
+/// Disks on the chipset's own AHCI, whose last two ports are the CD drives'.
+const SATA_ON_BOARD: usize = 4;
 
 /// Of a disk with 16 heads and 63 sectors a track, as PCs have them.
 const CYLINDER_BYTES: u64 = 16 * 63 * 512;
 const CYLINDERS_MAX: u64 = 16_383;
 
-/// Ends of connections that QEMU inherits, by their numbers.
+/// What Windows does better with when it believes that it runs on Hyper-V, as far as a machine can move with it
+/// (docs/system/i386/hyperv.rst of QEMU).
+const ENLIGHTENMENTS: &str = ",hv-relaxed=on,hv-vapic=on,hv-spinlocks=0x1fff,hv-vpindex=on,hv-runtime=on,hv-time=on,hv-synic=on,hv-stimer=on,hv-tlbflush=on,hv-ipi=on";
+
+/// What QEMU inherits, by the descriptors' numbers.
 #[derive(Clone, Debug, Default)]
-pub struct Inherited {
-    /// Its monitor.
+pub(super) struct Inherited {
     pub qmp: RawFd,
-    /// The serial port.
     pub serial: RawFd,
-    /// An NBD export for each disk.
-    pub disks: Vec<RawFd>,
-    /// A tap for each network interface.
-    pub taps: Vec<RawFd>,
-    /// The variables of UEFI.
+    pub agent: RawFd,
+    /// A file with the firmware's code.
+    pub code: RawFd,
+    /// An NBD export of the variables of UEFI, one for each disk that the guest sees, and one for each CD.
     pub variables: Option<RawFd>,
-    /// The disk that cloud-init looks for.
+    pub disks: Vec<RawFd>,
+    pub cdroms: Vec<RawFd>,
+    pub taps: Vec<RawFd>,
+    /// A file with the disk that cloud-init looks for.
     pub seed: Option<RawFd>,
+    /// swtpm's control channel.
+    pub tpm: Option<RawFd>,
+    pub vsock: Option<RawFd>,
 }
 
-/// The arguments of a machine that waits to be let go.
-pub fn arguments(spec: &ValidatedSpec, firmware: Firmware, inherited: &Inherited) -> Vec<String> {
-    let file = spec.file();
-    let mut arguments = Vec::new();
-    let mut add = |name: &str, value: String| arguments.extend([name.to_owned(), value]);
-    add("-machine", "q35".into());
-    // Where it may not open KVM it emulates the processor, within the machine's allowance of memory.
-    add("-accel", "kvm".into());
-    add("-accel", "tcg,tb-size=128".into());
-    add("-cpu", "max".into());
-    add("-smp", file.vcpus.to_string());
-    add("-m", format!("{}M", file.memory_mib));
-    add("-uuid", identity(spec));
-    // What the guest asks for by itself is carried out by the monitor, which knows of the machine's policies.
-    add(
-        "-action",
-        "reboot=shutdown,shutdown=pause,panic=pause".into(),
-    );
-    add("-display", "none".into());
-    add("-device", "VGA".into());
-    add("-device", "virtio-rng-pci".into());
-    add("-device", "qemu-xhci".into());
-    add("-device", "usb-tablet".into());
-    add("-chardev", format!("socket,id=qmp,fd={}", inherited.qmp));
-    add("-mon", "chardev=qmp,mode=control".into());
-    add(
-        "-chardev",
-        format!("socket,id=serial,fd={}", inherited.serial),
-    );
-    add("-serial", "chardev:serial".into());
-    if firmware == Firmware::Uefi {
-        let [code, _] = UEFI;
-        add(
-            "-drive",
-            format!("if=pflash,unit=0,format=raw,readonly=on,file={code}"),
+/// The command line of a machine that waits to be let go.
+#[derive(Debug, Default)]
+pub(super) struct Line {
+    pub arguments: Vec<String>,
+    /// What of it must be the same wherever the machine goes on.
+    pub hardware: Vec<String>,
+}
+
+impl Line {
+    pub(super) fn of(
+        file: &MachineFile,
+        pc: &Pc,
+        qemu: &MachineQemu,
+        inherited: &Inherited,
+    ) -> Line {
+        let mut line = Line::default();
+        let flags = ["-S", "-nodefaults", "-no-user-config", "-only-migratable"];
+        line.arguments.extend(flags.map(str::to_owned));
+        line.board(file, pc, qemu);
+        line.firmware(pc, qemu, inherited);
+        line.devices(file, inherited);
+        line.drives(file, pc, inherited);
+        line.cards(file, inherited);
+        line.host("-chardev", format!("socket,id=qmp,fd={}", inherited.qmp));
+        line.host("-mon", "chardev=qmp,mode=control");
+        // What the guest asks for by itself is carried out by the monitor, which knows of the machine's policies.
+        line.host("-action", "reboot=shutdown,shutdown=pause,panic=pause");
+        line.host(
+            "-sandbox",
+            "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny",
         );
-        if let Some(variables) = inherited.variables {
-            let file = format!("/proc/self/fd/{variables}");
-            add("-drive", format!("if=pflash,unit=1,format=raw,file={file}"));
+        line.host("-name", &file.vm_name);
+        if file.incoming.is_some() || qemu.memory.is_some() {
+            line.host("-incoming", "defer");
+        }
+        line
+    }
+
+    /// What may be another in each process that runs the machine.
+    fn host(&mut self, option: &str, value: impl Into<String>) {
+        self.arguments.extend([option.to_owned(), value.into()]);
+    }
+
+    fn guest(&mut self, option: &str, value: impl Into<String>) {
+        let value = value.into();
+        self.hardware.push(format!("{option} {value}"));
+        self.host(option, value);
+    }
+
+    /// A device, and what of it may be another in each process.
+    fn device(&mut self, device: &str, here: &str) {
+        self.hardware.push(format!("-device {device}"));
+        self.host("-device", format!("{device}{here}"));
+    }
+
+    fn export(&mut self, node: &str, socket: RawFd, more: &str) {
+        self.host(
+            "-blockdev",
+            format!("driver=nbd,node-name={node},server.type=fd,server.str={socket}{more}"),
+        );
+    }
+
+    fn board(&mut self, file: &MachineFile, pc: &Pc, qemu: &MachineQemu) {
+        let is_windows = matches!(pc.os, Os::Windows11 | Os::Windows2025);
+        let kind = pc.machine_type.as_deref().unwrap_or("q35");
+        // Left to QEMU, it would follow what each host's KVM has. Without it an emulated processor does not reach a text screen.
+        let smm = if pc.firmware == Firmware::UefiSecure || !qemu.kvm {
+            "on"
+        } else {
+            "off"
+        };
+        let hpet = if is_windows { "off" } else { "on" };
+        self.guest(
+            "-machine",
+            format!("{kind},smm={smm},hpet={hpet},vmport=off"),
+        );
+        // What it has translated stays within the machine's allowance of memory.
+        self.host("-accel", if qemu.kvm { "kvm" } else { "tcg,tb-size=128" });
+        let enforce = if qemu.cpu.is_some() {
+            ",enforce=on"
+        } else {
+            ""
+        };
+        let hyper_v = if is_windows && qemu.kvm {
+            ENLIGHTENMENTS
+        } else {
+            ""
+        };
+        self.guest("-cpu", format!("{}{enforce}{hyper_v}", cpu_model(qemu)));
+        // Windows is licensed by the socket.
+        self.guest(
+            "-smp",
+            format!("{0},sockets=1,cores={0},threads=1", file.vcpus),
+        );
+        self.guest("-m", format!("{}M", file.memory_mib));
+        self.guest("-uuid", identity(file));
+        let base = if pc.local_time { "localtime" } else { "utc" };
+        let drift = if is_windows { "slew" } else { "none" };
+        self.guest("-rtc", format!("base={base},driftfix={drift}"));
+        // A guest that sleeps would be woken by others than its permit.
+        self.guest("-global", "ICH9-LPC.disable_s3=1");
+        self.guest("-global", "ICH9-LPC.disable_s4=1");
+    }
+
+    fn firmware(&mut self, pc: &Pc, qemu: &MachineQemu, inherited: &Inherited) {
+        let code = format!("/proc/self/fd/{}", inherited.code);
+        match inherited.variables {
+            Some(variables) => {
+                self.host(
+                    "-blockdev",
+                    format!("driver=file,node-name=code,filename={code},read-only=on,locking=off"),
+                );
+                self.export("variables", variables, "");
+                self.guest("-machine", "pflash0=code,pflash1=variables");
+            }
+            None if qemu.firmware.is_some() => self.host("-bios", code),
+            None => {}
+        }
+        if pc.firmware == Firmware::UefiSecure {
+            // Only the firmware writes its keys.
+            self.guest("-global", "driver=cfi.pflash01,property=secure,value=on");
+        }
+        if let Some(tpm) = inherited.tpm {
+            self.host("-chardev", format!("socket,id=swtpm,fd={tpm}"));
+            self.host("-tpmdev", "emulator,id=tpm,chardev=swtpm");
+            self.device("tpm-crb,tpmdev=tpm", "");
         }
     }
-    for (number, (disk, known)) in inherited.disks.iter().zip(&file.disks).enumerate() {
-        add(
-            "-blockdev",
-            format!(
-                "driver=nbd,node-name=nbd{number},server.type=fd,server.str={disk},export={number},discard=unmap"
-            ),
+
+    fn devices(&mut self, file: &MachineFile, inherited: &Inherited) {
+        self.host("-display", "none");
+        self.host("-vnc", "none,share=force-shared");
+        self.host(
+            "-chardev",
+            format!("socket,id=serial,fd={}", inherited.serial),
         );
-        add(
-            "-blockdev",
-            format!("driver=raw,node-name=disk{number},file=nbd{number},discard=unmap"),
+        self.guest("-serial", "chardev:serial");
+        self.host(
+            "-chardev",
+            format!("socket,id=agent,fd={}", inherited.agent),
         );
-        let address = FIRST_DISK + number;
-        // Told its geometry, QEMU does not look for one on a disk that it may not read yet.
-        let cylinders = (known.size_bytes / CYLINDER_BYTES).clamp(1, CYLINDERS_MAX);
-        add(
-            "-device",
-            format!(
-                "virtio-blk-pci,drive=disk{number},bootindex={number},addr={address:#x},serial={}-{number},cyls={cylinders},heads=16,secs=63",
-                file.vm_id
-            ),
-        );
+        for device in [
+            "VGA,addr=0x1",
+            "virtio-rng-pci,addr=0x2",
+            "qemu-xhci,addr=0x3,p2=1,p3=1",
+            "usb-tablet",
+            "virtio-balloon-pci,addr=0x4,deflate-on-oom=on,free-page-reporting=on",
+            "virtio-serial-pci,addr=0x5,max_ports=2",
+            "virtserialport,chardev=agent,name=org.qemu.guest_agent.0",
+        ] {
+            self.device(device, "");
+        }
+        if let Some(vsock) = inherited.vsock {
+            // The first three are the host's own (vsock(7)); no machine has so low a number.
+            let address = (file.vm_id.0 % u64::from(u32::MAX)).max(3);
+            self.device(
+                &format!("vhost-vsock-pci,addr=0x7,guest-cid={address}"),
+                &format!(",vhostfd={vsock}"),
+            );
+        }
     }
-    for (number, (tap, nic)) in inherited.taps.iter().zip(&file.nics).enumerate() {
-        add("-netdev", format!("tap,id=net{number},fd={tap}"));
-        let address = FIRST_CARD + number;
-        add(
-            "-device",
-            format!(
-                "virtio-net-pci,netdev=net{number},mac={},addr={address:#x},romfile=",
-                nic.mac
-            ),
-        );
+
+    fn drives(&mut self, file: &MachineFile, pc: &Pc, inherited: &Inherited) {
+        let seen = file
+            .disks
+            .iter()
+            .enumerate()
+            .filter(|(_, disk)| disk.bus != Bus::Nvram);
+        let seen = seen.map(|(number, disk)| (number, disk, disk.slot.map_or(number, usize::from)));
+        // Kernels of cloud images know no AHCI, and installers of other systems no virtio.
+        let cdroms_on_scsi = pc.os == Os::Linux;
+        if cdroms_on_scsi || seen.clone().any(|(_, disk, _)| disk.bus == Bus::Scsi) {
+            self.device("virtio-scsi-pci,id=scsi,addr=0x6", "");
+        }
+        if seen
+            .clone()
+            .any(|(_, disk, slot)| disk.bus == Bus::Sata && slot >= SATA_ON_BOARD)
+        {
+            self.device("ich9-ahci,id=sata,addr=0x19", "");
+        }
+        for ((number, disk, slot), socket) in seen.zip(&inherited.disks) {
+            self.export(&format!("nbd{number}"), *socket, ",discard=unmap");
+            self.host(
+                "-blockdev",
+                format!("driver=raw,node-name=disk{number},file=nbd{number},discard=unmap"),
+            );
+            let kind = match (disk.bus, slot.checked_sub(SATA_ON_BOARD)) {
+                (Bus::Virtio | Bus::Nvram, _) => {
+                    format!("virtio-blk-pci,addr={:#x}", FIRST_DISK + slot)
+                }
+                (Bus::Scsi, _) => format!("scsi-hd,bus=scsi.0,scsi-id={slot}"),
+                (Bus::Sata, None) => format!("ide-hd,bus=ide.{slot}"),
+                (Bus::Sata, Some(port)) => format!("ide-hd,bus=sata.{port}"),
+            };
+            // Told its geometry, QEMU does not look for one on a disk that it may not read yet. Cylinders come with a disk that grows.
+            let cylinders = (disk.size_bytes / CYLINDER_BYTES).clamp(1, CYLINDERS_MAX);
+            let order = CDROMS + number;
+            // Its exports wait where others fail; QEMU is never to stop a guest, and have it go on, by itself.
+            self.device(
+                &format!("{kind},drive=disk{number},bootindex={order},serial=disk-{slot},werror=report,rerror=report,heads=16,secs=63"),
+                &format!(",cyls={cylinders}"),
+            );
+        }
+        for number in 0..CDROMS {
+            let kind = match cdroms_on_scsi {
+                true => format!("scsi-cd,bus=scsi.0,scsi-id={}", DISKS_MAX + number),
+                false => format!("ide-cd,bus=ide.{}", SATA_ON_BOARD + number),
+            };
+            let order = number
+                + if pc.cdrom_first {
+                    0
+                } else {
+                    CDROMS + DISKS_MAX
+                };
+            let medium = inherited.cdroms.get(number).map(|socket| {
+                self.export(&format!("cd{number}"), *socket, ",read-only=on");
+                format!(",drive=cd{number}")
+            });
+            self.device(
+                &format!("{kind},id=cdrom{number},bootindex={order}"),
+                &medium.unwrap_or_default(),
+            );
+        }
+        if let Some(seed) = inherited.seed {
+            self.host("-blockdev", format!("driver=file,node-name=seed,filename=/proc/self/fd/{seed},read-only=on,locking=off"));
+            self.device(&format!("virtio-blk-pci,drive=seed,addr={SEED:#x},serial=cloud-init,cyls=2,heads=16,secs=63"), "");
+        }
     }
-    if let Some(seed) = inherited.seed {
-        add(
-            "-drive",
-            format!("if=none,id=seed,format=raw,readonly=on,file=/proc/self/fd/{seed}"),
-        );
-        // Told its geometry and its place as a disk is.
-        add(
-            "-device",
-            format!(
-                "virtio-blk-pci,drive=seed,addr={SEED:#x},serial=cloud-init,cyls=2,heads=16,secs=63"
-            ),
-        );
+
+    fn cards(&mut self, file: &MachineFile, inherited: &Inherited) {
+        for (number, (tap, nic)) in inherited.taps.iter().zip(&file.nics).enumerate() {
+            self.host("-netdev", format!("tap,id=net{number},fd={tap}"));
+            let address = FIRST_CARD + nic.slot.map_or(number, usize::from);
+            let kind = match nic.model {
+                NicModel::Virtio => "virtio-net-pci",
+                NicModel::E1000e => "e1000e",
+            };
+            self.device(
+                &format!(
+                    "{kind},netdev=net{number},mac={},addr={address:#x},romfile=",
+                    nic.mac
+                ),
+                "",
+            );
+        }
     }
-    if spec.is_incoming() {
-        add("-incoming", "defer".into());
-    }
-    add(
-        "-sandbox",
-        "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny".into(),
-    );
-    let flags = ["-S", "-nodefaults", "-no-user-config"].map(str::to_owned);
-    [&flags[..], &arguments].concat()
 }
 
-/// The arguments without what differs between two processes that run one machine: how a machine that moves is to find it. A disk that has
-/// grown while its machine ran has other cylinders for whoever is started later.
-pub fn alike(spec: &ValidatedSpec, firmware: Firmware) -> Vec<String> {
-    let file = spec.file();
-    let inherited = Inherited {
-        disks: vec![0; file.disks.len()],
-        taps: vec![0; file.nics.len()],
-        variables: Some(0),
-        seed: Some(0),
-        ..Inherited::default()
-    };
-    let arguments = arguments(spec, firmware, &inherited);
-    let parts = arguments.iter().flat_map(|argument| argument.split(','));
-    let differs = |part: &&str| part.starts_with("cyls=") || ["-incoming", "defer"].contains(part);
-    parts
-        .filter(|part| !differs(part))
-        .map(str::to_owned)
-        .collect()
+/// What QEMU calls the machine's processor.
+pub fn cpu_model(qemu: &MachineQemu) -> &str {
+    qemu.cpu.as_deref().unwrap_or("max")
 }
 
 /// A name that the guest can tell itself from its copies by: the machine's number.
-pub fn identity(spec: &ValidatedSpec) -> String {
-    let machine = spec.file().vm_id.0 & 0xffff_ffff_ffff;
+pub(super) fn identity(file: &MachineFile) -> String {
+    let machine = file.vm_id.0 & 0xffff_ffff_ffff;
     format!("00000000-0000-4000-8000-{machine:012x}")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use proto::machine_file::MachineFile;
     use serde_json::json;
 
-    #[test]
-    fn each_disk_and_card_has_its_place_and_uefi_its_variables() {
+    use super::*;
+
+    fn windows() -> MachineFile {
+        let disk = |bus, slot| json!({"volume": "dir:/v", "path": "0.raw", "cluster_id": "c", "broker_uid": 60000, "fence_class": "none", "size_bytes": 1 << 20, "bus": bus, "slot": slot});
         let file = json!({
-            "version": 1, "vm_id": 7, "vm_name": "web", "node_id": 2, "node_uid": 60002, "token": 12,
-            "memory_mib": 512, "vcpus": 2, "boot": {"disk": {"firmware": "uefi"}},
-            "disks": [{"volume": "dir:/v", "path": "0.raw", "cluster_id": "c", "broker_uid": 60000,
-                "fence_class": "none", "size_bytes": 1048576}],
-            "nics": [{"tap": "tap0", "bridge": "br0", "mac": "52:54:00:12:34:56"}],
+            "version": 4, "vm_id": 7, "vm_name": "web", "node_id": 2, "node_uid": 60002, "token": 12, "memory_mib": 512, "vcpus": 2,
+            "boot": {"disk": {"firmware": "uefi-secure", "os": "windows-11", "tpm": true, "vsock": true, "local_time": true, "machine_type": "pc-q35-7.2"}},
+            "qemu": {"program": "qemu", "kvm": true, "cpu": "EPYC-v3"},
+            "disks": [disk("sata", 0), disk("virtio", 2), disk("scsi", 3), disk("sata", 5), disk("nvram", 0)],
+            "nics": [{"tap": "tap0", "bridge": "br0", "mac": "52:54:00:12:34:56", "model": "e1000e", "slot": 1}],
         });
-        let file = MachineFile::from_json(file.to_string().as_bytes()).unwrap();
-        let spec = ValidatedSpec::new(file).unwrap();
+        serde_json::from_value(file).unwrap()
+    }
+
+    fn hardware(file: &MachineFile, number: RawFd, cdroms: usize) -> Vec<String> {
+        let some = Some(number);
         let inherited = Inherited {
-            qmp: 3,
-            serial: 4,
-            disks: vec![5],
-            taps: vec![6],
-            variables: Some(7),
-            seed: Some(8),
+            qmp: number,
+            serial: number,
+            agent: number,
+            code: number,
+            variables: some,
+            seed: some,
+            tpm: some,
+            vsock: some,
+            disks: vec![number; 4],
+            cdroms: vec![number; cdroms],
+            taps: vec![number],
         };
-        let line = arguments(&spec, Firmware::Uefi, &inherited).join(" ");
-        for part in [
-            "-S -nodefaults",
-            "-smp 2 -m 512M",
-            "server.str=5,export=0",
-            "virtio-blk-pci,drive=disk0,bootindex=0,addr=0x10,serial=vm-7-0",
-            "tap,id=net0,fd=6",
-            "mac=52:54:00:12:34:56,addr=0x8",
-            "file=/proc/self/fd/7",
-            "readonly=on,file=/proc/self/fd/8",
-        ] {
-            assert!(line.contains(part), "no `{part}` in {line}");
-        }
-        let bios = arguments(&spec, Firmware::Bios, &inherited).join(" ");
-        assert!(!bios.contains("pflash"), "{bios}");
+        Line::of(
+            file,
+            file.boot.pc().unwrap(),
+            file.qemu.as_ref().unwrap(),
+            &inherited,
+        )
+        .hardware
+    }
+
+    /// Whoever changes it keeps machines that run from moving to nodes that have the change, and snapshots' memory from going on.
+    #[test]
+    fn what_a_guest_finds_is_what_it_always_found() {
+        let found = hardware(&windows(), 3, 1).join("\n");
+        assert!(
+            found == include_str!("../../tests/levels/2/pc.txt").trim_end(),
+            "\n{found}\n"
+        );
+    }
+
+    #[test]
+    fn descriptors_names_cds_and_larger_disks_make_no_other_hardware() {
+        let mut later = windows();
+        later.vm_name = "www".into();
+        later.disks[0].size_bytes *= 4;
+        assert_eq!(hardware(&later, 9, 0), hardware(&windows(), 3, 2));
     }
 }

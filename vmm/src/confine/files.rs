@@ -81,3 +81,26 @@ pub(super) fn restrict<'a>(
         }
     }
 }
+
+/// Shuts the file system for a program that is yet to be executed, but for what it reads and its `devices`.
+pub(super) fn restrict_program(
+    readable: &[std::path::PathBuf],
+    devices: &[&str],
+) -> Result<(), FilesError> {
+    let use_it = AccessFs::ReadFile | AccessFs::WriteFile | AccessFs::Truncate | AccessFs::IoctlDev;
+    let status = Ruleset::default()
+        .set_compatibility(CompatLevel::BestEffort)
+        .handle_access(AccessFs::from_all(NEWEST))?
+        .scope(Scope::from_all(NEWEST))?
+        .create()?
+        .add_rules(landlock::path_beneath_rules(
+            readable,
+            AccessFs::from_read(NEWEST),
+        ))?
+        .add_rules(landlock::path_beneath_rules(devices, use_it))?
+        .restrict_self()?;
+    match status.ruleset {
+        RulesetStatus::NotEnforced => Err(FilesError::Absent),
+        RulesetStatus::PartiallyEnforced | RulesetStatus::FullyEnforced => Ok(()),
+    }
+}

@@ -1,10 +1,12 @@
-//! A root of its own with nothing in it but what name resolution reads.
+//! A root of its own with nothing in it but what name resolution reads, or what a program needs to be executed.
 
 use std::io;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::stat::{Mode, SFlag, mknod, umask};
 use nix::unistd::{chdir, chroot, pivot_root};
 
 /// What the C library reads to find a server by its name, as it is when the monitor starts.
@@ -24,31 +26,112 @@ const NONE: Option<&str> = None;
 /// Leaves the host's files behind: the process's root becomes an empty file system, mounted over `folder` where
 /// nobody else sees it, then made read-only. Of the host's devices it has `devices`. Takes root.
 pub(super) fn empty<'a>(folder: &Path, devices: impl Iterator<Item = &'a Path>) -> io::Result<()> {
-    unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS)?;
-    // What happens in here stays here.
-    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
     let taken: Vec<(&str, Vec<u8>)> = NAMES
         .into_iter()
         .filter_map(|path| Some((path, read(path).ok()?)))
         .collect();
     let plain = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    mount(
-        Some("none"),
-        folder,
-        Some("tmpfs"),
-        plain,
-        Some("size=2m,mode=755"),
-    )?;
+    begin(folder, plain)?;
     std::fs::create_dir(folder.join("etc"))?;
     for (path, bytes) in taken {
         std::fs::write(folder.join(path.trim_start_matches('/')), bytes)?;
     }
     for device in devices {
-        let place = folder.join(device.strip_prefix("/").unwrap_or(device));
-        std::fs::create_dir_all(place.parent().unwrap_or(folder))?;
-        std::fs::write(&place, "")?;
-        mount(Some(device), &place, NONE, MsFlags::MS_BIND, NONE)?;
+        bind(folder, device)?;
     }
+    enter(folder, plain)
+}
+
+/// The same for a program: of the host it has what is `readable`, read-only, and `devices`, which are `user`'s here. Of /proc it has
+/// the processes of its own namespace, to open again by name what it inherits.
+pub(super) fn of_program(
+    folder: &Path,
+    readable: &[PathBuf],
+    (devices, written): (&[&str], Option<&str>),
+    user: Option<u32>,
+) -> io::Result<()> {
+    let plain = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
+    let sealed = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    begin(folder, plain)?;
+    umask(Mode::S_IWGRP | Mode::S_IWOTH);
+    for path in readable {
+        let place = bind(folder, path)?;
+        mount(
+            NONE,
+            &place,
+            NONE,
+            MsFlags::MS_REMOUNT | MsFlags::MS_BIND | sealed,
+            NONE,
+        )?;
+    }
+    for device in devices {
+        // Made anew, since the host's may be for root or a group alone.
+        let place = place_of(folder, device.as_ref())?;
+        mknod(
+            &place,
+            SFlag::S_IFCHR,
+            Mode::S_IRUSR | Mode::S_IWUSR,
+            std::fs::metadata(device)?.rdev(),
+        )?;
+        std::os::unix::fs::chown(&place, user, user)?;
+    }
+    if let Some(file) = written {
+        let place = place_of(folder, file.as_ref())?;
+        mount(
+            Some("none"),
+            place.parent().unwrap_or(folder),
+            Some("tmpfs"),
+            plain,
+            Some("size=1m,mode=755"),
+        )?;
+        std::fs::write(&place, "")?;
+        std::os::unix::fs::chown(&place, user, user)?;
+    }
+    let processes = folder.join("proc");
+    std::fs::create_dir(&processes)?;
+    mount(
+        Some("proc"),
+        &processes,
+        Some("proc"),
+        sealed,
+        Some("subset=pid"),
+    )?;
+    enter(folder, plain)
+}
+
+/// Has an empty file system over `folder`, where nobody else sees it.
+fn begin(folder: &Path, plain: MsFlags) -> io::Result<()> {
+    unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS)?;
+    // What happens in here stays here.
+    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
+    Ok(mount(
+        Some("none"),
+        folder,
+        Some("tmpfs"),
+        plain,
+        Some("size=2m,mode=755"),
+    )?)
+}
+
+fn place_of(folder: &Path, path: &Path) -> io::Result<PathBuf> {
+    let place = folder.join(path.strip_prefix("/").unwrap_or(path));
+    std::fs::create_dir_all(place.parent().unwrap_or(folder))?;
+    Ok(place)
+}
+
+/// Has a file or folder of the host in its place below `folder`.
+fn bind(folder: &Path, path: &Path) -> io::Result<PathBuf> {
+    let place = place_of(folder, path)?;
+    match path.is_dir() {
+        true => std::fs::create_dir(&place)?,
+        false => std::fs::write(&place, "")?,
+    }
+    mount(Some(path), &place, NONE, MsFlags::MS_BIND, NONE)?;
+    Ok(place)
+}
+
+/// Makes `folder` read-only, and the root.
+fn enter(folder: &Path, plain: MsFlags) -> io::Result<()> {
     mount(
         NONE,
         folder,

@@ -320,3 +320,65 @@ pub(super) fn enter_thread(kind: ThreadKind) -> Result<(), FilterError> {
         SeccompAction::Allow,
     )
 }
+
+/// What a monitor's children never need: ways out, ways into other processes, and the parts of the kernel that are broken into
+/// most. What they do need changes with each of their releases, so their own filters say the rest.
+const NOT_FOR_CHILDREN: [c_long; 24] = [
+    libc::SYS_tkill,
+    libc::SYS_timer_create,
+    libc::SYS_socket,
+    libc::SYS_connect,
+    libc::SYS_bind,
+    libc::SYS_listen,
+    libc::SYS_ptrace,
+    libc::SYS_process_vm_readv,
+    libc::SYS_process_vm_writev,
+    libc::SYS_pidfd_getfd,
+    libc::SYS_pidfd_send_signal,
+    libc::SYS_kill,
+    libc::SYS_mount,
+    libc::SYS_chroot,
+    libc::SYS_pivot_root,
+    libc::SYS_unshare,
+    libc::SYS_setns,
+    libc::SYS_bpf,
+    libc::SYS_perf_event_open,
+    libc::SYS_userfaultfd,
+    libc::SYS_io_uring_setup,
+    libc::SYS_keyctl,
+    libc::SYS_add_key,
+    libc::SYS_request_key,
+];
+
+/// Confines this process, and the program that it executes next.
+pub(super) fn enter_child() -> Result<(), FilterError> {
+    /// With it, as with a timer, a process could have the kernel send it SIGCONT.
+    const F_SETSIG: u64 = 10;
+    let mut refused: Rules = NOT_FOR_CHILDREN.map(|call| (call, Vec::new())).into();
+    refused.insert(libc::SYS_fcntl, vec![equals(1, F_SETSIG)?]);
+    // The links of its taps are its monitor's to raise.
+    let of_taps =
+        [TUNSETCARRIER, libc::TUNSETPERSIST, libc::SIOCSIFHWADDR].map(|request| equals(1, request));
+    refused.insert(
+        libc::SYS_ioctl,
+        of_taps.into_iter().collect::<Result<_, _>>()?,
+    );
+    for signals in [
+        libc::SYS_tgkill,
+        libc::SYS_rt_sigqueueinfo,
+        libc::SYS_rt_tgsigqueueinfo,
+    ] {
+        let another = compare(
+            0,
+            SeccompCmpArgLen::Dword,
+            SeccompCmpOp::Ne,
+            std::process::id().into(),
+        )?;
+        refused.insert(signals, vec![another]);
+    }
+    install(
+        refused,
+        SeccompAction::Allow,
+        SeccompAction::Errno(libc::EPERM as u32),
+    )
+}

@@ -1,16 +1,15 @@
 //! A QEMU that takes another one's machine.
 
 use std::io::Write;
-use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use migration_core::{HostError, MemorySink, Region};
 use serde_json::{Value, json};
 
+use super::guest::{Migrates, QemuGuest};
 use super::passport::Passport;
-use super::{LOOK, QemuGuest};
 use crate::no_memory::NoMemory;
 
 /// How long QEMU may take to load what it has been given.
@@ -24,7 +23,7 @@ const ITS_OWN: NoMemory = NoMemory("QEMU takes this machine's memory itself");
 pub struct Received {
     guest: Arc<QemuGuest>,
     regions: Vec<Region>,
-    arguments: Vec<String>,
+    passport: Arc<Passport>,
     /// To QEMU, from the first piece on.
     stream: Mutex<Option<UnixStream>>,
 }
@@ -34,12 +33,12 @@ impl Received {
     pub(super) fn new(
         guest: Arc<QemuGuest>,
         regions: Vec<Region>,
-        arguments: Vec<String>,
+        passport: Arc<Passport>,
     ) -> Received {
         Received {
             guest,
             regions,
-            arguments,
+            passport,
             stream: Mutex::default(),
         }
     }
@@ -47,7 +46,7 @@ impl Received {
     /// The first piece says what the machine comes from.
     fn begin(&self, passport: &[u8]) -> Result<UnixStream, HostError> {
         let theirs: Passport = serde_json::from_slice(passport)?;
-        Passport::of(&self.guest, self.arguments.clone())?.admits(&theirs)?;
+        self.passport.admits(&theirs)?;
         let (near, far) = UnixStream::pair()?;
         near.set_write_timeout(Some(STUCK_MAX))?;
         self.guest.begin_to_receive(&far)?;
@@ -92,34 +91,33 @@ impl MemorySink for Received {
 
 impl QemuGuest {
     fn begin_to_receive(&self, from: &UnixStream) -> Result<(), HostError> {
-        self.set_capabilities(&[("events", true), ("late-block-activate", true)])?;
-        self.lend("machine", from.as_fd())?;
+        self.set_capabilities(&[("events", true)])?;
+        self.lend("machine", from)?;
         self.passage.send_replace(Default::default());
         // From 9.1 on it stays to say why it could not; older ones know no such argument.
         let stays = json!({ "uri": "fd:machine", "exit-on-error": false });
         if self.ask("migrate-incoming", stays).is_err() {
-            self.lend("machine", from.as_fd())?;
+            self.lend("machine", from)?;
             self.ask("migrate-incoming", json!({ "uri": "fd:machine" }))?;
         }
         Ok(())
     }
 
-    /// Waits until all that it has been given is loaded, and the machine stands still.
+    /// Waits until all that it has been given is loaded, and the machine stands still; on a blocking thread of the runtime's.
     pub(super) fn has_received(&self) -> Result<(), HostError> {
-        let begun = Instant::now();
-        loop {
-            let status = self.passage.borrow().status.clone();
-            match status.as_str() {
-                "completed" => break,
-                "failed" | "cancelled" => return Err(self.why_it_failed().into()),
-                _ if begun.elapsed() > LOAD_MAX => {
-                    return Err(format!(
-                        "QEMU has not loaded it after {LOAD_MAX:?}: it says `{status}`"
-                    )
-                    .into());
-                }
-                _ => std::thread::sleep(LOOK / 10),
-            }
+        let mut passage = self.passage.subscribe();
+        let over = async {
+            drop(tokio::time::timeout(LOAD_MAX, passage.wait_for(Migrates::is_over)).await)
+        };
+        tokio::runtime::Handle::current().block_on(over);
+        let status = passage.borrow().status.clone();
+        match status.as_str() {
+            "completed" => {}
+            "failed" | "cancelled" => return Err(self.why_it_failed().into()),
+            _ => return Err(format!("QEMU has not loaded it after {LOAD_MAX:?}").into()),
+        }
+        if let Some(why) = self.wants.fate.borrow().broken.clone() {
+            return Err(why.into());
         }
         match self.status()?.as_str() {
             stands @ ("running" | "inmigrate") => {

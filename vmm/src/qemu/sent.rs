@@ -4,7 +4,6 @@
 //! migration/migration.c). So this side of the stream never fails: when nobody listens any more it is read to its end all the same, and only
 //! before *quiet* is QEMU told to give up.
 
-use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream as StdStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,8 +18,9 @@ use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 
+use super::guest::{QemuGuest, blocking};
 use super::passport::Passport;
-use super::{QemuGuest, blocking, on_runtime};
+use super::wires::on_runtime;
 use crate::no_memory::NoMemory;
 
 /// Pieces that wait for the network at most.
@@ -47,22 +47,47 @@ pub struct Sent {
     sending: Arc<Sending>,
 }
 
-struct Sending {
+/// One stream of a machine.
+pub(super) struct Sending {
     guest: Arc<QemuGuest>,
-    arguments: Vec<String>,
+    passport: Arc<Passport>,
     /// *Quiet* was said.
     quiet: Arc<AtomicBool>,
 }
 
-impl Sent {
-    /// Of the machine with that memory, whose QEMU was started so.
-    pub(super) fn new(guest: Arc<QemuGuest>, regions: Vec<Region>, arguments: Vec<String>) -> Sent {
-        let quiet = Arc::default();
-        let sending = Sending {
+impl Sending {
+    pub fn new(guest: Arc<QemuGuest>, passport: Arc<Passport>) -> Sending {
+        Sending {
             guest,
-            arguments,
-            quiet,
-        };
+            passport,
+            quiet: Arc::default(),
+        }
+    }
+}
+
+/// Why QEMU would not send its machine, out of its answers to `query-status` and `query-migrate`.
+pub(super) fn blocked(status: &Value, migration: &Value) -> Option<String> {
+    /// Of what QEMU says: it rides in heartbeats.
+    const SAID_MAX: usize = 200;
+    if status["status"] == "postmigrate" {
+        return Some(
+            "QEMU has sent it once since it was paused, and does not again: resume it first".into(),
+        );
+    }
+    let reason = migration["blocked-reasons"][0].as_str()?;
+    let reason = reason
+        .chars()
+        .filter(|letter| !letter.is_control())
+        .take(SAID_MAX);
+    Some(format!(
+        "QEMU does not send it: {}",
+        reason.collect::<String>()
+    ))
+}
+
+impl Sent {
+    /// Of the machine with that memory.
+    pub(super) fn new(sending: Sending, regions: Vec<Region>) -> Sent {
         Sent {
             regions,
             sending: Arc::new(sending),
@@ -107,9 +132,9 @@ impl OwnStream for Sending {
         slow_max_percent: u8,
     ) -> Result<mpsc::Receiver<Result<Streamed, HostError>>, HostError> {
         // A task of its own: an attempt that is given up meanwhile leaves no stream without a reader.
-        let (guest, arguments) = (self.guest.clone(), self.arguments.clone());
+        let (guest, passport) = (self.guest.clone(), self.passport.clone());
         let quiet = self.quiet.clone();
-        tokio::spawn(begin(guest, arguments, quiet, slow_max_percent)).await?
+        tokio::spawn(begin(guest, passport, quiet, slow_max_percent)).await?
     }
 
     async fn stop_now(&self) -> Result<(), HostError> {
@@ -133,7 +158,7 @@ impl OwnStream for Sending {
 
 async fn begin(
     guest: Arc<QemuGuest>,
-    arguments: Vec<String>,
+    passport: Arc<Passport>,
     quiet: Arc<AtomicBool>,
     slow_max_percent: u8,
 ) -> Result<mpsc::Receiver<Result<Streamed, HostError>>, HostError> {
@@ -146,10 +171,15 @@ async fn begin(
     let (stream, far) = StdStream::pair()?;
     let asked = guest.clone();
     let passport = blocking(move || {
-        let passport = Passport::of(&asked, arguments)?;
-        passport.may_leave()?;
+        if asked.runs() {
+            passport.qemu.lets_go()?;
+        }
+        let query = |command| asked.ask(command, Value::Null);
+        if let Some(why) = blocked(&query("query-status")?, &query("query-migrate")?) {
+            return Err(why.into());
+        }
         asked.begin_to_send(&far, slow_max_percent)?;
-        Ok::<_, HostError>(serde_json::to_vec(&passport)?)
+        Ok::<_, HostError>(serde_json::to_vec(&*passport)?)
     });
     let passport = passport.await?;
     let stream = on_runtime(stream)?;
@@ -179,7 +209,7 @@ impl QemuGuest {
             parameters["max-cpu-throttle"] = slow_max_percent.min(99).into();
         }
         self.ask("migrate-set-parameters", parameters)?;
-        self.lend("machine", to.as_fd())?;
+        self.lend("machine", to)?;
         self.passage.send_replace(Default::default());
         self.sends.send_replace(true);
         let begun = self.ask("migrate", json!({ "uri": "fd:machine" }));
@@ -220,6 +250,7 @@ async fn pump(mut stream: UnixStream, guest: Arc<QemuGuest>, quiet: Arc<AtomicBo
     let _ = tokio::time::timeout(VERDICT_MAX, over).await;
     let whole = passage.borrow().status == "completed";
     guest.sends.send_replace(false);
+    guest.stirred.notify_one();
     let last = if whole {
         Ok(Streamed::Whole)
     } else {
@@ -292,7 +323,7 @@ impl Counted {
         let now = Counted {
             rounds: self.rounds + 1,
             at: Instant::now(),
-            pages: count("normal") + count("duplicate"),
+            pages: count("normal").saturating_add(count("duplicate")),
             zero_pages: count("duplicate"),
             bytes: count("transferred"),
         };
@@ -313,6 +344,20 @@ impl Counted {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_blocks_a_migration_is_told_in_qemus_words() {
+        let runs = json!({ "status": "running" });
+        assert_eq!(blocked(&runs, &json!({})), None);
+        let why = blocked(
+            &runs,
+            &json!({ "blocked-reasons": ["non-migratable CPU (invtsc)"] }),
+        );
+        assert_eq!(
+            why.unwrap(),
+            "QEMU does not send it: non-migratable CPU (invtsc)"
+        );
+    }
 
     #[test]
     fn a_round_is_what_qemu_has_counted_since_the_one_before() {

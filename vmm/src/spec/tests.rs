@@ -97,6 +97,7 @@ fn let_in(memory_mib: u64, vcpus: u32, disks: &[u64], nics: usize, boot: &Value)
             path,
             size_bytes: *bytes,
             source: cluster_model::DiskSource::Blank,
+            bus: Default::default(),
         }
     });
     let disks = disks.collect();
@@ -216,10 +217,10 @@ fn a_file_that_cannot_be_read_here_is_named_with_what_is_wrong() {
         read(newer.clone()).is_ok(),
         "an addition of the same version"
     );
-    newer["version"] = json!(4);
+    newer["version"] = json!(99);
     let mut damaged = good();
     damaged["vcpus"] = json!("one");
-    for (file, word) in [(newer, "version 4"), (damaged, "malformed")] {
+    for (file, word) in [(newer, "version 99"), (damaged, "malformed")] {
         let error = read(file).unwrap_err().to_string();
         assert!(
             error.contains("machine.json") && error.contains(word),

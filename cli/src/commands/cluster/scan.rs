@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::Context;
 use crate::client::{CliError, exit};
-use crate::commands::vm::create::parse_mib;
+use crate::commands::vm::parse_mib;
 use crate::commands::volume;
 use crate::output::{self, Format};
 
@@ -128,8 +128,8 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
                 volume: args.scan.clone(),
                 path: disk.path.clone(),
                 size_bytes: disk.size_bytes,
-                image: String::new(),
                 existing: true,
+                ..DiskSpec::default()
             });
             let request = VmCreateRequest {
                 change: c.change(),

@@ -116,14 +116,15 @@ fn row(finding: &Finding) -> Vec<String> {
     vec![sign.into(), finding.name.clone(), detail]
 }
 
-/// A line for the monitor, and one more for each measure that is missing but the first.
+/// A line for the monitor and for each of its children, and one more for each measure that is missing but the first.
 fn monitor_rows(monitor: &MonitorCheck) -> Vec<Vec<String>> {
-    let applied: Vec<&str> = monitor
-        .measures
-        .iter()
-        .filter(|measure| measure.applied)
-        .map(|measure| measure.name.as_str())
-        .collect();
+    let (mut applied, mut children) = (Vec::new(), std::collections::BTreeMap::<_, Vec<_>>::new());
+    for measure in monitor.measures.iter().filter(|measure| measure.applied) {
+        match measure.name.split_once(": ") {
+            Some((child, name)) => children.entry(child).or_default().push(name),
+            None => applied.push(measure.name.as_str()),
+        }
+    }
     let mut missing = monitor
         .measures
         .iter()
@@ -135,6 +136,14 @@ fn monitor_rows(monitor: &MonitorCheck) -> Vec<Vec<String>> {
         applied.join(" "),
         missing.next().unwrap_or_default(),
     ]];
+    rows.extend(children.iter().map(|(child, applied)| {
+        vec![
+            format!("  its {child}"),
+            String::new(),
+            applied.join(" "),
+            String::new(),
+        ]
+    }));
     rows.extend(
         missing.map(|measure| vec![monitor.vm.clone(), String::new(), String::new(), measure]),
     );

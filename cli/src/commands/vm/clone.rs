@@ -107,6 +107,9 @@ pub async fn make(
     (name, spec, start): (&str, proto::admin::VmSpec, bool),
     disks: &[ImageView],
 ) -> Result<ExitCode, CliError> {
+    if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
+        super::is_understood(connection).await?;
+    }
     let request = VmCreateRequest {
         change: c.change(),
         name: name.to_owned(),

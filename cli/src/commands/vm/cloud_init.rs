@@ -13,21 +13,16 @@ use crate::client::CliError;
 pub struct CloudInitArgs {
     /// A public SSH key, or a file with such keys, for the image's user; as often as there are keys. For cloud images: their cloud-init
     /// takes it at the first boot.
-    #[arg(long, value_name = "KEY|FILE", requires = "firmware")]
+    #[arg(long, value_name = "KEY|FILE")]
     ssh_key: Vec<String>,
     /// That user's name [the image's own, as debian or ubuntu].
     #[arg(long, value_name = "NAME", requires = "ssh_key")]
     user: Option<String>,
     /// A file for the image's cloud-init (`#cloud-config`, or a script), in place of --ssh-key. Who may see the machine may read it.
-    #[arg(
-        long,
-        value_name = "FILE",
-        requires = "firmware",
-        conflicts_with = "ssh_key"
-    )]
+    #[arg(long, value_name = "FILE", conflicts_with = "ssh_key")]
     user_data: Option<PathBuf>,
     /// The address of its first network interface, as 10.0.0.5/24 [by DHCP].
-    #[arg(long, value_name = "IP/LENGTH", requires_all = ["firmware", "nic"])]
+    #[arg(long, value_name = "IP/LENGTH", requires = "nic")]
     address: Vec<String>,
     /// The way out of that network.
     #[arg(long, value_name = "IP", requires = "address")]
@@ -180,6 +175,8 @@ mod tests {
         NicSpec {
             bridge: "lan".into(),
             mac: "52:54:00:00:00:07".into(),
+            model: Default::default(),
+            vlan: None,
         }
     }
 

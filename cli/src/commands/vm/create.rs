@@ -4,14 +4,17 @@ use std::process::ExitCode;
 
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
-    CpuModel, DiskBoot, DiskSpec, Firmware, HotGuest, LinuxBoot, NicSpec, OnEnd, OnIsolation,
-    SelfCheckBoot, Transport, VmCreateRequest, VmSpec, VmState,
+    DiskBoot, DiskSpec, HotGuest, ImageKind, LinuxBoot, NicSpec, OnEnd, OnIsolation, SelfCheckBoot,
+    Transport, VmCreateRequest, VmSpec, VmState,
 };
 
 use super::cloud_init::CloudInitArgs;
+use super::devices::{self, Disk, Nic, PcArgs, Profile, random_mac};
 use super::settle;
+use super::sizes::parse_mib;
 use crate::Context;
-use crate::client::CliError;
+use crate::client::{CliError, Connection};
+use crate::commands::image;
 use crate::output::{self, Format};
 
 /// `vm create`.
@@ -19,24 +22,26 @@ use crate::output::{self, Format};
 pub struct CreateArgs {
     /// a-z, 0-9 and '-'.
     name: String,
-    /// Virtual processors.
-    #[arg(long, default_value_t = 1)]
-    cpu: u32,
-    /// Memory: 512MiB, 4GiB; a bare number is MiB.
-    #[arg(long, default_value = "256MiB", value_parser = parse_mib)]
-    memory: u64,
+    /// Virtual processors [1; for Windows 2].
+    #[arg(long)]
+    cpu: Option<u32>,
+    /// Memory: 512MiB, 4GiB; a bare number is MiB [256MiB; with a firmware 1GiB, for Windows 4GiB].
+    #[arg(long, value_parser = parse_mib)]
+    memory: Option<u64>,
+    /// What it boots: a cloud image or an installed system, as an image of the cluster or a file here. Its first disk is filled
+    /// from it; without --disk that is as large as the image.
+    #[arg(long, value_name = "IMAGE|FILE")]
+    image: Option<String>,
     /// A disk, `VOLUME:SIZE` (for example vol-a:40GiB), or `VOLUME:SIZE:IMAGE` to fill it from an image (see image list; or the
     /// absolute path of one, raw or qcow2, on the node that starts it first), or `VOLUME:existing:FILE` for a file that was kept (see volume files),
-    /// or `VOLUME` alone for a whole device (see volume add). As often as there are disks.
-    #[arg(long, value_parser = parse_disk)]
+    /// or `VOLUME` alone for a whole device (see volume add). Behind any of them `,bus=virtio`, `scsi` or `sata`. As often as there are disks.
+    #[arg(long, value_parser = devices::disk)]
     disk: Vec<Disk>,
-    /// A network interface, `BRIDGE` or `BRIDGE,MAC`.
-    #[arg(long)]
-    nic: Vec<String>,
-    /// It boots from its first disk, as a PC does, by this firmware: bios or uefi. For cloud images and installed systems. Takes
-    /// QEMU on the nodes (qemu-system-x86), of the same version.
-    #[arg(long, value_name = "KIND", value_parser = firmware, conflicts_with = "kernel")]
-    firmware: Option<Firmware>,
+    /// A network interface in a network (see network list) or on a bridge: `NAME[,MAC][,vlan=NUMBER][,model=virtio|e1000e]`.
+    #[arg(long, value_parser = devices::nic)]
+    nic: Vec<Nic>,
+    #[command(flatten)]
+    pc: PcArgs,
     #[command(flatten)]
     cloud_init: CloudInitArgs,
     /// A Linux kernel (ELF vmlinux or bzImage) at this path on every node; without it, and without a firmware, the machine runs
@@ -85,117 +90,15 @@ pub struct CreateArgs {
     #[arg(long, value_name = "HOW", value_parser = transport)]
     migration_transport: Option<Transport>,
     /// What its guest is told of its processor: common, what all nodes can do that it may run on; or host, all that the node
-    /// can do where it starts, and then it moves only to nodes that can do it too.
-    #[arg(long, value_name = "MODEL", default_value = "common", value_parser = cpu_model)]
-    cpu_model: CpuModel,
+    /// can do where it starts, and then it moves only to nodes that can do it too. With a firmware also one of QEMU's, as EPYC-Rome-v2.
+    #[arg(long, value_name = "MODEL", default_value = "common")]
+    cpu_model: String,
     /// A file on the node to which the self-checking guest's flushed numbers are appended (tests).
     #[arg(long)]
     witness: Option<String>,
     /// Only record it.
     #[arg(long)]
     no_start: bool,
-}
-
-/// `--disk`.
-#[derive(Clone, Debug)]
-struct Disk {
-    volume: String,
-    size_bytes: u64,
-    image: Option<String>,
-    /// A file that is there already.
-    existing: Option<String>,
-}
-
-/// Bytes from `512`, `64KiB`, `40GiB`, `1T`.
-///
-/// # Errors
-/// Says what would be right.
-pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let text = text.trim();
-    let digits = text
-        .find(|c: char| !c.is_ascii_digit() && c != '.')
-        .unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let no_size = || format!("`{text}` is not a size; write 512MiB or 40GiB");
-    if number.is_empty() {
-        return Err(no_size());
-    }
-    let factor: u64 = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "kib" => 1 << 10,
-        "m" | "mib" => 1 << 20,
-        "g" | "gib" => 1 << 30,
-        "t" | "tib" => 1 << 40,
-        "kb" => 1_000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        "tb" => 1_000_000_000_000,
-        other => return Err(format!("`{other}` is not a unit; use KiB, MiB, GiB or TiB")),
-    };
-    let too_large = || format!("`{text}` is more than 16 EiB");
-    let (whole, part) = number.split_once('.').unwrap_or((number, "0"));
-    let whole: u64 = whole.parse().map_err(|_| no_size())?;
-    // Thousandths: `1.5GiB`, and nobody writes more.
-    let digits = part.len();
-    let thousandths = match part.parse::<u64>() {
-        Ok(part) if digits <= 3 => part * 10_u64.pow(3 - digits as u32),
-        _ => return Err(no_size()),
-    };
-    let bytes = whole.checked_mul(factor).ok_or_else(too_large)?;
-    bytes
-        .checked_add(factor / 1_000 * thousandths + factor % 1_000 * thousandths / 1_000)
-        .ok_or_else(too_large)
-}
-
-/// MiB from `512` or any size as [`parse_bytes`] reads it.
-///
-/// # Errors
-/// Says what would be right.
-pub fn parse_mib(text: &str) -> Result<u64, String> {
-    if let Ok(mib) = text.trim().parse() {
-        return Ok(mib);
-    }
-    let bytes = parse_bytes(text)?;
-    if bytes % (1 << 20) == 0 {
-        Ok(bytes >> 20)
-    } else {
-        Err(format!("`{text}` is not a whole number of MiB"))
-    }
-}
-
-fn parse_disk(text: &str) -> Result<Disk, String> {
-    let mut parts = text.splitn(3, ':');
-    let volume = parts.next().unwrap_or_default();
-    if volume.is_empty() {
-        return Err("write VOLUME:SIZE, for example vol-a:40GiB".into());
-    }
-    // A device has a size of its own; the cluster says where the volume is none.
-    let Some(size) = parts.next() else {
-        return Ok(Disk {
-            volume: volume.to_owned(),
-            size_bytes: 0,
-            image: None,
-            existing: None,
-        });
-    };
-    let last = parts.next().map(str::to_owned);
-    if size == "existing" {
-        return match last {
-            Some(file) => Ok(Disk {
-                volume: volume.to_owned(),
-                size_bytes: 0,
-                image: None,
-                existing: Some(file),
-            }),
-            None => Err("write VOLUME:existing:FILE; look: clusterctl volume files VOLUME".into()),
-        };
-    }
-    Ok(Disk {
-        volume: volume.to_owned(),
-        size_bytes: parse_bytes(size)?,
-        image: last,
-        existing: None,
-    })
 }
 
 /// Has a machine's description be another machine's: what tells it from others is new.
@@ -212,41 +115,48 @@ pub fn for_another(spec: &mut VmSpec) {
     spec.witness = None;
 }
 
-/// What the machine is to be.
+/// What the machine is to be, before the cluster is asked for its images.
 fn spec(args: &CreateArgs) -> Result<VmSpec, CliError> {
-    let nics: Vec<NicSpec> = args.nic.iter().map(|nic| self::nic(nic)).collect();
-    let boot = match (args.firmware, &args.kernel) {
-        (Some(firmware), _) => Boot::Disk(DiskBoot {
-            firmware: firmware.into(),
-            cloud_init: args.cloud_init.told(&nics)?,
-        }),
-        (None, Some(kernel)) => Boot::Linux(LinuxBoot {
-            kernel: kernel.clone(),
-            initrd: args.initrd.clone(),
-            cmdline: args.cmdline.clone(),
-        }),
-        (None, None) => Boot::SelfCheck(SelfCheckBoot {
-            working_set_mib: args
-                .working_set
-                .unwrap_or((args.memory / 2).clamp(1, 64) as u32),
-            dirty_mib_s: args.dirty_rate,
-        }),
-    };
-    let disks = args.disk.iter().map(|disk| DiskSpec {
-        volume: disk.volume.clone(),
-        // A new one gets a name of its own from the cluster.
-        path: disk.existing.clone().unwrap_or_default(),
-        size_bytes: disk.size_bytes,
-        image: disk.image.clone().unwrap_or_default(),
-        existing: disk.existing.is_some(),
-    });
+    let profile = Profile::of(args.pc.os.unwrap_or_default());
+    let (bus, model) = profile.devices;
+    let nics: Vec<NicSpec> = args.nic.iter().map(|nic| nic.like(model)).collect();
+    let cloud_init = args.cloud_init.told(&nics)?;
+    let is_pc = args.pc.are_given() || args.image.is_some() || cloud_init.is_some();
+    let (vcpus, memory_mib) = if is_pc { profile.size } else { (1, 256) };
+    let memory_mib = args.memory.unwrap_or(memory_mib);
+    let boot =
+        match (is_pc, &args.kernel) {
+            (true, Some(_)) => return Err(CliError::Local(
+                "a machine boots a kernel (--kernel), or by a firmware from its disks, not both"
+                    .into(),
+            )),
+            (true, None) => Boot::Disk(DiskBoot {
+                firmware: profile.firmware.into(),
+                tpm: profile.is_windows,
+                local_time: profile.is_windows,
+                cloud_init,
+                ..DiskBoot::default()
+            }),
+            (false, Some(kernel)) => Boot::Linux(LinuxBoot {
+                kernel: kernel.clone(),
+                initrd: args.initrd.clone(),
+                cmdline: args.cmdline.clone(),
+            }),
+            (false, None) => Boot::SelfCheck(SelfCheckBoot {
+                working_set_mib: args
+                    .working_set
+                    .unwrap_or((memory_mib / 2).clamp(1, 64) as u32),
+                dirty_mib_s: args.dirty_rate,
+            }),
+        };
+    let disks = args.disk.iter().map(|disk| disk.on(bus));
     let on_isolation = match args.run_until_fenced {
         true => OnIsolation::RunUntilFenced,
         false => OnIsolation::Freeze,
     };
-    Ok(VmSpec {
-        vcpus: args.cpu,
-        memory_mib: args.memory,
+    let mut spec = VmSpec {
+        vcpus: args.cpu.unwrap_or(vcpus),
+        memory_mib,
         boot: Some(boot),
         disks: disks.collect(),
         nics,
@@ -258,19 +168,52 @@ fn spec(args: &CreateArgs) -> Result<VmSpec, CliError> {
         downtime_max_ms: args.downtime_max_ms,
         hot_guest: args.hot_guest.unwrap_or_default().into(),
         migration_transport: args.migration_transport.unwrap_or_default().into(),
-        cpu_model: args.cpu_model.into(),
         witness: args.witness.clone(),
         tags: args.tag.clone(),
-    })
+        ..VmSpec::default()
+    };
+    devices::set_cpu_model(&mut spec, &args.cpu_model)?;
+    Ok(spec)
 }
 
-fn nic(text: &str) -> NicSpec {
-    let with_mac = text.split_once(',');
-    let (bridge, mac) = with_mac.map_or((text, random_mac()), |(b, m)| (b, m.to_owned()));
-    NicSpec {
-        bridge: bridge.to_owned(),
-        mac,
+/// Gives a PC what its options say, and the images that they name.
+async fn equip(
+    c: &Context,
+    connection: &mut Connection,
+    args: &CreateArgs,
+    spec: &mut VmSpec,
+) -> Result<(), CliError> {
+    let volume = spec.disks.first().map(|disk| disk.volume.clone());
+    let Ok(pc) = devices::pc_of(spec) else {
+        return Ok(());
+    };
+    args.pc.apply(c, connection, pc, volume.as_deref()).await?;
+    let ((bus, _), Some(text)) = (Profile::of(pc.os()).devices, &args.image) else {
+        return Ok(());
+    };
+    if spec
+        .disks
+        .first()
+        .is_some_and(|first| first.existing || !first.image.is_empty())
+    {
+        return Err(CliError::Local(
+            "--image fills the first disk, and --disk says already what is on that".into(),
+        ));
     }
+    let image = image::meant(c, connection, (text, ImageKind::Disk), volume.as_deref()).await?;
+    if spec.disks.is_empty() {
+        spec.disks.push(DiskSpec {
+            volume: image.volume,
+            bus: bus.into(),
+            ..DiskSpec::default()
+        });
+    }
+    let first = &mut spec.disks[0];
+    first.image = image.name;
+    if first.size_bytes == 0 {
+        first.size_bytes = image.size_bytes;
+    }
+    Ok(())
 }
 
 pub(super) fn transport(word: &str) -> Result<Transport, String> {
@@ -278,17 +221,9 @@ pub(super) fn transport(word: &str) -> Result<Transport, String> {
     known.ok_or_else(|| "write tcp, compression, multichannel or rdma".into())
 }
 
-pub(super) fn cpu_model(word: &str) -> Result<CpuModel, String> {
-    CpuModel::of_word(word).ok_or_else(|| "write common or host".into())
-}
-
 pub(super) fn hot_guest(word: &str) -> Result<HotGuest, String> {
     let known = HotGuest::of_word(word).filter(|what| *what != HotGuest::Usual);
     known.ok_or_else(|| "write slow, leave, stop or post-copy".into())
-}
-
-fn firmware(word: &str) -> Result<Firmware, String> {
-    Firmware::of_word(word).ok_or_else(|| "write bios or uefi".into())
 }
 
 /// What `--on-reboot` and `--on-crash` take.
@@ -302,10 +237,15 @@ pub(super) fn on_end(word: &str) -> Result<OnEnd, String> {
 /// What the node refused.
 pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
+    let mut spec = spec(args)?;
+    equip(c, &mut connection, args, &mut spec).await?;
+    if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
+        super::is_understood(&mut connection).await?;
+    }
     let request = VmCreateRequest {
         change: c.change(),
         name: args.name.clone(),
-        spec: Some(spec(args)?),
+        spec: Some(spec),
         start: !args.no_start,
     };
     let reply = connection.api.vm_create(request).await?.into_inner();
@@ -322,67 +262,44 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
     settle(c, &mut connection, &args.name, VmState::Running).await
 }
 
-/// A locally administered unicast address in the range that KVM tools use.
-pub(super) fn random_mac() -> String {
-    let tail: [u8; 3] = rand::random();
-    format!("52:54:00:{:02x}:{:02x}:{:02x}", tail[0], tail[1], tail[2])
-}
-
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+    use proto::admin::{Bus, Firmware, NicModel};
+
     use super::*;
 
-    #[test]
-    fn sizes_are_read_with_binary_units() {
-        assert_eq!(parse_bytes("512"), Ok(512));
-        assert_eq!(parse_bytes("40GiB"), Ok(40 << 30));
-        assert_eq!(parse_bytes("1t"), Ok(1 << 40));
-        assert_eq!(parse_bytes("1.5GiB"), Ok(3 << 29));
-        assert_eq!(parse_bytes("40GB"), Ok(40_000_000_000));
-        for bad in [
-            "",
-            "GiB",
-            "1.GiB",
-            ".5GiB",
-            "1.5.5GiB",
-            "-1",
-            "4XB",
-            "99999999999999999999",
-            "999999999T",
-        ] {
-            assert!(parse_bytes(bad).is_err(), "{bad}");
-        }
-        assert_eq!(parse_mib("4GiB"), Ok(4096));
-        assert_eq!(parse_mib("256"), Ok(256));
-        assert!(parse_mib("1KiB").is_err());
-    }
-
-    #[test]
-    fn tags_go_into_the_spec() {
-        use clap::Parser;
+    fn of(line: &str) -> Result<VmSpec, CliError> {
         #[derive(Parser)]
         struct Line {
             #[command(flatten)]
             args: CreateArgs,
         }
-        let line = ["x", "web-1", "--tag", "web", "--tag", "blue"];
-        let spec = spec(&Line::try_parse_from(line).expect("a line").args).expect("a spec");
+        spec(&Line::try_parse_from(line.split(' ')).expect("a line").args)
+    }
+
+    #[test]
+    fn tags_go_into_the_spec() {
+        let spec = of("x web-1 --tag web --tag blue").unwrap();
         assert_eq!(spec.tags, ["web", "blue"]);
         assert_eq!((spec.vcpus, spec.on_crash()), (1, OnEnd::Restart));
     }
 
     #[test]
-    fn a_disk_names_its_volume_and_size() {
-        let disk = parse_disk("vol-a:1GiB:/img/a.raw").expect("a disk");
+    fn windows_gets_what_its_installer_asks_for_unless_people_say_otherwise() {
+        let mut spec =
+            of("x w --os windows-11 --disk v:64GiB --disk v:1GiB,bus=virtio --nic lan").unwrap();
+        assert_eq!((spec.vcpus, spec.memory_mib), (2, 4_096));
         assert_eq!(
-            (disk.volume.as_str(), disk.size_bytes, disk.image.as_deref()),
-            ("vol-a", 1 << 30, Some("/img/a.raw"))
+            (
+                spec.disks[0].bus(),
+                spec.disks[1].bus(),
+                spec.nics[0].model()
+            ),
+            (Bus::Sata, Bus::Virtio, NicModel::E1000e)
         );
-        let kept = parse_disk("vol-a:existing:db-1-7-0.raw").expect("a disk");
-        assert_eq!(kept.existing.as_deref(), Some("db-1-7-0.raw"));
-        assert!(parse_disk("vol-a:existing").is_err());
-        let device = parse_disk("lun-7").expect("a disk");
-        assert_eq!((device.volume.as_str(), device.size_bytes), ("lun-7", 0));
-        assert!(parse_disk(":1GiB").is_err());
+        let pc = devices::pc_of(&mut spec).unwrap();
+        assert!(pc.tpm && pc.local_time && pc.firmware() == Firmware::UefiSecure);
+        assert!(of("x w --os windows-11 --kernel /k").is_err());
     }
 }

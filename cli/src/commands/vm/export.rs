@@ -12,8 +12,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use proto::admin::{VmDisksInput, VmExportRequest, VmState, VmView};
 use serde_json::json;
-use tokio::io::AsyncWriteExt;
-use tokio::net::UnixStream;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::process::Command;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::UnixListenerStream;
@@ -172,7 +171,7 @@ async fn carry_all(api: Api, name: &str, mut programs: UnixListenerStream) -> Cl
     loop {
         tokio::select! {
             program = programs.next() => match program {
-                Some(Ok(program)) => drop(served.spawn(carry(api.clone(), name.to_owned(), program))),
+                Some(Ok(program)) => drop(served.spawn(carry(api.clone(), (name.to_owned(), Served::Disks), program))),
                 Some(Err(error)) => return error.into(),
                 None => return CliError::Local("the socket has closed".into()),
             },
@@ -183,8 +182,19 @@ async fn carry_all(api: Api, name: &str, mut programs: UnixListenerStream) -> Cl
     }
 }
 
-async fn carry(mut api: Api, name: String, program: UnixStream) -> Result<(), CliError> {
-    let (asks, mut hears) = program.into_split();
+/// What a program has of a machine.
+pub(super) enum Served {
+    Disks,
+    Screen,
+}
+
+/// Carries between one program and the machine of that name, until either has had enough.
+pub(super) async fn carry(
+    mut api: Api,
+    (name, what): (String, Served),
+    program: impl AsyncRead + AsyncWrite + Send + 'static,
+) -> Result<(), CliError> {
+    let (asks, mut hears) = tokio::io::split(program);
     let first = VmDisksInput {
         name,
         data: Vec::new(),
@@ -197,13 +207,22 @@ async fn carry(mut api: Api, name: String, program: UnixStream) -> Result<(), Cl
         data: asked.map(Vec::from).unwrap_or_default(),
     });
     let asks = futures::stream::iter([first]).chain(asks);
-    let mut answers = api.vm_disks(asks).await?.into_inner();
-    while let Some(answer) = answers.message().await? {
-        if hears.write_all(&answer.data).await.is_err() {
-            break;
+    let carried = async {
+        let mut answers = match what {
+            Served::Disks => api.vm_disks(asks).await?.into_inner(),
+            Served::Screen => api.vm_screen(asks).await?.into_inner(),
+        };
+        while let Some(answer) = answers.message().await? {
+            if hears.write_all(&answer.data).await.is_err() {
+                break;
+            }
         }
-    }
-    Ok(())
+        Ok(())
+    };
+    let carried = carried.await;
+    // An error means that the program has gone first.
+    let _ = hears.shutdown().await;
+    carried
 }
 
 /// Returns when somebody else has stopped it, or its node is lost.

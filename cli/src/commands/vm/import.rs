@@ -19,11 +19,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use proto::admin::vm_spec::Boot;
-use proto::admin::{DiskBoot, DiskSpec, Firmware, ImageView, NicSpec, VmSpec};
+use proto::admin::{DiskBoot, DiskSpec, Firmware, ImageView, NicSpec, Os, VmSpec};
 
 use self::found::{Content, Found, Nic, is_there, printable};
 use self::ova::Package;
-use super::{clone, create, find};
+use super::{clone, devices, find};
 use crate::Context;
 use crate::client::CliError;
 use crate::commands::volume;
@@ -130,21 +130,31 @@ fn files(found: &Found, mut package: Option<&mut Package>) -> Result<Vec<PathBuf
 
 /// What the cluster is asked for: the machine that was found, with the disks that were brought in from its [`files`].
 fn spec(found: &Found, volume: &str, brought: &[ImageView]) -> VmSpec {
-    let firmware = if found.uefi {
-        Firmware::Uefi
-    } else {
-        Firmware::Bios
+    let firmware = match (found.uefi, found.secure_boot) {
+        (true, true) => Firmware::UefiSecure,
+        (true, false) => Firmware::Uefi,
+        (false, _) => Firmware::Bios,
+    };
+    let os = match found.os {
+        found::Os::Linux => Os::Linux,
+        found::Os::Windows11 => Os::Windows11,
+        found::Os::Windows2025 => Os::Windows2025,
+        found::Os::Other => Os::Other,
     };
     let nic = |nic: &Nic| NicSpec {
         bridge: nic.bridge.clone(),
-        mac: nic.mac.clone().unwrap_or_else(create::random_mac),
-        ..NicSpec::default()
+        mac: nic.mac.clone().unwrap_or_else(devices::random_mac),
+        vlan: nic.vlan.map(u32::from),
+        model: nic.model.into(),
     };
     let mut spec = VmSpec {
         vcpus: found.vcpus,
         memory_mib: found.memory_mib,
         boot: Some(Boot::Disk(DiskBoot {
             firmware: firmware.into(),
+            os: os.into(),
+            tpm: found.tpm,
+            local_time: found.rtc_local,
             ..DiskBoot::default()
         })),
         disks: vec![DiskSpec::default(); brought.len()],
@@ -162,6 +172,7 @@ fn spec(found: &Found, volume: &str, brought: &[ImageView]) -> VmSpec {
             };
             spec.disks.insert(place, empty);
         }
+        spec.disks[place].set_bus(disk.bus);
     }
     spec
 }

@@ -2,21 +2,22 @@
 
 use std::process::ExitCode;
 
-use proto::admin::{CpuModel, HotGuest, OnEnd, Transport, VmChange, VmSetRequest};
+use proto::admin::{Bus, HotGuest, OnEnd, OnIsolation, Transport, VmChange, VmSetRequest, VmSpec};
 
-use super::create::{cpu_model, hot_guest, on_end, parse_mib, transport};
+use super::create::{hot_guest, on_end, transport};
+use super::devices::{self, Disk, Nic, PcArgs, Profile, pc_of};
+use super::sizes::parse_mib;
+use super::{changes, find, is_understood, power};
 use crate::Context;
-use crate::client::CliError;
-use crate::output::{self, Format};
+use crate::client::{CliError, Connection};
 
 /// `vm set`.
 #[derive(Debug, clap::Args)]
-#[group(required = true, multiple = true)]
 pub struct SetArgs {
-    /// Virtual processors; the machine must be stopped.
+    /// Virtual processors.
     #[arg(long)]
     cpu: Option<u32>,
-    /// Memory: 512MiB, 4GiB; the machine must be stopped.
+    /// Memory: 512MiB, 4GiB. On QEMU less than it started with holds at once, by its balloon, where its guest has that driver.
     #[arg(long, value_parser = parse_mib)]
     memory: Option<u64>,
     /// Higher is started, moved and kept first; 0 to 1000.
@@ -25,10 +26,10 @@ pub struct SetArgs {
     /// Whether it is restarted elsewhere when its node is lost: true or false.
     #[arg(long, value_name = "WHETHER")]
     failover: Option<bool>,
-    /// When its guest reboots: restart, or stop; the machine must be stopped.
+    /// When its guest reboots: restart, or stop.
     #[arg(long, value_name = "WHAT", value_parser = on_end)]
     on_reboot: Option<OnEnd>,
-    /// When its guest or its monitor crashes: restart, or stop; the machine must be stopped.
+    /// When its guest or its monitor crashes: restart, or stop.
     #[arg(long, value_name = "WHAT", value_parser = on_end)]
     on_crash: Option<OnEnd>,
     /// Ceiling of the blackout of its migrations, ms.
@@ -40,12 +41,163 @@ pub struct SetArgs {
     /// How its memory gets to its new node when it moves: tcp, compression, multichannel or rdma.
     #[arg(long, value_name = "HOW", value_parser = transport)]
     migration_transport: Option<Transport>,
-    /// What its guest is told of its processor: common or host; the machine must be stopped.
-    #[arg(long, value_name = "MODEL", value_parser = cpu_model)]
-    cpu_model: Option<CpuModel>,
+    /// What its guest is told of its processor: common, host, or with a firmware one of QEMU's models.
+    #[arg(long, value_name = "MODEL")]
+    cpu_model: Option<String>,
+    /// When its node has lost its lease: freeze, or run-until-fenced.
+    #[arg(long, value_name = "WHAT", value_parser = |word: &str| OnIsolation::of_word(word).ok_or("write freeze or run-until-fenced"))]
+    on_isolation: Option<OnIsolation>,
+    /// One more disk, as `vm create --disk` takes it.
+    #[arg(long, value_name = "DISK", value_parser = devices::disk)]
+    add_disk: Vec<Disk>,
+    /// One disk less, by its number in `vm show` or its file. The file is kept.
+    #[arg(long, value_name = "NUMBER|FILE")]
+    remove_disk: Vec<String>,
+    /// How the guest reaches a disk: 0=virtio, 0=scsi or 0=sata.
+    #[arg(long, value_name = "NUMBER=BUS", value_parser = disk_bus)]
+    disk_bus: Vec<(String, Bus)>,
+    /// One more network interface, as `vm create --nic` takes it.
+    #[arg(long, value_name = "NIC", value_parser = devices::nic)]
+    add_nic: Vec<Nic>,
+    /// One less, by its number in `vm show` or its MAC address.
+    #[arg(long, value_name = "NUMBER|MAC")]
+    remove_nic: Vec<String>,
+    /// One more tag.
+    #[arg(long, value_name = "TAG")]
+    add_tag: Vec<String>,
+    /// One tag less.
+    #[arg(long, value_name = "TAG")]
+    remove_tag: Vec<String>,
+    /// Take the CDs out.
+    #[arg(long, conflicts_with = "cdrom")]
+    eject: bool,
+    /// UEFI and the TPM begin anew: boot entries and keys are gone, those to encrypted disks too. The old file is kept.
+    #[arg(long)]
+    new_nvram: bool,
+    #[command(flatten)]
+    pc: PcArgs,
+    /// Only say what would change, and when.
+    #[arg(long)]
+    dry_run: bool,
     /// After a recovery of the cluster: the files of its disks' names are its own, and no other machine's.
     #[arg(long)]
     accept_disks: bool,
+}
+
+fn disk_bus(text: &str) -> Result<(String, Bus), String> {
+    let (disk, word) = text
+        .split_once('=')
+        .ok_or("write NUMBER=BUS, as 0=virtio")?;
+    Ok((disk.to_owned(), devices::bus(word)?))
+}
+
+/// Where among the `wanted` that one is which people mean: by its name, or by its number among those that are `shown`.
+/// A `name` is one within a volume or a network, which goes before it.
+fn place<T>(
+    text: &str,
+    (shown, wanted): (&[T], &[T]),
+    name: impl Fn(&T) -> (&str, &str),
+) -> Result<usize, CliError> {
+    let numbered = text
+        .parse()
+        .ok()
+        .and_then(|number: usize| shown.get(number));
+    let is_meant = |one: &T| numbered.map_or(name(one).1 == text, |it| name(it) == name(one));
+    if wanted.iter().filter(|one| is_meant(one)).count() > 1 {
+        return Err(CliError::Local(format!(
+            "several are called `{text}`; give its number: clusterctl vm show"
+        )));
+    }
+    let found = wanted.iter().position(is_meant);
+    found.ok_or_else(|| CliError::Local(format!("it has no such disk or interface as `{text}`, or that goes already; look: clusterctl vm show")))
+}
+
+impl SetArgs {
+    /// What of them takes a look at the machine first. `now` is what it is, `spec` what it is to be.
+    async fn edit(
+        &self,
+        c: &Context,
+        connection: &mut Connection,
+        now: &VmSpec,
+        spec: &mut VmSpec,
+    ) -> Result<(), CliError> {
+        let volume = spec.disks.first().map(|disk| disk.volume.clone());
+        if self.pc.are_given() {
+            self.pc
+                .apply(c, connection, pc_of(spec)?, volume.as_deref())
+                .await?;
+        }
+        if self.eject {
+            pc_of(spec)?.cdroms.clear();
+        }
+        if let Some(word) = &self.cpu_model {
+            devices::set_cpu_model(spec, word)?;
+        }
+        spec.on_isolation = self.on_isolation.map_or(spec.on_isolation, i32::from);
+        spec.tags.retain(|tag| !self.remove_tag.contains(tag));
+        spec.tags.extend(self.add_tag.iter().cloned());
+        self.edit_devices(now, spec)
+    }
+
+    fn edit_devices(&self, now: &VmSpec, spec: &mut VmSpec) -> Result<(), CliError> {
+        let (bus, model) = Profile::of(pc_of(spec).map(|pc| pc.os()).unwrap_or_default()).devices;
+        let VmSpec { disks, nics, .. } = spec;
+        for (text, bus) in &self.disk_bus {
+            let at = place(text, (&now.disks, disks), |disk| (&disk.volume, &disk.path))?;
+            disks[at].set_bus(*bus);
+        }
+        for text in &self.remove_disk {
+            if disks
+                .remove(place(text, (&now.disks, disks), |disk| {
+                    (&disk.volume, &disk.path)
+                })?)
+                .bus()
+                == Bus::Nvram
+                && self.add_disk.is_empty()
+            {
+                return Err(CliError::Local(
+                    "a machine keeps its NVRAM; for a new one: --new-nvram".into(),
+                ));
+            }
+        }
+        for disk in disks
+            .iter_mut()
+            .filter(|disk| self.new_nvram && disk.bus() == Bus::Nvram)
+        {
+            (disk.path, disk.existing) = (String::new(), false);
+        }
+        for text in &self.remove_nic {
+            nics.remove(place(text, (&now.nics, nics), |nic| {
+                (&nic.bridge, &nic.mac)
+            })?);
+        }
+        disks.extend(self.add_disk.iter().map(|disk| disk.on(bus)));
+        nics.extend(self.add_nic.iter().map(|nic| nic.like(model)));
+        Ok(())
+    }
+}
+
+/// `vm rename`.
+pub(super) async fn rename(
+    c: &Context,
+    name: String,
+    rename: String,
+) -> Result<ExitCode, CliError> {
+    let words = format!(
+        "✔ {name} is called {rename} now; its files keep their names, and a guest with cloud-init hears the new one at its next start"
+    );
+    let request = VmSetRequest {
+        change: c.change(),
+        name,
+        rename,
+        ..VmSetRequest::default()
+    };
+    let mut connection = c.connect().await?;
+    is_understood(&mut connection).await?;
+    c.tell(
+        &connection.api.vm_set(request).await?.into_inner().vm,
+        words,
+    )
 }
 
 /// Does it.
@@ -53,9 +205,28 @@ pub struct SetArgs {
 /// # Errors
 /// What the node refused.
 pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<ExitCode, CliError> {
+    let mut connection = c.connect().await?;
+    let before = find(&mut connection, &name).await?;
+    let mut spec = changes::wanted(&before);
+    args.edit(
+        c,
+        &mut connection,
+        &before.spec.clone().unwrap_or_default(),
+        &mut spec,
+    )
+    .await?;
+    // Where nothing rests on what was read, the same command is the same request again.
+    let spec = (spec != changes::wanted(&before)).then_some(spec);
+    if args.dry_run || spec.is_some() {
+        is_understood(&mut connection).await?;
+    }
     let request = VmSetRequest {
         change: c.change(),
         name: name.clone(),
+        defined: spec.as_ref().map_or(0, |_| before.defined),
+        spec,
+        rename: String::new(),
+        dry_run: args.dry_run,
         vm: Some(VmChange {
             vcpus: args.cpu,
             memory_mib: args.memory,
@@ -66,16 +237,23 @@ pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<Exi
             downtime_max_ms: args.downtime_max_ms,
             hot_guest: args.hot_guest.unwrap_or_default().into(),
             migration_transport: args.migration_transport.unwrap_or_default().into(),
-            cpu_model: args.cpu_model.map(i32::from),
+            cpu_model: None,
             accept_disks: args.accept_disks,
         }),
     };
-    let reply = c.connect().await?.api.vm_set(request).await?.into_inner();
-    match c.output {
-        Format::Json => output::json(&reply.vm)?,
-        Format::Table => output::text(format!(
-            "✔ {name} is changed; look: clusterctl vm show {name}"
-        ))?,
+    let after = connection
+        .api
+        .vm_set(request)
+        .await?
+        .into_inner()
+        .vm
+        .unwrap_or_default();
+    let words = match args.accept_disks {
+        true => format!("✔ {name} takes these files as its own"),
+        false => changes::in_words(&after, &changes::of(&before, &after)),
+    };
+    if after.wish_waits && !args.dry_run {
+        power::carried_out(c, &mut connection, &name).await?;
     }
-    Ok(ExitCode::SUCCESS)
+    c.tell(&after, words)
 }

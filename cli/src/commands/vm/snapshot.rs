@@ -21,6 +21,9 @@ pub enum Command {
         vm: String,
         /// What it is to be called: before-upgrade.
         name: String,
+        /// With its memory, so that it can go on from that moment; it stands still while that is saved. For machines with a firmware.
+        #[arg(long)]
+        memory: bool,
     },
     /// Those of a machine.
     #[command(alias = "ls")]
@@ -37,7 +40,7 @@ pub enum Command {
         name: String,
     },
     /// Have a machine that is off go back to one: what was written since is lost, unless another snapshot has it.
-    #[command(visible_alias = "rollback")]
+    #[command(visible_aliases = ["rollback", "restore"])]
     Revert {
         /// The machine.
         vm: String,
@@ -47,6 +50,9 @@ pub enum Command {
         /// It is to stay as it is, after all.
         #[arg(long, conflicts_with = "name")]
         cancel: bool,
+        /// It boots, though the snapshot has its memory.
+        #[arg(long)]
+        disks_only: bool,
     },
 }
 
@@ -57,8 +63,11 @@ pub enum Command {
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     match command {
-        Command::Create { vm, name } => {
-            let taken = take(c, &mut connection, &vm, &name, false).await?;
+        Command::Create { vm, name, memory } => {
+            let taken = match memory {
+                true => take_with_memory(c, &mut connection, &vm, &name).await?,
+                false => take(c, &mut connection, &vm, &name, false).await?,
+            };
             match c.output {
                 Format::Json => output::json(&taken)?,
                 Format::Table if !taken.taken => output::text(format!(
@@ -84,7 +93,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 return Ok(ExitCode::FAILURE);
             }
             let changed = ask(c, &mut connection, &vm, SnapshotAction::Delete, &name).await?;
-            told(c, &changed, &format!("✔ snapshot {name} deleted"))?;
+            c.tell(&changed, format!("✔ snapshot {name} deleted"))?;
         }
         Command::Revert {
             vm, cancel: true, ..
@@ -93,38 +102,47 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let words = format!(
                 "✔ {vm} stays as it is; where it had begun to go back, have it go back to a snapshot before it runs"
             );
-            told(c, &changed, &words)?;
+            c.tell(&changed, words)?;
         }
-        Command::Revert { vm, name, .. } => {
+        Command::Revert {
+            vm,
+            name,
+            disks_only,
+            ..
+        } => {
             let question = format!(
                 "Have the disks of {vm} go back to {name}? What was written since is lost, unless another snapshot has it."
             );
             if !output::confirm(c.yes, &question)? {
                 return Ok(ExitCode::FAILURE);
             }
-            let changed = ask(c, &mut connection, &vm, SnapshotAction::Revert, &name).await?;
+            let known = find(&mut connection, &vm).await?.snapshots;
+            let resumes = !disks_only && known.iter().any(|it| it.name == name && it.memory);
+            let action = if resumes {
+                SnapshotAction::Resume
+            } else {
+                SnapshotAction::Revert
+            };
+            let changed = ask(c, &mut connection, &vm, action, &name).await?;
             let words = match changed.reverts_to.is_empty() {
+                _ if resumes => format!(
+                    "✔ {vm} goes on from {name}, with its memory, when it starts: clusterctl vm start {vm}"
+                ),
                 true => format!("✔ {vm} is still as it was at {name}"),
                 false => {
                     format!("✔ {vm} goes back to {name} when it starts: clusterctl vm start {vm}")
                 }
             };
-            told(c, &changed, &words)?;
+            c.tell(&changed, words)?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn told(c: &Context, vm: &VmView, words: &str) -> Result<(), CliError> {
-    match c.output {
-        Format::Json => output::json(vm),
-        Format::Table => output::text(words),
-    }
-}
-
 fn row(snapshot: &SnapshotView) -> Vec<String> {
     let keeps = match snapshot.changes_only {
         true => "where something is written, for the next backup",
+        false if snapshot.memory => "contents and memory",
         false => "contents",
     };
     vec![
@@ -139,9 +157,7 @@ fn row(snapshot: &SnapshotView) -> Vec<String> {
 
 /// One command line may change several: each has an id of its own, and the same again if it is repeated.
 fn change(c: &Context, action: SnapshotAction, name: &str) -> Option<Change> {
-    let mut change = c.change()?;
-    change.request_id = format!("{}/{}-{name}", change.request_id, action as i32);
-    Some(change)
+    c.change_of(&format!("{}-{name}", action as i32))
 }
 
 /// Changes a machine's snapshots.
@@ -185,7 +201,36 @@ pub async fn take(
         changes_only,
     };
     let reply = connection.api.vm_snapshot(request).await?.into_inner();
-    let mut now = reply.vm.unwrap_or_default();
+    taken(c, connection, reply.vm.unwrap_or_default(), name).await
+}
+
+async fn take_with_memory(
+    c: &Context,
+    connection: &mut Connection,
+    vm: &str,
+    name: &str,
+) -> Result<SnapshotView, CliError> {
+    let asked = ask(c, connection, vm, SnapshotAction::TakeWithMemory, name).await?;
+    eprintln!(
+        "{vm} stands still while up to {} MiB of memory are saved",
+        asked.memory_mib
+    );
+    let snapshot = taken(c, connection, asked, name).await?;
+    match snapshot.memory {
+        true => Ok(snapshot),
+        false => Err(CliError::Local(format!(
+            "snapshot {name} has the disks of {vm} and not its memory; why: clusterctl vm show {vm}"
+        ))),
+    }
+}
+
+async fn taken(
+    c: &Context,
+    connection: &mut Connection,
+    mut now: VmView,
+    name: &str,
+) -> Result<SnapshotView, CliError> {
+    let vm = &now.name.clone();
     let deadline = Instant::now() + c.timeout;
     loop {
         let known = now.snapshots.into_iter().find(|known| known.name == name);

@@ -35,7 +35,14 @@ fn made(world: &mut World, vm: VmId) {
 fn kept(world: &mut World, vm: VmId) -> Vec<SnapshotId> {
     let (token, snapshots) = (world.token(vm), world.vm(vm).kept_up());
     let said = snapshots.clone();
-    world.done(change(vm, SnapshotChange::Kept { token, snapshots }));
+    world.done(change(
+        vm,
+        SnapshotChange::Kept {
+            token,
+            snapshots,
+            saved: None,
+        },
+    ));
     said
 }
 
@@ -73,6 +80,7 @@ fn acts(world: &World, vm: VmId, snapshots: &[SnapshotId]) -> Vec<Act> {
             migration: None,
             failure: None,
             lease_deadline_passed: false,
+            attends: Default::default(),
         }],
         flows: BTreeMap::new(),
         ..NodeView::default()

@@ -45,6 +45,7 @@ const VIEWER: &[&str] = &[
     "UpgradeStatus",
     "TrustList",
     "ImageList",
+    "NetworkList",
 ];
 const OPERATOR: &[&str] = &[
     "ImagePut",
@@ -57,6 +58,8 @@ const OPERATOR: &[&str] = &[
     "VmSet",
     "VmStart",
     "VmStop",
+    "VmWish",
+    "VmScreen",
     "VmDelete",
     "VmMigrate",
     "VmConsole",
@@ -96,9 +99,11 @@ const ADMIN: &[&str] = &[
     "BackupRestore",
     "TrustAdd",
     "TrustRemove",
+    "NetworkSet",
 ];
 /// Calls that leave nothing in the log although they take more than a viewer.
 const READS: &[&str] = &[
+    "VmScreen",
     "VmConsole",
     "VmDisks",
     "VmBackup",

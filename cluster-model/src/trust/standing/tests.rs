@@ -55,6 +55,7 @@ fn scene() -> Scene {
                 volume: volume.expect("a volume"),
                 size_bytes: 1 << 20,
                 through: node,
+                kind: Default::default(),
             },
         });
         (node, vm, migration)
@@ -101,9 +102,12 @@ fn rule(command: &Command) -> Rule {
         Command::Snapshot { change, .. } => match change {
             SnapshotChange::Made { .. }
             | SnapshotChange::Kept { .. }
+            | SnapshotChange::Resumed { .. }
             | SnapshotChange::Reverted { .. } => Rule::Own,
             SnapshotChange::Take { .. }
             | SnapshotChange::Delete { .. }
+            | SnapshotChange::TakeWithMemory { .. }
+            | SnapshotChange::Resume { .. }
             | SnapshotChange::Revert { .. }
             | SnapshotChange::Stay => Rule::Machine(Role::Operator),
         },
@@ -113,6 +117,8 @@ fn rule(command: &Command) -> Rule {
         },
         Command::CreateVm { .. }
         | Command::ChangeVm { .. }
+        | Command::DefineVm { .. }
+        | Command::Wish { .. }
         | Command::GrowDisk { .. }
         | Command::ExportDisks { .. }
         | Command::DeleteVm { .. }
@@ -135,6 +141,7 @@ fn rule(command: &Command) -> Rule {
         | Command::RemoveVolume { .. }
         | Command::LeaveFile { .. }
         | Command::SetSettings { .. }
+        | Command::SetNetwork { .. }
         | Command::CreateJoinToken { .. }
         | Command::RevokeJoinToken { .. }
         | Command::CreateAccessToken { .. }

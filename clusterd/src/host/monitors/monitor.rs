@@ -349,6 +349,18 @@ impl Monitor {
         client.disks(input).await.map(tonic::Response::into_inner)
     }
 
+    /// One viewer of its screen, speaking RFB.
+    ///
+    /// # Errors
+    /// What the monitor says.
+    pub async fn screen(
+        &self,
+        input: impl futures::Stream<Item = wire::DiskBytes> + Send + 'static,
+    ) -> Result<tonic::Streaming<wire::DiskBytes>, tonic::Status> {
+        let mut client = self.client.clone();
+        client.screen(input).await.map(tonic::Response::into_inner)
+    }
+
     /// The serial console.
     ///
     /// # Errors

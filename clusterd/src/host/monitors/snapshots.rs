@@ -1,10 +1,12 @@
-//! Has a monitor keep up snapshots, and hands it the files that it cannot open itself.
+//! Has a monitor keep up snapshots and carry out wishes, and hands it the files that it cannot open itself.
 
 use std::io::{IoSlice, Read};
 use std::mem::MaybeUninit;
 use std::os::fd::AsFd;
+use std::time::Duration;
 
-use cluster_model::{ClusterState, Disk, Keeps, Snapshot, Vm};
+use cluster_model::{ClusterState, Keeps, Snapshot, Token, Vm};
+use proto::machine_file::MachineWishes;
 use proto::monitor as wire;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use storage_disk::disk::{DiskSpec, LocalDisk};
@@ -14,7 +16,32 @@ use super::folder::socket;
 use super::monitor::CALL_TIMEOUT;
 use super::{Monitor, MonitorError};
 
+/// A guest has ten seconds to write out its file systems first.
+const KEEP_TIMEOUT: Duration = Duration::from_secs(15);
+
 impl Monitor {
+    /// Tells it what people want of its machine.
+    ///
+    /// # Errors
+    /// See [`MonitorError`].
+    pub async fn tell_wishes(&self, wanted: &MachineWishes) -> Result<(), MonitorError> {
+        for image in &wanted.cdroms {
+            // Of a CD that it does not get it says so itself, and does the rest.
+            if let Err(error) = self.hand_over(&image.file.volume, &image.file.path).await {
+                tracing::warn!(%error, "a CD was not handed over");
+            }
+        }
+        let request = wire::TellWishesRequest {
+            nonce: self.nonce(),
+            token: self.token().0,
+            wishes: serde_json::to_vec(wanted).unwrap_or_default(),
+        };
+        let told = self.call("do what is wanted", CALL_TIMEOUT, |mut client| async move {
+            client.tell_wishes(request).await
+        });
+        told.await.map(drop)
+    }
+
     /// From one moment on its disks keep up these snapshots of `vm`, and no others; its guest hears of disks that have grown.
     ///
     /// # Errors
@@ -28,12 +55,15 @@ impl Monitor {
         let known = &self.status.snapshots;
         for snapshot in snapshots.iter().filter(|new| !known.contains(&new.id.0)) {
             for file in &snapshot.files {
-                self.hand_over(state, file).await?;
+                let volume = state.volumes.get(&file.volume);
+                self.hand_over(volume.map_or("", |volume| &volume.url), &file.path)
+                    .await?;
             }
         }
         let snapshots = snapshots.iter().map(|snapshot| wire::KeptSnapshot {
             id: snapshot.id.0,
             changes_only: snapshot.keeps == Keeps::Changes,
+            memory: vm.saving().is_some_and(|saving| saving.id == snapshot.id),
             files: snapshot
                 .files
                 .iter()
@@ -54,36 +84,30 @@ impl Monitor {
             entry: state.applied.0,
         };
         let what = "keep its snapshots";
-        let kept = self.call(what, CALL_TIMEOUT, |mut client| async move {
+        let kept = self.call(what, KEEP_TIMEOUT, |mut client| async move {
             client.keep_snapshots(request).await
         });
         kept.await.map(drop)
     }
 
     /// A monitor opens what is on a server by itself, and nothing of this host.
-    async fn hand_over(&self, state: &ClusterState, file: &Disk) -> Result<(), MonitorError> {
+    async fn hand_over(&self, volume: &str, file: &str) -> Result<(), MonitorError> {
         let refused = |why: String| MonitorError::Refused {
             vm: self.vm(),
             pid: self.pid,
-            what: "take a snapshot's file",
+            what: "take a file",
             status: Box::new(tonic::Status::internal(why)),
         };
-        let volume = state.volumes.get(&file.volume);
-        let volume = volume.ok_or_else(|| refused("its volume is gone".into()))?;
         let url: VolumeUrl = volume
-            .url
             .parse()
             .map_err(|error| refused(format!("{error}")))?;
         if matches!(url, VolumeUrl::Nfs(_)) {
             return Ok(());
         }
-        let path = file
-            .path
-            .parse()
-            .map_err(|error| refused(format!("{error}")))?;
-        let spec = DiskSpec::new(url, path, 0, file.since);
+        let path = file.parse().map_err(|error| refused(format!("{error}")))?;
+        let spec = DiskSpec::new(url, path, 0, Token::NONE);
         let (name, socket) = (
-            file.path.clone(),
+            file.to_owned(),
             socket(&self.folder).with_extension("files"),
         );
         let handed = tokio::task::spawn_blocking(move || {
@@ -112,6 +136,6 @@ impl Monitor {
             Ok(handed) => handed,
             Err(error) => Err(std::io::Error::other(error)),
         };
-        handed.map_err(|error| refused(format!("{}: {error}", file.path)))
+        handed.map_err(|error| refused(format!("{file}: {error}")))
     }
 }

@@ -1,11 +1,13 @@
 //! How a monitor's process begins, and that its control groups end with it.
 
+use std::ffi::OsStr;
 use std::io::Write;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_model::QemuFacts;
 use cluster_model::cpu::{CpuFeatures, NoFeatures};
 use proto::monitor as wire;
 use proto::monitor::monitor_client::MonitorClient;
@@ -13,8 +15,9 @@ use tonic::transport::Channel;
 
 use super::folder::{client, log_tail, private_file, private_folder, socket};
 use super::{KILL_TIMEOUT, Monitor, MonitorError, Monitors};
-use crate::host::confine;
 use crate::host::machine_file::MachineFile;
+use crate::host::qemu::Accel;
+use crate::host::{confine, process};
 
 /// How long a started monitor may take to describe itself: it reserves its memory first.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -29,26 +32,48 @@ const FEATURES_TIMEOUT: Duration = Duration::from_secs(10);
 /// What guests of this host can be told that their processor can do, as their monitor's `program` says; unknown, where it does
 /// not say it.
 pub async fn cpu_features(program: &Path) -> CpuFeatures {
-    let asked = tokio::process::Command::new(program)
-        .arg("--cpu-features")
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
-        .output();
-    let answer = match tokio::time::timeout(FEATURES_TIMEOUT, asked).await {
-        Ok(Ok(answer)) if answer.status.success() => String::from_utf8_lossy(&answer.stdout)
-            .trim()
-            .to_owned()
-            .try_into()
-            .map_err(|error: NoFeatures| error.to_string()),
-        Ok(Ok(answer)) => Err(String::from_utf8_lossy(&answer.stderr).trim().to_owned()),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("it does not answer".to_owned()),
-    };
+    let answer = ask(program, &["--cpu-features".as_ref()]).await;
+    let answer = answer.and_then(|said| {
+        said.try_into()
+            .map_err(|error: NoFeatures| error.to_string())
+    });
     answer.unwrap_or_else(|why| {
         let program = program.display();
         tracing::warn!(%program, why, "it is not known what this host's processor can do");
         CpuFeatures::default()
     })
+}
+
+/// What this host has for machines on `qemu`, as their monitor's `program` says.
+///
+/// # Errors
+/// Why it runs none.
+pub async fn qemu_facts(
+    program: &Path,
+    qemu: &Path,
+    accel: Accel,
+) -> Result<Box<QemuFacts>, String> {
+    let question = [
+        "--qemu-facts".as_ref(),
+        qemu.as_os_str(),
+        accel.here().as_ref(),
+    ];
+    serde_json::from_str(&ask(program, &question).await?).map_err(|error| error.to_string())
+}
+
+async fn ask(program: &Path, question: &[&OsStr]) -> Result<String, String> {
+    let asked = tokio::process::Command::new(program)
+        .args(question)
+        .stdin(Stdio::null())
+        .kill_on_drop(true)
+        .output();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    match tokio::time::timeout(FEATURES_TIMEOUT, asked).await {
+        Ok(Ok(answer)) if answer.status.success() => Ok(text(&answer.stdout)),
+        Ok(Ok(answer)) => Err(text(&answer.stderr)),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err("it does not answer".to_owned()),
+    }
 }
 
 impl Monitors {
@@ -68,6 +93,7 @@ impl Monitors {
             folder: folder.to_path_buf(),
             why,
         };
+        let within = START_TIMEOUT + file.loads_for();
         let mut child = match self.start_process(name, &folder, file, incoming).await {
             Ok(child) => child,
             Err(error) => {
@@ -81,7 +107,7 @@ impl Monitors {
         let client = client(&folder);
         // Asked of the child itself: a process has no command line for a moment after it began.
         let is_alive = || matches!(child.try_wait(), Ok(None));
-        match first_status(&client, is_alive, START_TIMEOUT).await {
+        match first_status(&client, is_alive, within).await {
             Ok(status) => {
                 tracing::info!(pid, vm = status.vm_id, incoming, "monitor started");
                 for measure in status.measures.iter().filter(|measure| !measure.applied) {
@@ -138,7 +164,10 @@ impl Monitors {
             let child = command.spawn()?;
             // Before it has read its machine file; what it took until then counts where this daemon does.
             if let Some(pid) = child.id()
-                && let Err(error) = groups.join(&name, pid)
+                && let Err(error) = groups.join(&name, pid).and_then(|()| {
+                    // It may have been quicker, and have started its QEMU outside.
+                    process::children(pid).into_iter().try_for_each(|child| groups.join(&name, child))
+                })
             {
                 tracing::warn!(%error, "a monitor runs without its limits; see: clusterctl node check");
             }

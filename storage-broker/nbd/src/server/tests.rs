@@ -264,3 +264,26 @@ async fn malformed_options_are_refused_and_requests_too() {
         assert_eq!(error, expected.to_be_bytes(), "{request:?}");
     }
 }
+
+#[tokio::test]
+async fn a_child_that_stands_still_amid_a_request_is_waited_for_and_nobody_else() {
+    const DAY: Duration = Duration::from_secs(86_400);
+    let scene = Scene::new().await;
+    let exports = [scene.export.clone()];
+    let begun = [&with_option(option::EXPORT_NAME, b"d")[..], &[0x25]].concat();
+    let [(mut child, of_child), (mut other, of_other)] = [(); 2].map(|()| duplex(1 << 10));
+    child.write_all(&begun).await.unwrap();
+    other.write_all(&begun).await.unwrap();
+    tokio::time::pause();
+    assert!(
+        tokio::time::timeout(DAY, serve_child(of_child, &exports))
+            .await
+            .is_err()
+    );
+    assert!(
+        tokio::time::timeout(DAY, serve(of_other, &exports))
+            .await
+            .unwrap()
+            .is_err()
+    );
+}

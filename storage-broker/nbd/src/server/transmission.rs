@@ -28,7 +28,7 @@ const PAYLOADS_BYTES_MAX: u32 = 2 * PAYLOAD_BYTES_MAX;
 
 /// A client that has begun a request goes on with it, and takes what it asked for. This is for one that hangs: a slow one
 /// moves the largest payload within it at 100 KiB/s.
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(300);
+pub(super) const CLIENT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// After the client has said its last word its open requests are answered for so long; the disk may be held.
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,7 +46,11 @@ struct Job {
 }
 
 /// Serves requests until the client leaves.
-pub(super) async fn run<S>(stream: S, session: &Session) -> Result<(), ServeError>
+pub(super) async fn run<S>(
+    stream: S,
+    session: &Session,
+    patience: Duration,
+) -> Result<(), ServeError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
@@ -55,7 +59,7 @@ where
     let (replies, outbox) = mpsc::channel(REQUESTS_MAX);
     let (leaves, left) = oneshot::channel();
     let read = async {
-        read_requests(reader, jobs).await?;
+        read_requests(reader, jobs, patience).await?;
         let _ = leaves.send(());
         Ok(())
     };
@@ -80,7 +84,7 @@ where
         Ok(())
     };
     let write = async {
-        if let Err(error) = write_all(outbox, &mut writer, CLIENT_TIMEOUT).await {
+        if let Err(error) = write_all(outbox, &mut writer, patience).await {
             // It may have left: then its last word is still to be read.
             return match tokio::time::timeout(LAST_REPLIES_TIMEOUT, left).await {
                 Ok(Ok(())) => Ok(()),
@@ -99,6 +103,7 @@ where
 async fn read_requests(
     reader: impl AsyncRead + Unpin,
     jobs: mpsc::Sender<Job>,
+    patience: Duration,
 ) -> Result<(), ServeError> {
     let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
     let requests = Arc::new(Semaphore::new(REQUESTS_MAX));
@@ -112,7 +117,7 @@ async fn read_requests(
             Err(error) => return Err(error.into()),
         }
         let mut head = [0; Request::BYTES];
-        within(CLIENT_TIMEOUT, reader.read_exact(&mut head)).await?;
+        within(patience, reader.read_exact(&mut head)).await?;
         let request = Request::decode(&head)
             .ok_or(ServeError::Protocol("a request does not begin like one"))?;
         let bytes = match request.command {
@@ -135,9 +140,7 @@ async fn read_requests(
                 .map_err(closed)?,
         );
         let payload = match request.command {
-            command::WRITE => {
-                within(CLIENT_TIMEOUT, read_payload(&mut reader, request.length)).await?
-            }
+            command::WRITE => within(patience, read_payload(&mut reader, request.length)).await?,
             _ => Bytes::new(),
         };
         let job = Job {

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+pub(super) use proto::admin::{Bus, NicModel};
 use serde::Serialize;
 
 use super::plain;
@@ -62,6 +63,7 @@ impl Os {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Disk {
     pub content: Content,
+    #[serde(serialize_with = "as_shown")]
     pub bus: Bus,
 }
 
@@ -90,31 +92,14 @@ pub(super) struct Packed {
     pub has_checksum: bool,
 }
 
-/// What a disk hangs on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Bus {
-    Virtio,
-    /// virtio-scsi.
-    Scsi,
-    Sata,
-}
-
 /// One of its network interfaces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Nic {
     pub bridge: String,
     pub mac: Option<String>,
     pub vlan: Option<u16>,
-    pub model: Model,
-}
-
-/// What a network interface is to its guest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Model {
-    Virtio,
-    E1000e,
+    #[serde(serialize_with = "as_shown")]
+    pub model: NicModel,
 }
 
 impl Found {
@@ -154,15 +139,15 @@ impl Found {
     }
 
     /// The model for an interface that was such a card, by the same rule.
-    pub fn model_for(&mut self, bridge: &str, card: &str) -> Model {
+    pub fn model_for(&mut self, bridge: &str, card: &str) -> NicModel {
         match card.to_ascii_lowercase().as_str() {
-            name if name.starts_with("virtio") => Model::Virtio,
-            "e1000e" => Model::E1000e,
+            name if name.starts_with("virtio") => NicModel::Virtio,
+            "e1000e" => NicModel::E1000e,
             _ => {
                 self.changed.push(format!(
                     "the interface on {bridge} was {card} and is e1000e: its guest sees a new card"
                 ));
-                Model::E1000e
+                NicModel::E1000e
             }
         }
     }
@@ -183,11 +168,6 @@ impl Found {
         ));
     }
 
-    /// The bus of all its disks here: that of the one that it boots from, for which its guest surely has a driver.
-    pub fn bus(&self) -> Bus {
-        self.disks.first().map_or(Bus::Virtio, |disk| disk.bus)
-    }
-
     /// Names its networks as they are called here, looks for its disks where they were copied to, and notes what is otherwise
     /// wherever it comes from.
     pub fn settle(&mut self, bridges: &[(String, String)], folder: Option<&Path>) {
@@ -204,20 +184,12 @@ impl Found {
             ));
             nic.bridge = new;
         }
-        let bus = self.bus();
+
         for disk in &mut self.disks {
             if let Content::File(file) = &mut disk.content
                 && let Some((folder, name)) = folder.zip(file.file_name())
             {
                 *file = folder.join(name);
-            }
-            if disk.bus != bus {
-                self.changed.push(format!(
-                    "{} is on {} like the first disk, and not on {}",
-                    disk.content,
-                    word(bus),
-                    word(disk.bus)
-                ));
             }
         }
         if self.uefi {
@@ -283,7 +255,7 @@ impl Found {
             let remark = remark
                 .map(|remark| format!(" ({remark})"))
                 .unwrap_or_default();
-            format!("disk {}, {}{remark}", disk.content, word(self.bus()))
+            format!("disk {}, {}{remark}", disk.content, disk.bus)
         }));
         kept.extend(self.nics.iter().map(|nic| format!("network {nic}")));
         kept.extend(self.tags.iter().map(|tag| format!("tag {tag}")));
@@ -304,9 +276,13 @@ impl fmt::Display for Content {
 impl fmt::Display for Nic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mac = self.mac.as_deref().unwrap_or("with a new address");
-        write!(f, "{}, {mac}, {}", self.bridge, word(self.model))?;
+        write!(f, "{}, {mac}, {}", self.bridge, self.model)?;
         self.vlan.map_or(Ok(()), |vlan| write!(f, ", VLAN {vlan}"))
     }
+}
+
+fn as_shown<S: serde::Serializer>(choice: &impl fmt::Display, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_str(choice)
 }
 
 /// What a choice is called, for people as in JSON.

@@ -172,7 +172,7 @@ fn interface(found: &mut Found, device: Node<'_, '_>) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::found::{Bus, Model, Os};
+    use super::super::found::{Bus, NicModel, Os};
     use super::*;
 
     const WEB: &str = r#"
@@ -253,7 +253,7 @@ mod tests {
         let buses: Vec<_> = found.disks.iter().map(|disk| disk.bus).collect();
         assert_eq!(buses, [Bus::Scsi, Bus::Sata, Bus::Virtio]);
         let nics: Vec<_> = found.nics.iter().map(|nic| (nic.vlan, nic.model)).collect();
-        assert_eq!(nics, [(Some(42), Model::Virtio)]);
+        assert_eq!(nics, [(Some(42), NicModel::Virtio)]);
         assert!(found.dropped[0].contains("trunk"));
         let no_keys = "<os><firmware><feature enabled='no' name='enrolled-keys'/></firmware>";
         assert!(!parse(&DESK.replace("<os>", no_keys)).unwrap().secure_boot);

@@ -222,7 +222,7 @@ name: older
                     scsihw: virtio-scsi-single\nscsi0: a:d\nide2: none,media=cdrom";
         let found = parse(desk).unwrap();
         assert!(found.secure_boot && found.tpm && found.rtc_local && found.cd_drive);
-        assert_eq!((found.os, found.bus()), (Os::Windows11, Bus::Scsi));
+        assert_eq!((found.os, found.disks[0].bus), (Os::Windows11, Bus::Scsi));
         assert!(found.changed.is_empty() && found.dropped.is_empty());
     }
 

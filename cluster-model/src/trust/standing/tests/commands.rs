@@ -146,6 +146,21 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
         Command::RemoveVolume {
             volume: VolumeId(1),
         },
+        Command::DefineVm {
+            vm,
+            expects: crate::ids::LogIndex(0),
+            name: name("anew"),
+            spec: tagged.clone(),
+            disks: Vec::new(),
+        },
+        Command::Wish {
+            vm,
+            wish: crate::state::Wish::Reset,
+        },
+        Command::SetNetwork {
+            name: name("lan"),
+            network: Some(crate::testing::network(Some(7))),
+        },
         Command::CreateVm {
             name: name("new"),
             spec: tagged,
@@ -247,11 +262,24 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             change: SnapshotChange::Kept {
                 token,
                 snapshots: vec![snapshot],
+                saved: None,
             },
         },
         Command::Snapshot {
             vm,
             change: SnapshotChange::Reverted { token },
+        },
+        Command::Snapshot {
+            vm,
+            change: SnapshotChange::TakeWithMemory { name: name("m") },
+        },
+        Command::Snapshot {
+            vm,
+            change: SnapshotChange::Resume { snapshot },
+        },
+        Command::Snapshot {
+            vm,
+            change: SnapshotChange::Resumed { token },
         },
         Command::GrowDisk {
             vm,
@@ -273,6 +301,7 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             volume: VolumeId(1),
             size_bytes: 1 << 20,
             through: node,
+            kind: Default::default(),
         }),
         image(ImageChange::Whole {
             token,

@@ -89,18 +89,12 @@ impl PluggedTap {
     /// Opens the tap `name`, makes it where it is missing and plugs it into `bridge`, its link down. A tap made here
     /// is gone when it is closed. Takes CAP_NET_ADMIN; what is done with the tap later does not.
     ///
-    /// # Errors
-    /// See [`TapError`].
-    pub fn open(name: &str, bridge: &str) -> Result<Self, TapError> {
-        Self::open_in_vlan(name, bridge, None)
-    }
-
-    /// As [`PluggedTap::open`]. With a `vlan` the tap is an access port of it: the guest's frames bear no tag, and it
+    /// With a `vlan` the tap is an access port of it: the guest's frames bear no tag, and it
     /// neither hears nor reaches any other VLAN of the bridge.
     ///
     /// # Errors
     /// See [`TapError`]; a bridge that does not keep VLANs apart is refused.
-    pub fn open_in_vlan(name: &str, bridge: &str, vlan: Option<u16>) -> Result<Self, TapError> {
+    pub fn open(name: &str, bridge: &str, vlan: Option<u16>) -> Result<Self, TapError> {
         let refused = |doing, source| TapError::Refused {
             doing,
             name: name.into(),

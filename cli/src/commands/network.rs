@@ -1,0 +1,113 @@
+//! `clusterctl network`: what machines are plugged into, by a name that holds on every node.
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use proto::admin::{Network, NetworkListRequest, NetworkSetRequest};
+
+use crate::Context;
+use crate::client::CliError;
+use crate::output;
+
+/// What can be done with networks.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Add or replace one: clusterctl network add prod --bridge br0 --vlan 20
+    #[command(alias = "set")]
+    Add {
+        /// What machines call it.
+        name: String,
+        /// The bridge that the nodes have for it.
+        #[arg(long)]
+        bridge: String,
+        /// The VLAN that its guests are in, without knowing; the bridge has to filter VLANs (vlan_filtering 1).
+        #[arg(long, value_name = "NUMBER")]
+        vlan: Option<u32>,
+        /// What the bridge is called on one node, where that is otherwise; as often as there are such nodes.
+        #[arg(long, value_name = "NODE=BRIDGE", value_parser = on_node)]
+        on: Vec<(String, String)>,
+    },
+    /// Every network.
+    #[command(alias = "ls")]
+    List,
+    /// Forget one that no machine is plugged into.
+    #[command(alias = "rm")]
+    Remove {
+        /// Its name.
+        name: String,
+    },
+}
+
+fn on_node(text: &str) -> Result<(String, String), String> {
+    let (node, bridge) = text.split_once('=').ok_or("write NODE=BRIDGE, as n2=br1")?;
+    Ok((node.to_owned(), bridge.to_owned()))
+}
+
+/// Does it.
+///
+/// # Errors
+/// What the node refused.
+pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
+    let mut api = c.connect().await?.api;
+    let (words, network, remove) = match command {
+        Command::List => {
+            let networks = api
+                .network_list(NetworkListRequest {})
+                .await?
+                .into_inner()
+                .networks;
+            let rows = networks.iter().map(row).collect();
+            return c.tell(
+                &networks,
+                output::table_string(&["NAME", "BRIDGE", "VLAN", "VMS", "ELSEWHERE"], rows),
+            );
+        }
+        Command::Add {
+            name,
+            bridge,
+            vlan,
+            on,
+        } => (
+            format!("✔ network {name}; to use it: clusterctl vm create NAME --nic {name}"),
+            Network {
+                name,
+                bridge,
+                vlan,
+                elsewhere: on.into_iter().collect(),
+                vms: 0,
+            },
+            false,
+        ),
+        Command::Remove { name } => (
+            format!("✔ network {name} is gone"),
+            Network {
+                name,
+                ..Network::default()
+            },
+            true,
+        ),
+    };
+    let request = NetworkSetRequest {
+        change: c.change(),
+        network: Some(network),
+        remove,
+    };
+    c.tell(api.network_set(request).await?.get_ref(), words)
+}
+
+fn row(network: &Network) -> Vec<String> {
+    let elsewhere = network
+        .elsewhere
+        .iter()
+        .map(|(node, bridge)| format!("{node}={bridge}"));
+    vec![
+        network.name.clone(),
+        network.bridge.clone(),
+        network
+            .vlan
+            .map(|vlan| vlan.to_string())
+            .unwrap_or_default(),
+        network.vms.to_string(),
+        elsewhere.collect::<Vec<_>>().join(" "),
+    ]
+}

@@ -1,0 +1,153 @@
+//! How a machine differs from what it was, and from when on.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use proto::admin::{VmSpec, VmView};
+use serde::Serialize;
+use serde_json::Value;
+
+use super::devices::{disk_in_words, nic_in_words};
+use crate::output;
+
+/// Longer values are not shown: what cloud-init is told has pages.
+const SHOWN_MAX: usize = 60;
+
+/// One thing that is otherwise.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Change {
+    /// A field, as `vm show -o yaml` calls it; or a disk or a network interface.
+    pub what: String,
+    /// What it was.
+    pub from: Option<String>,
+    /// What it is to be.
+    pub to: Option<String>,
+    /// Whether it waits for the machine's next start.
+    pub at_next_start: bool,
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let shown =
+            |value: &String| match value.len() > SHOWN_MAX || value.contains(char::is_control) {
+                true => format!("({} bytes)", value.len()),
+                false => value.clone(),
+            };
+        let [from, to] = [&self.from, &self.to].map(|it| it.as_ref().map_or("none".into(), shown));
+        write!(f, "{}: {from} → {to}", self.what)
+    }
+}
+
+/// What a machine is to be from its next start on.
+pub fn wanted(vm: &VmView) -> VmSpec {
+    vm.next.clone().or(vm.spec.clone()).unwrap_or_default()
+}
+
+fn fields(spec: &VmSpec) -> BTreeMap<String, String> {
+    fn flatten(name: &str, value: &Value, into: &mut BTreeMap<String, String>) {
+        let word = |value: &Value| {
+            value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned)
+        };
+        let words = match value {
+            Value::Object(inner) => {
+                return inner
+                    .iter()
+                    .for_each(|(name, value)| flatten(name, value, into));
+            }
+            Value::Null => String::new(),
+            Value::Array(all) => all.iter().map(word).collect::<Vec<_>>().join(", "),
+            one => word(one),
+        };
+        into.extend((!words.is_empty()).then(|| (name.to_owned(), words)));
+    }
+    let disks = spec.disks.iter().map(|disk| {
+        (
+            format!("disk {}:{}", disk.volume, disk.path),
+            disk_in_words(disk),
+        )
+    });
+    let nics = spec
+        .nics
+        .iter()
+        .map(|nic| (format!("nic {}", nic.mac), nic_in_words(nic)));
+    let first = spec
+        .disks
+        .first()
+        .map(|disk| ("first disk".to_owned(), disk.path.clone()));
+    let mut fields = disks.chain(nics).chain(first).collect();
+    let rest = VmSpec {
+        disks: Vec::new(),
+        nics: Vec::new(),
+        ..spec.clone()
+    };
+    flatten("", &serde_json::json!(rest), &mut fields);
+    fields
+}
+
+/// What is otherwise in `after`, all of it for the next start.
+pub fn between(before: &VmSpec, after: &VmSpec) -> Vec<Change> {
+    let (before, after) = (fields(before), fields(after));
+    let all: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+    let changes = all.into_iter().map(|what| Change {
+        what: what.clone(),
+        from: before.get(what).cloned(),
+        to: after.get(what).cloned(),
+        at_next_start: true,
+    });
+    changes.filter(|change| change.from != change.to).collect()
+}
+
+/// What a request has changed of a machine.
+pub fn of(before: &VmView, after: &VmView) -> Vec<Change> {
+    let now = after.spec.as_ref().map(fields).unwrap_or_default();
+    let mut changes = between(&wanted(before), &wanted(after));
+    for change in &mut changes {
+        change.at_next_start = now.get(&change.what) != change.to.as_ref();
+    }
+    if before.balloon_mib != after.balloon_mib {
+        let left =
+            |vm: &VmView| (vm.balloon_mib != 0).then(|| format!("leaves {} MiB", vm.balloon_mib));
+        changes.push(Change {
+            what: "balloon".into(),
+            from: left(before),
+            to: left(after),
+            at_next_start: false,
+        });
+    }
+    changes
+}
+
+/// As a table, and what there is left to do.
+pub fn in_words(vm: &VmView, changes: &[Change]) -> String {
+    if changes.is_empty() {
+        return format!("{} is so already", vm.name);
+    }
+    let row = |change: &Change| {
+        vec![
+            if change.at_next_start {
+                "next start"
+            } else {
+                "now"
+            }
+            .to_owned(),
+            change.to_string(),
+        ]
+    };
+    let mut words = output::table_string(&["WHEN", "CHANGE"], changes.iter().map(row).collect());
+    if changes.iter().any(Change::detaches) {
+        words.push_str("\nThe file of a disk that goes is kept: clusterctl volume files VOLUME");
+    }
+    if !vm.node.is_empty() && changes.iter().any(|change| change.at_next_start) {
+        words.push_str("\nA start is `vm reboot`, or `vm stop` and `vm start`; a reboot from inside, a move or a failover is none.");
+    }
+    words
+}
+
+impl Change {
+    /// Whether the machine loses a disk by it.
+    pub fn detaches(&self) -> bool {
+        self.what.starts_with("disk ") && self.to.is_none()
+    }
+}

@@ -1,0 +1,332 @@
+//! Disks, network interfaces and what else a PC has, as `vm create` and `vm set` take them and as they are shown.
+
+use proto::admin::vm_spec::Boot;
+use proto::admin::{
+    Bus, CpuModel, DiskBoot, DiskSpec, Firmware, ImageKind, NicModel, NicSpec, Os, VmSpec,
+};
+
+use super::sizes::parse_bytes;
+use crate::Context;
+use crate::client::{CliError, Connection};
+use crate::commands::image;
+use crate::output;
+
+/// Where these options stand in the help.
+const PC: &str = "Machines with a firmware (on QEMU)";
+
+/// What a system likes, where people say nothing else.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Profile {
+    /// Its firmware.
+    pub firmware: Firmware,
+    /// Whether it wants a TPM, and its clock chip in local time.
+    pub is_windows: bool,
+    /// What its installer has drivers for.
+    pub devices: (Bus, NicModel),
+    /// Virtual processors, and MiB of memory.
+    pub size: (u32, u64),
+}
+
+impl Profile {
+    /// That of a system.
+    pub fn of(os: Os) -> Profile {
+        let emulated = (Bus::Sata, NicModel::E1000e);
+        match os {
+            Os::Linux => Profile {
+                firmware: Firmware::Uefi,
+                is_windows: false,
+                devices: (Bus::Virtio, NicModel::Virtio),
+                size: (1, 1_024),
+            },
+            Os::Windows11 | Os::Windows2025 => Profile {
+                firmware: Firmware::UefiSecure,
+                is_windows: true,
+                devices: emulated,
+                size: (2, 4_096),
+            },
+            Os::Other => Profile {
+                firmware: Firmware::Bios,
+                is_windows: false,
+                devices: emulated,
+                size: (1, 1_024),
+            },
+        }
+    }
+}
+
+/// What a PC has.
+#[derive(Debug, Default, PartialEq, clap::Args)]
+pub struct PcArgs {
+    /// What it runs: linux, windows-11, windows-2025 or other. A new machine has what that likes, unless you say otherwise: for
+    /// Windows Secure Boot, a TPM, local time, Hyper-V's enlightenments, and devices that its installer knows.
+    #[arg(long, help_heading = PC, value_parser = |word: &str| Os::of_word(word).ok_or("write linux, windows-11, windows-2025 or other"))]
+    pub os: Option<Os>,
+    /// It boots from its disks, as a PC does, by this firmware: bios, uefi, or uefi-secure (Secure Boot, with Microsoft's keys).
+    #[arg(long, help_heading = PC, value_name = "KIND", value_parser = |word: &str| Firmware::of_word(word).ok_or("write bios, uefi or uefi-secure"))]
+    firmware: Option<Firmware>,
+    /// A firmware of your own in place of the nodes': an image, or a file here.
+    #[arg(long, help_heading = PC, value_name = "IMAGE|FILE")]
+    firmware_image: Option<String>,
+    /// What is in its CD drive: an ISO image, or a file here. Twice for both drives.
+    #[arg(long, help_heading = PC, value_name = "IMAGE|FILE")]
+    cdrom: Vec<String>,
+    /// What its firmware tries first; a disk that is blank is passed over.
+    #[arg(long, help_heading = PC, value_parser = ["disk", "cdrom"])]
+    boot: Option<String>,
+    /// A TPM 2.0; --tpm=false for none.
+    #[arg(long, help_heading = PC, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    tpm: Option<bool>,
+    /// A vsock device, whose address is the machine's number; --vsock=false for none.
+    #[arg(long, help_heading = PC, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    vsock: Option<bool>,
+    /// The time of its clock chip.
+    #[arg(long, help_heading = PC, value_parser = ["utc", "local"])]
+    rtc: Option<String>,
+    /// QEMU's machine type, as pc-q35-9.2 [of a new machine: the newest that all its nodes have].
+    #[arg(long, help_heading = PC, value_name = "TYPE")]
+    machine_type: Option<String>,
+}
+
+impl PcArgs {
+    /// Whether any of them is given.
+    pub fn are_given(&self) -> bool {
+        *self != PcArgs::default()
+    }
+
+    /// Has a machine be as they say; files that they name are brought to `volume`.
+    ///
+    /// # Errors
+    /// When an image is not there, or not of its kind.
+    pub async fn apply(
+        &self,
+        c: &Context,
+        connection: &mut Connection,
+        pc: &mut DiskBoot,
+        volume: Option<&str>,
+    ) -> Result<(), CliError> {
+        pc.os = self.os.map_or(pc.os, i32::from);
+        pc.firmware = self.firmware.map_or(pc.firmware, i32::from);
+        pc.tpm = self.tpm.unwrap_or(pc.tpm);
+        pc.vsock = self.vsock.unwrap_or(pc.vsock);
+        pc.local_time = self
+            .rtc
+            .as_ref()
+            .map_or(pc.local_time, |time| time == "local");
+        pc.cdrom_first = self
+            .boot
+            .as_ref()
+            .map_or(pc.cdrom_first, |first| first == "cdrom");
+        pc.machine_type = self.machine_type.clone().or(pc.machine_type.take());
+        if !self.cdrom.is_empty() {
+            pc.cdroms.clear();
+        }
+        for text in &self.cdrom {
+            pc.cdroms.push(
+                image::meant(c, connection, (text, ImageKind::Iso), volume)
+                    .await?
+                    .name,
+            );
+        }
+        if let Some(text) = &self.firmware_image {
+            pc.firmware_image = Some(
+                image::meant(c, connection, (text, ImageKind::Firmware), volume)
+                    .await?
+                    .name,
+            );
+        }
+        Ok(())
+    }
+}
+
+/// What a machine has as a PC.
+///
+/// # Errors
+/// When it is none.
+pub fn pc_of(spec: &mut VmSpec) -> Result<&mut DiskBoot, CliError> {
+    match &mut spec.boot {
+        Some(Boot::Disk(pc)) => Ok(pc),
+        _ => Err(CliError::Local(
+            "that is for machines with a firmware (vm create --firmware), and this one has none"
+                .into(),
+        )),
+    }
+}
+
+/// `--cpu-model`: common, host, or one of QEMU's.
+///
+/// # Errors
+/// When it names a model for a machine that has no QEMU.
+pub fn set_cpu_model(spec: &mut VmSpec, word: &str) -> Result<(), CliError> {
+    let ours = CpuModel::of_word(word);
+    spec.set_cpu_model(ours.unwrap_or_default());
+    match (pc_of(spec), ours) {
+        (Ok(pc), ours) => pc.cpu = ours.is_none().then(|| word.to_owned()),
+        (Err(_), Some(_)) => {}
+        (Err(_), None) => {
+            return Err(CliError::Local(
+                "--cpu-model: write common or host; QEMU's models are for machines with a firmware"
+                    .into(),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// `--disk`.
+#[derive(Clone, Debug)]
+pub struct Disk {
+    spec: DiskSpec,
+    bus: Option<Bus>,
+}
+
+impl Disk {
+    /// On that bus, unless it says another.
+    pub fn on(&self, usual: Bus) -> DiskSpec {
+        DiskSpec {
+            bus: self.bus.unwrap_or(usual).into(),
+            ..self.spec.clone()
+        }
+    }
+}
+
+pub(super) fn bus(word: &str) -> Result<Bus, String> {
+    Bus::of_word(word).ok_or_else(|| "a bus is virtio, scsi or sata".into())
+}
+
+pub(super) fn disk(text: &str) -> Result<Disk, String> {
+    let (text, bus) = match text.rsplit_once(",bus=") {
+        Some((text, word)) => (text, Some(bus(word)?)),
+        None => (text, None),
+    };
+    let mut parts = text.splitn(3, ':');
+    let volume = parts.next().filter(|volume| !volume.is_empty());
+    let volume = volume
+        .ok_or("write VOLUME:SIZE, for example vol-a:40GiB")?
+        .to_owned();
+    // A new one gets the name of its file from the cluster.
+    let mut spec = DiskSpec {
+        volume,
+        ..DiskSpec::default()
+    };
+    match (parts.next(), parts.next()) {
+        // A device has a size of its own; the cluster says where the volume is none.
+        (None, _) => {}
+        (Some("existing"), None) => {
+            return Err("write VOLUME:existing:FILE; look: clusterctl volume files VOLUME".into());
+        }
+        (Some("existing"), Some(file)) => (spec.existing, spec.path) = (true, file.to_owned()),
+        (Some(size), image) => {
+            (spec.size_bytes, spec.image) =
+                (parse_bytes(size)?, image.unwrap_or_default().to_owned())
+        }
+    }
+    Ok(Disk { spec, bus })
+}
+
+/// `--nic`.
+#[derive(Clone, Debug)]
+pub struct Nic {
+    spec: NicSpec,
+    model: Option<NicModel>,
+}
+
+impl Nic {
+    /// Of that model, unless it says another.
+    pub fn like(&self, usual: NicModel) -> NicSpec {
+        NicSpec {
+            model: self.model.unwrap_or(usual).into(),
+            ..self.spec.clone()
+        }
+    }
+}
+
+pub(super) fn nic(text: &str) -> Result<Nic, String> {
+    let mut parts = text.split(',');
+    let bridge = parts.next().unwrap_or_default().to_owned();
+    let (mut spec, mut model) = (
+        NicSpec {
+            bridge,
+            mac: random_mac(),
+            ..NicSpec::default()
+        },
+        None,
+    );
+    for part in parts {
+        match part.split_once('=').unwrap_or(("mac", part)) {
+            ("mac", mac) => mac.clone_into(&mut spec.mac),
+            ("vlan", number) => {
+                spec.vlan = Some(
+                    number
+                        .parse()
+                        .map_err(|_| "a VLAN is a number from 1 to 4094")?,
+                )
+            }
+            ("model", word) => {
+                model = Some(NicModel::of_word(word).ok_or("a model is virtio or e1000e")?)
+            }
+            (other, _) => return Err(format!("`{other}` is none of mac, vlan and model")),
+        }
+    }
+    Ok(Nic { spec, model })
+}
+
+/// A locally administered unicast address in the range that KVM tools use.
+pub(super) fn random_mac() -> String {
+    let tail: [u8; 3] = rand::random();
+    format!("52:54:00:{:02x}:{:02x}:{:02x}", tail[0], tail[1], tail[2])
+}
+
+pub(super) fn disk_in_words(disk: &DiskSpec) -> String {
+    format!("{}, {}", output::bytes(disk.size_bytes), disk.bus())
+}
+
+pub(super) fn nic_in_words(nic: &NicSpec) -> String {
+    let vlan = nic.vlan.map(|vlan| format!(", VLAN {vlan}"));
+    format!(
+        "in {}{}, {}",
+        nic.bridge,
+        vlan.unwrap_or_default(),
+        nic.model()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_names_its_volume_its_size_and_its_bus() {
+        let read = |text| disk(text).map(|disk| disk.on(Bus::Sata));
+        let filled = read("vol-a:1GiB:/img/a.raw,bus=scsi").unwrap();
+        assert_eq!(
+            (
+                &*filled.volume,
+                filled.size_bytes,
+                &*filled.image,
+                filled.bus()
+            ),
+            ("vol-a", 1 << 30, "/img/a.raw", Bus::Scsi)
+        );
+        let kept = read("vol-a:existing:db-1-7-0.raw").unwrap();
+        assert_eq!(
+            (kept.existing, &*kept.path, kept.bus()),
+            (true, "db-1-7-0.raw", Bus::Sata)
+        );
+        assert_eq!(read("lun-7").unwrap().size_bytes, 0);
+        for bad in ["vol-a:existing", ":1GiB", "vol-a:1GiB,bus=nvme"] {
+            assert!(read(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_network_interface_names_its_network_and_whatever_else_in_any_order() {
+        let read = nic("lan,vlan=20,52:54:00:00:00:01")
+            .unwrap()
+            .like(NicModel::E1000e);
+        assert_eq!(
+            (&*read.mac, &*nic_in_words(&read)),
+            ("52:54:00:00:00:01", "in lan, VLAN 20, e1000e")
+        );
+        assert!(nic("lan,tag=20").is_err());
+    }
+}

@@ -1,0 +1,115 @@
+//! `clusterctl vm pause`, `resume`, `reset`, `shutdown` and `reboot`.
+
+use std::process::ExitCode;
+
+use proto::admin::{VmState, VmStopRequest, VmView, VmWishRequest, Wish};
+
+use super::{find, wait_for, watch};
+use crate::Context;
+use crate::client::{CliError, Connection};
+
+/// How long a machine that is switched off may take for that.
+const SWITCHED_OFF_WITHIN: std::time::Duration = std::time::Duration::from_secs(60);
+
+/// Has a machine do that, and waits for it. With `force` a guest that has not shut down in time is switched off.
+pub(super) async fn run(
+    c: &Context,
+    name: &str,
+    wish: Wish,
+    force: bool,
+) -> Result<ExitCode, CliError> {
+    let mut connection = c.connect().await?;
+    let before = find(&mut connection, name).await?;
+    if wish == Wish::Shutdown && before.state() == VmState::Stopped {
+        return c.tell(&before, format!("✔ {name} is stopped"));
+    }
+    let request = VmWishRequest {
+        change: c.change(),
+        name: name.to_owned(),
+        wish: wish.into(),
+    };
+    let asked = connection.api.vm_wish(request).await?.into_inner().vm;
+    if c.no_wait {
+        return c.tell(
+            &asked,
+            format!("{name} is being told; look: clusterctl vm show {name}"),
+        );
+    }
+    let (vm, words) = match wish {
+        Wish::Pause => (
+            carried_out(c, &mut connection, name).await?,
+            "stands still, until: clusterctl vm resume",
+        ),
+        Wish::Resume | Wish::Unknown => (carried_out(c, &mut connection, name).await?, "runs"),
+        Wish::Reset => (carried_out(c, &mut connection, name).await?, "was reset"),
+        Wish::Shutdown => match shut_down(c, &mut connection, &before, wish).await {
+            Err(CliError::Refused { code, .. }) if force && code == "E-TIMEOUT" => {
+                let request = VmStopRequest {
+                    change: c.change_of("force"),
+                    name: name.to_owned(),
+                    force,
+                };
+                connection.api.vm_stop(request).await?;
+                let off = wait_for(&mut connection, name, VmState::Stopped, SWITCHED_OFF_WITHIN);
+                (off.await?, "did not shut down, and was switched off")
+            }
+            down => (down?, "has shut down"),
+        },
+        Wish::Reboot => {
+            shut_down(c, &mut connection, &before, wish).await?;
+            (
+                wait_for(&mut connection, name, VmState::Running, c.timeout).await?,
+                "has shut down, and is started again",
+            )
+        }
+    };
+    if wish == Wish::Reboot && vm.next.is_some() {
+        eprintln!("its changes still wait; see: clusterctl why vm/{name}");
+    }
+    c.tell(&vm, format!("✔ {name} {words}"))
+}
+
+/// Waits until the guest that ran `before` is gone.
+async fn shut_down(
+    c: &Context,
+    connection: &mut Connection,
+    before: &VmView,
+    wish: Wish,
+) -> Result<VmView, CliError> {
+    let name = &before.name;
+    eprintln!("the guest of {name} is asked to shut down");
+    let is_gone = |vm: &VmView| match wish {
+        // One that crashes meanwhile is started again.
+        Wish::Shutdown => vm.state() == VmState::Stopped,
+        _ => vm.node.is_empty() || vm.started > before.started,
+    };
+    let vm = watch(connection, name, c.timeout, is_gone).await?;
+    if is_gone(&vm) {
+        return Ok(vm);
+    }
+    Err(CliError::timed_out(format!(
+        "the guest of {name} has not shut down within {} s, and runs on; look: clusterctl vm screenshot {name}, or switch it off: clusterctl vm stop {name} --force",
+        c.timeout.as_secs()
+    )))
+}
+
+/// Waits until a machine's monitor has done what was last wanted of it.
+pub(super) async fn carried_out(
+    c: &Context,
+    connection: &mut Connection,
+    name: &str,
+) -> Result<VmView, CliError> {
+    let vm = watch(connection, name, c.timeout, |vm| {
+        c.no_wait || !vm.wish_waits
+    })
+    .await?;
+    match (vm.wish_waits, vm.could_not.as_str()) {
+        _ if c.no_wait => Ok(vm),
+        (false, "") => Ok(vm),
+        (false, why) => Err(CliError::Local(format!("{name}: {why}"))),
+        (true, _) => Err(CliError::timed_out(format!(
+            "{name} is {}, and does it when it runs; see: clusterctl why vm/{name}",
+            vm.state()
+        ))),
+    }
+}

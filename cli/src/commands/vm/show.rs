@@ -1,0 +1,191 @@
+//! Machines in words: a row of `vm list`, and all of `vm show`.
+
+use proto::admin::VmView;
+use proto::admin::vm_spec::Boot;
+
+use super::changes;
+use super::devices::nic_in_words;
+use crate::output;
+
+pub(super) fn row(vm: &VmView) -> Vec<String> {
+    let disks: u64 = vm.disks.iter().map(|disk| disk.size_bytes).sum();
+    vec![
+        vm.name.clone(),
+        vm.state().to_string(),
+        vm.node.clone(),
+        vm.vcpus.to_string(),
+        format!("{} MiB", vm.memory_mib),
+        if vm.disks.is_empty() {
+            String::new()
+        } else {
+            output::bytes(disks)
+        },
+        format!("t{}", vm.token),
+        if vm.failover {
+            "restart".into()
+        } else {
+            "off".into()
+        },
+        vm.priority.to_string(),
+    ]
+}
+
+pub(super) fn describe(vm: &VmView) -> String {
+    let mut lines = vec![
+        format!(
+            "{}  {}{}",
+            vm.name,
+            vm.state(),
+            if vm.node.is_empty() {
+                String::new()
+            } else {
+                format!(" on {}", vm.node)
+            }
+        ),
+        format!(
+            "size         {}, {} MiB",
+            output::counted(vm.vcpus, "vCPU"),
+            vm.memory_mib
+        ),
+        format!(
+            "ownership    token t{} since entry {} ({}), should be {}",
+            vm.token, vm.since_index, vm.cause, vm.desired
+        ),
+    ];
+    let tags = vm.spec.as_ref().map_or(&[][..], |spec| &spec.tags);
+    if !tags.is_empty() {
+        lines.push(format!("tags         {}", tags.join(", ")));
+    }
+    if !vm.held.is_empty() {
+        lines.push(format!("held         {}", vm.held));
+    }
+    if !vm.memory_on.is_empty() {
+        lines.push(format!(
+            "needs        {}: a part of its memory is still there",
+            vm.memory_on
+        ));
+    }
+    if !vm.storage_says.is_empty() {
+        lines.push(format!("waits        {}", vm.storage_says));
+    }
+    if !vm.could_not.is_empty() {
+        lines.push(format!("not done     {}", vm.could_not));
+    }
+    lines.extend(hardware(vm));
+    if let (Some(now), Some(next)) = (&vm.spec, &vm.next) {
+        let pending = changes::between(now, next).into_iter();
+        lines.extend(pending.map(|change| format!("next start   {change}")));
+    }
+    if !vm.resumes_from.is_empty() {
+        lines.push(format!(
+            "goes on      with the memory of snapshot {} when it starts",
+            vm.resumes_from
+        ));
+    }
+    let shown = vm.snapshots.iter().filter(|known| !known.changes_only);
+    let snapshots: Vec<&str> = shown.map(|known| known.name.as_str()).collect();
+    if !snapshots.is_empty() {
+        lines.push(format!("snapshots    {}", snapshots.join(", ")));
+    }
+    if !vm.reverts_to.is_empty() {
+        lines.push(format!(
+            "goes back    to snapshot {} when it starts",
+            vm.reverts_to
+        ));
+    }
+    if let Some(migration) = &vm.migration {
+        lines.push(format!(
+            "migration    {} → {}: {} {}",
+            migration.from,
+            migration.to,
+            migration.state(),
+            migration.stage
+        ));
+    }
+    if let Some(guest) = &vm.guest {
+        lines.push(format!(
+            "guest says   {} steps, {} memory and {} disk checks, {} errors{}, flushed block {}, longest gap {}",
+            guest.steps,
+            guest.memory_checks,
+            guest.disk_checks,
+            guest.errors,
+            if guest.error.is_empty() { String::new() } else { format!(" ({})", guest.error) },
+            guest.flushed,
+            output::micros(guest.longest_gap_us),
+        ));
+    }
+    lines.push(format!("why here     clusterctl why vm/{}", vm.name));
+    lines.join("\n")
+}
+
+fn hardware(vm: &VmView) -> Vec<String> {
+    let Some(spec) = &vm.spec else {
+        return Vec::new();
+    };
+    let mut lines = Vec::new();
+    if let Some(Boot::Disk(pc)) = &spec.boot {
+        let mut has = vec![pc.os().to_string(), pc.firmware().to_string()];
+        has.extend(pc.firmware_image.iter().chain(&pc.machine_type).cloned());
+        let more = [
+            (!vm.qemu_cpu.is_empty(), &*vm.qemu_cpu),
+            (pc.tpm, "TPM 2.0"),
+            (pc.local_time, "local time"),
+        ];
+        has.extend(
+            more.iter()
+                .filter(|(has, _)| *has)
+                .map(|(_, what)| (*what).to_owned()),
+        );
+        has.extend(pc.vsock.then(|| format!("vsock {}", vm.id)));
+        has.extend((vm.balloon_mib != 0).then(|| format!("balloon leaves {} MiB", vm.balloon_mib)));
+        lines.push(format!("on QEMU      {}", has.join(", ")));
+        lines.extend(
+            pc.cdroms
+                .iter()
+                .map(|image| format!("cd           {image}")),
+        );
+    }
+    for (number, (disk, known)) in vm.disks.iter().zip(&spec.disks).enumerate() {
+        let size = output::bytes(disk.size_bytes);
+        lines.push(format!(
+            "disk {number}       {}:{} {size} ({}), {}",
+            disk.volume,
+            disk.path,
+            disk.state(),
+            known.bus()
+        ));
+    }
+    let nics = spec.nics.iter().enumerate();
+    lines.extend(
+        nics.map(|(number, nic)| format!("nic {number}        {} {}", nic.mac, nic_in_words(nic))),
+    );
+    lines.extend(vm.agent.then(|| match vm.addresses.is_empty() {
+        true => "agent        answers, and tells of no address".to_owned(),
+        false => format!("addresses    {}", vm.addresses.join(", ")),
+    }));
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::admin::VmSpec;
+
+    use super::*;
+
+    #[test]
+    fn a_machines_tags_are_shown_and_none_are_not() {
+        let vm = |tags: &[&str]| VmView {
+            name: "web-1".into(),
+            spec: Some(VmSpec {
+                tags: tags.iter().map(|tag| (*tag).to_owned()).collect(),
+                ..VmSpec::default()
+            }),
+            ..VmView::default()
+        };
+        let shown = describe(&vm(&["db", "web"]));
+        assert!(shown.contains("\ntags         db, web\n"), "{shown}");
+        for none in [vm(&[]), VmView::default()] {
+            assert!(!describe(&none).contains("tags"), "{none:?}");
+        }
+    }
+}

@@ -1,0 +1,18 @@
+//! Networks that machines are plugged into by name.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::NodeId;
+
+/// A bridge of each node, or a VLAN on it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Network {
+    /// What the bridge is called.
+    pub bridge: String,
+    /// Nodes on which it is called otherwise.
+    pub elsewhere: BTreeMap<NodeId, String>,
+    /// The VLAN (IEEE 802.1Q) that guests are in; `None`: their frames pass as they are.
+    pub vlan: Option<u16>,
+}

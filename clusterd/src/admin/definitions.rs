@@ -1,0 +1,130 @@
+//! A machine that is to be otherwise, or to do something while it runs.
+
+use cluster_model::level::DAILY_VERBS;
+use cluster_model::{ClusterState, Command, DiskSpec, LogIndex, Vm, VmChange, VmSpec, Wish};
+use proto::admin::{self as wire, VmReply, VmSetRequest, VmWishRequest};
+use tonic::Status;
+
+use super::asker::Asker;
+use super::error::{invalid, rejected};
+use super::service::{AdminService, asked, name, vm_named};
+use super::{spec, views};
+
+impl AdminService {
+    pub(super) async fn vm_set(
+        &self,
+        asker: &Asker,
+        request: VmSetRequest,
+    ) -> Result<VmReply, Status> {
+        let asked = asked(asker, request.change)?;
+        let state = self.cluster_state()?;
+        let rename = Some(request.rename.as_str()).filter(|name| !name.is_empty());
+        if self.answered(&asked)?.is_some() {
+            let vm = vm_named(asker, &state, rename.unwrap_or(&request.name))?;
+            return self.vm_reply(vm.id).await;
+        }
+        let vm = vm_named(asker, &state, &request.name)?;
+        let change = spec::change(&request.vm.unwrap_or_default());
+        let is_plain = request.spec.is_none() && rename.is_none() && !request.dry_run;
+        if is_plain && (change.accept_disks || state.level < DAILY_VERBS) {
+            self.fits_some_node(&change.of(&vm.spec))?;
+            self.propose(&asked, Command::ChangeVm { vm: vm.id, change })
+                .await?;
+            return self.vm_reply(vm.id).await;
+        }
+        if change.accept_disks {
+            return Err(invalid("--accept-disks goes alone"));
+        }
+        let expects = request
+            .spec
+            .as_ref()
+            .map_or(vm.defined, |_| LogIndex(request.defined));
+        let name = rename.map_or(Ok(vm.name.clone()), name)?;
+        let (spec, disks) = self.wanted(asker, (&state, vm), request.spec, &change)?;
+        if request.dry_run {
+            let would =
+                state.defined_anew(LogIndex(state.applied.0 + 1), vm.id, &name, (&spec, &disks));
+            let would = would.map_err(|rejection| rejected(&state, &rejection))?;
+            return Ok(VmReply {
+                vm: Some(views::vm(&state, &Default::default(), &would)),
+            });
+        }
+        self.propose(
+            &asked,
+            Command::DefineVm {
+                vm: vm.id,
+                expects,
+                name,
+                spec,
+                disks,
+            },
+        )
+        .await?;
+        self.vm_reply(vm.id).await
+    }
+
+    /// All that a machine is to be. What is new in it is held to what a new machine is.
+    fn wanted(
+        &self,
+        asker: &Asker,
+        (state, vm): (&ClusterState, &Vm),
+        written: Option<wire::VmSpec>,
+        change: &VmChange,
+    ) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
+        let before = vm.wanted();
+        let written = written.unwrap_or_else(|| spec::of(state, &before.spec, &before.disks));
+        let (spec, mut disks) = spec::parse(written)?;
+        let spec = change.of(&spec);
+        for disk in &mut disks {
+            self.measure(disk)?;
+        }
+        let new = state.new_disks(vm.id, &disks);
+        self.may_have(asker, (&spec, &new), Some(&before.spec))?;
+        // Those that it has were not looked at. Should one be gone when this is applied, it must not be made anew from what it names.
+        for disk in disks.iter_mut().filter(|disk| !new.contains(disk)) {
+            disk.source = cluster_model::DiskSource::Existing;
+        }
+        let is_new = |nic: &&cluster_model::NicSpec| {
+            before.spec.nics.iter().all(|had| had.bridge != nic.bridge)
+        };
+        self.has_bridges(spec.nics.iter().filter(is_new))?;
+        if spec.boot != before.spec.boot && vm.goes_on() {
+            self.has_qemu(&spec)?;
+        }
+        Ok((spec, disks))
+    }
+
+    pub(super) async fn vm_wish(
+        &self,
+        asker: &Asker,
+        request: VmWishRequest,
+    ) -> Result<VmReply, Status> {
+        let wish = match request.wish() {
+            wire::Wish::Pause => Wish::Pause,
+            wire::Wish::Resume => Wish::Resume,
+            wire::Wish::Reset => Wish::Reset,
+            wire::Wish::Shutdown => Wish::Shutdown,
+            wire::Wish::Reboot => Wish::Reboot,
+            wire::Wish::Unknown => {
+                return Err(invalid("`wish`: pause, resume, reset, shutdown or reboot"));
+            }
+        };
+        let change = asked(asker, request.change)?;
+        let state = self.cluster_state()?;
+        let vm = vm_named(asker, &state, &request.name)?;
+        let soft = self.backend.soft().await;
+        let monitor = vm
+            .ownership
+            .owner
+            .and_then(|owner| soft.monitor(owner, vm.id));
+        if monitor.is_some_and(|monitor| monitor.wishes.is_none()) {
+            return Err(invalid(format!(
+                "the monitor of {0} is of an older release; it gets a new one when it moves: clusterctl migrate {0}",
+                vm.name
+            )));
+        }
+        self.propose(&change, Command::Wish { vm: vm.id, wish })
+            .await?;
+        self.vm_reply(vm.id).await
+    }
+}

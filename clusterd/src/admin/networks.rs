@@ -1,0 +1,55 @@
+//! Networks that machines are plugged into by name.
+
+use cluster_model::{Command, Network};
+use proto::admin::{self as wire, Done, NetworkListReply, NetworkListRequest, NetworkSetRequest};
+use tonic::Status;
+
+use super::asker::Asker;
+use super::service::{AdminService, asked, name, node_named};
+use super::spec::narrow;
+
+impl AdminService {
+    pub(super) async fn network_set(
+        &self,
+        asker: &Asker,
+        request: NetworkSetRequest,
+    ) -> Result<Done, Status> {
+        let change = asked(asker, request.change)?;
+        let (state, written) = (self.cluster_state()?, request.network.unwrap_or_default());
+        let elsewhere = written.elsewhere.into_iter();
+        let elsewhere = elsewhere.map(|(node, bridge)| Ok((node_named(&state, &node)?.id, bridge)));
+        let network = Network {
+            bridge: written.bridge,
+            elsewhere: elsewhere.collect::<Result<_, Status>>()?,
+            vlan: written.vlan.map(narrow),
+        };
+        let command = Command::SetNetwork {
+            name: name(&written.name)?,
+            network: (!request.remove).then_some(network),
+        };
+        let (index, _) = self.propose(&change, command).await?;
+        Ok(Done { log_index: index.0 })
+    }
+
+    pub(super) async fn network_list(
+        &self,
+        asker: &Asker,
+        _: NetworkListRequest,
+    ) -> Result<NetworkListReply, Status> {
+        let state = self.cluster_state()?;
+        let networks = state.networks.iter().map(|(name, network)| wire::Network {
+            name: name.to_string(),
+            bridge: network.bridge.clone(),
+            vlan: network.vlan.map(u32::from),
+            elsewhere: network
+                .elsewhere
+                .iter()
+                .map(|(node, bridge)| (state.node_label(*node), bridge.clone()))
+                .collect(),
+            vms: state.plugged_into(name).filter(|vm| asker.sees(vm)).count() as u32,
+        });
+        Ok(NetworkListReply {
+            networks: networks.collect(),
+        })
+    }
+}

@@ -1,0 +1,56 @@
+//! What this host has for machines that boot from their disks, against what the cluster believes of it.
+
+use cluster_model::{Firmware, QemuFacts};
+
+use super::Finding;
+
+/// `now`: what the host has, or why nothing. `told`: what the log has of it.
+pub(super) fn judge(now: Result<&QemuFacts, &String>, told: Option<&QemuFacts>) -> Finding {
+    const NAME: &str = "qemu";
+    if now.ok() != told {
+        let what =
+            "QEMU, its firmware or swtpm is not as the cluster was told when clusterd started";
+        return Finding::warning(
+            NAME,
+            what,
+            "systemctl restart clusterd; that touches no guest",
+        );
+    }
+    let facts = match now {
+        Ok(facts) => facts,
+        Err(why) => {
+            return Finding::ok(
+                NAME,
+                format!(
+                    "machines with a firmware do not run here: {}",
+                    why.trim_start_matches("vmm: ")
+                ),
+            );
+        }
+    };
+    let has = [
+        (facts.firmwares.contains(&Firmware::Uefi), "UEFI"),
+        (
+            facts.firmwares.contains(&Firmware::UefiSecure),
+            "Secure Boot",
+        ),
+        (facts.tpm, "TPM"),
+        (facts.vsock, "vsock"),
+    ];
+    let has = has.map(|(has, what)| format!("{}{what}", if has { "" } else { "no " }));
+    let best = |all: &[String]| all.first().cloned().unwrap_or("none".into());
+    let (machine, cpu) = (best(&facts.machine_types), best(&facts.cpus));
+    let detail = format!(
+        "{}; newest machine type {machine}, best processor model {cpu}; {}",
+        facts.qemu,
+        has.join(", ")
+    );
+    match facts.qemu.kvm {
+        true => Finding::ok(NAME, detail),
+        false => Finding::warning(
+            NAME,
+            detail,
+            "its guests' processors are emulated, which is slow: give this host VT-x or AMD-V, and see qemu-accel in clusterd.toml",
+        ),
+    }
+}

@@ -1,0 +1,31 @@
+//! What executes the guests of this host's QEMU.
+
+use std::path::Path;
+
+use serde::Deserialize;
+
+/// The setting `qemu-accel`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum Accel {
+    /// KVM where the processor does it, else TCG.
+    #[default]
+    Auto,
+    /// The host's processor.
+    Kvm,
+    /// An emulated one.
+    Tcg,
+}
+
+impl Accel {
+    /// What it comes to on this host, in QEMU's word.
+    pub fn here(self) -> &'static str {
+        // A KVM of software runs neither UEFI nor the kernels of distributions.
+        let in_software = || Path::new("/sys/module/kvm_pvm").exists();
+        match self {
+            Accel::Kvm => "kvm",
+            Accel::Auto if proto::guests::kvm().is_ok() && !in_software() => "kvm",
+            Accel::Auto | Accel::Tcg => "tcg",
+        }
+    }
+}

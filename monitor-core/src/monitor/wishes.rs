@@ -1,0 +1,107 @@
+//! What people want of a machine that runs. Each wish is carried out once, however often and however late it is told.
+
+use cluster_model::ids::Token;
+use cluster_model::state::Wish;
+use migration_core::HostError;
+use proto::machine_file::MachineWishes;
+use tokio::io::DuplexStream;
+
+use super::{Monitor, NotForUs, blocking};
+use crate::gate::Standstill;
+use crate::hypervisor::PauseTimedOut;
+use crate::phase::Phase;
+
+/// Why wishes have to be told again.
+#[derive(Debug, thiserror::Error)]
+pub enum WishError {
+    /// Not this monitor's token or nonce.
+    #[error(transparent)]
+    NotForUs(#[from] NotForUs),
+    /// Its guest does not run.
+    #[error("it is {0}; that is done when it runs")]
+    NotRunning(Phase),
+    /// A vCPU does not stop.
+    #[error(transparent)]
+    Pause(#[from] PauseTimedOut),
+}
+
+impl Monitor {
+    /// Carries out wishes that are newer than the last. What its hypervisor refuses of them is told in its status, and not tried
+    /// for ever: the machine could not move meanwhile.
+    ///
+    /// # Errors
+    /// See [`WishError`].
+    pub async fn take_wishes(
+        &self,
+        (token, nonce): (Token, u64),
+        wanted: &MachineWishes,
+    ) -> Result<(), WishError> {
+        self.check_call(token, Some(nonce), true)?;
+        let _one_at_a_time = self.wishing.lock().await;
+        let (heard, wishes) = (self.lock().wishes_heard, wanted.wishes);
+        if wishes.since <= heard {
+            return Ok(());
+        }
+        self.is_to_run()?;
+        // It may wait for a server; a thaw does not wait for it.
+        let mut done = self.machine.attend(wanted).await;
+        let pressed = wishes.pressed_after(heard);
+        {
+            let _operation = self.operation.lock().await;
+            self.is_to_run()?;
+            self.set_standstill(Standstill::Paused, wishes.paused)
+                .await?;
+            if pressed == Some(Wish::Reset) {
+                // Who is asked to reboot does not do so because it never comes up.
+                self.lock().rebooted_at.clear();
+                self.guest_reset(Phase::Running).await;
+            }
+        }
+        if matches!(pressed, Some(Wish::Shutdown | Wish::Reboot)) {
+            done = done.and(self.machine.press_power_button().await);
+        }
+        self.note_outcome(done);
+        self.lock().wishes_heard = wishes.since;
+        self.tell();
+        Ok(())
+    }
+
+    fn is_to_run(&self) -> Result<(), WishError> {
+        match self.lock().phase {
+            Phase::Running => Ok(()),
+            other => Err(WishError::NotRunning(other)),
+        }
+    }
+
+    /// The status says what came of the last thing that people wanted.
+    pub(super) fn note_outcome(&self, done: Result<(), HostError>) {
+        let why = done.err().map(|error| error.to_string());
+        if let Some(why) = &why {
+            tracing::warn!(why, "what was wanted is not done");
+        }
+        self.lock().could_not = why.unwrap_or_default();
+    }
+
+    pub(super) async fn set_standstill(
+        &self,
+        why: Standstill,
+        holds: bool,
+    ) -> Result<(), PauseTimedOut> {
+        let gate = self.machine.gate().clone();
+        let stood = gate.stands_still();
+        blocking(move || gate.set_standstill(why, holds)).await?;
+        if stood {
+            self.announce();
+        }
+        Ok(())
+    }
+
+    /// Shows the machine's screen to a viewer.
+    ///
+    /// # Errors
+    /// When it has none, or does not run.
+    pub async fn show_screen(&self, viewer: DuplexStream) -> Result<(), HostError> {
+        self.is_to_run()?;
+        self.machine.show_screen(viewer).await
+    }
+}

@@ -1,0 +1,257 @@
+//! What this host has for machines on QEMU: programs, firmware, and what its QEMU says that it can be.
+
+use std::cmp::Reverse;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use cluster_model::state::{Firmware, Qemu, QemuFacts, QemuVersion};
+use migration_core::HostError;
+use serde_json::{Value, json};
+
+use super::qmp::{Qmp, QmpError};
+
+/// The kernel's side of vsock devices.
+pub(super) const VSOCK: &str = "/dev/vhost-vsock";
+
+/// Where hosts have UEFI (Debian and Ubuntu, then Fedora and its kin): the code, and the variables that a new machine begins with.
+const UEFI: [(Firmware, &str, [&str; 2]); 4] = [
+    (
+        Firmware::Uefi,
+        "/usr/share/OVMF",
+        ["OVMF_CODE_4M.fd", "OVMF_VARS_4M.fd"],
+    ),
+    (
+        Firmware::UefiSecure,
+        "/usr/share/OVMF",
+        ["OVMF_CODE_4M.secboot.fd", "OVMF_VARS_4M.ms.fd"],
+    ),
+    (
+        Firmware::Uefi,
+        "/usr/share/edk2/ovmf",
+        ["OVMF_CODE.fd", "OVMF_VARS.fd"],
+    ),
+    (
+        Firmware::UefiSecure,
+        "/usr/share/edk2/ovmf",
+        ["OVMF_CODE.secboot.fd", "OVMF_VARS.secboot.fd"],
+    ),
+];
+
+/// Machine types, and processor models, that a node tells the log of: more than any QEMU can be on one host.
+const NAMES_MAX: usize = 128;
+/// For each answer of a QEMU that runs no machine.
+const PATIENCE: Duration = Duration::from_secs(8);
+
+/// What a host lacks.
+#[derive(Debug, thiserror::Error)]
+pub enum NotInstalled {
+    /// QEMU.
+    #[error("there is no {} on this node: apt-get install qemu-system-x86", .0.display())]
+    Qemu(PathBuf),
+    /// swtpm.
+    #[error("there is no swtpm on this node: apt-get install swtpm")]
+    Swtpm,
+    /// UEFI.
+    #[error("there is no such UEFI firmware on this node: apt-get install ovmf")]
+    Uefi,
+    /// vsock.
+    #[error("{VSOCK} cannot be opened on this node: modprobe vhost_vsock")]
+    Vsock,
+}
+
+/// A firmware.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Flash {
+    /// What is executed.
+    pub code: Vec<u8>,
+    /// The variables that a new machine begins with; none of a BIOS.
+    pub variables: Vec<u8>,
+}
+
+impl Flash {
+    /// Of one file. That of UEFI begins with its variables, as a firmware volume that says its own length (UEFI Platform
+    /// Initialization, volume 3, EFI_FIRMWARE_VOLUME_HEADER).
+    ///
+    /// # Errors
+    /// When it is not laid out so.
+    pub fn of_image(firmware: Firmware, mut image: Vec<u8>) -> Result<Flash, HostError> {
+        /// The beginning of EFI_SYSTEM_NV_DATA_FV_GUID.
+        const VARIABLES: [u8; 8] = [0x8d, 0x2b, 0xf1, 0xff, 0x96, 0x76, 0x8b, 0x4c];
+        let word = |at: usize| image.get(at..)?.first_chunk::<8>().copied();
+        let length = match firmware {
+            Firmware::Bios => Some(0),
+            Firmware::Uefi | Firmware::UefiSecure => word(32)
+                .filter(|_| word(16) == Some(VARIABLES))
+                .map(u64::from_le_bytes),
+        };
+        let length = length.filter(|length| *length < image.len() as u64);
+        let length = length.ok_or(
+            "its firmware image is no UEFI with variables; make one: cat OVMF_VARS.fd OVMF_CODE.fd",
+        )?;
+        Ok(Flash {
+            code: image.split_off(length as usize),
+            variables: image,
+        })
+    }
+}
+
+/// The file of a program: itself where it is a path, else the first in PATH.
+fn find(program: &Path) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let folders = std::env::split_paths(&path).chain(["/usr/bin".into()]);
+    let mut files = folders.map(|folder| folder.join(program));
+    files.find(|file| file.is_file())?.canonicalize().ok()
+}
+
+pub(super) fn qemu(program: &Path) -> Result<PathBuf, NotInstalled> {
+    find(program).ok_or_else(|| NotInstalled::Qemu(program.to_owned()))
+}
+
+pub(super) fn swtpm() -> Result<PathBuf, NotInstalled> {
+    find("swtpm".as_ref()).ok_or(NotInstalled::Swtpm)
+}
+
+fn uefi_files(firmware: Firmware) -> Option<[PathBuf; 2]> {
+    let known = UEFI.iter().filter(|(kind, ..)| *kind == firmware);
+    let mut places = known.map(|(_, folder, names)| names.map(|name| Path::new(folder).join(name)));
+    places.find(|files| files.iter().all(|file| file.is_file()))
+}
+
+pub(super) fn uefi(firmware: Firmware) -> Result<Flash, NotInstalled> {
+    match uefi_files(firmware).map(|files| files.map(std::fs::read)) {
+        Some([Ok(code), Ok(variables)]) => Ok(Flash { code, variables }),
+        _ => Err(NotInstalled::Uefi),
+    }
+}
+
+/// Asks that QEMU what it can be, with the host's processor (`kvm`) or an emulated one.
+///
+/// # Errors
+/// When it is not there, or does not say.
+pub fn facts(program: &Path, kvm: bool) -> Result<QemuFacts, HostError> {
+    let (near, far) = UnixStream::pair()?;
+    let mut asked = Command::new(qemu(program)?)
+        .args("-machine none -nodefaults -no-user-config -display none".split(' '))
+        .args("-chardev socket,id=qmp,fd=0 -mon chardev=qmp,mode=control".split(' '))
+        .args(["-accel", if kvm { "kvm" } else { "tcg,tb-size=1" }])
+        .stdin(OwnedFd::from(far))
+        .spawn()?;
+    let facts = Qmp::start(near, PATIENCE, drop).and_then(|qmp| ask(&qmp, kvm));
+    asked.kill()?;
+    asked.wait()?;
+    Ok(facts?)
+}
+
+fn ask(qmp: &Qmp, kvm: bool) -> Result<QemuFacts, QmpError> {
+    let query = |command| qmp.ask(command, Value::Null, PATIENCE);
+    let mut cpus = Vec::new();
+    for name in usable_models(&query("query-cpu-definitions")?) {
+        let model = json!({ "type": "static", "model": { "name": name } });
+        let has = features(&qmp.ask("query-cpu-model-expansion", model, PATIENCE)?);
+        if has.iter().any(|feature| feature == "lm") {
+            cpus.push((Reverse(has.len()), name));
+        }
+    }
+    cpus.sort();
+    let uefi = [Firmware::Uefi, Firmware::UefiSecure].into_iter();
+    let uefi = uefi.filter(|firmware| uefi_files(*firmware).is_some());
+    Ok(QemuFacts {
+        qemu: Qemu {
+            version: version(&query("query-version")?),
+            kvm,
+        },
+        machine_types: machine_types(&query("query-machines")?),
+        cpus: cpus
+            .into_iter()
+            .map(|(_, name)| name)
+            .take(NAMES_MAX)
+            .collect(),
+        firmwares: std::iter::once(Firmware::Bios).chain(uefi).collect(),
+        tpm: swtpm().is_ok(),
+        vsock: Path::new(VSOCK).exists(),
+    })
+}
+
+/// Out of the answer to `query-version`.
+pub fn version(told: &Value) -> QemuVersion {
+    let number = |name: &str| {
+        told["qemu"][name]
+            .as_u64()
+            .and_then(|number| number.try_into().ok())
+    };
+    QemuVersion(number("major").unwrap_or(0), number("minor").unwrap_or(0))
+}
+
+/// What a processor has, out of the answer to `query-cpu-model-expansion`.
+pub fn features(told: &Value) -> Vec<String> {
+    let all = told["model"]["props"].as_object().into_iter().flatten();
+    let has = all.filter(|(_, value)| **value == true);
+    has.map(|(name, _)| name.clone()).collect()
+}
+
+/// Those that lack nothing here, by the names that mean the same in every release.
+fn usable_models(told: &Value) -> Vec<String> {
+    let models = told.as_array().into_iter().flatten();
+    let usable = models.filter(|model| model["unavailable-features"] == json!([]));
+    let names = usable.filter_map(|model| model["name"].as_str());
+    let is_versioned = |name: &&str| {
+        name.rsplit_once("-v")
+            .is_some_and(|(_, number)| number.parse::<u8>().is_ok())
+    };
+    names.filter(is_versioned).map(str::to_owned).collect()
+}
+
+fn machine_types(told: &Value) -> Vec<String> {
+    let machines = told.as_array().into_iter().flatten();
+    let numbered = machines.filter_map(|machine| {
+        let name = machine["name"].as_str()?;
+        let numbers = name
+            .strip_prefix("pc-q35-")?
+            .split(|letter: char| !letter.is_ascii_digit());
+        let numbers: Vec<u32> = numbers.filter_map(|number| number.parse().ok()).collect();
+        Some((Reverse(numbers), name.to_owned()))
+    });
+    let mut numbered: Vec<_> = numbered.collect();
+    numbered.sort();
+    numbered
+        .into_iter()
+        .map(|(_, name)| name)
+        .take(NAMES_MAX)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn machine_types_are_told_newest_first_by_their_numbers() {
+        let names = [
+            "pc-q35-9.2",
+            "pc-i440fx-10.0",
+            "pc-q35-2.10",
+            "pc-q35-10.0",
+            "pc-q35-2.9",
+        ];
+        let told = names.map(|name| json!({ "name": name }));
+        assert_eq!(
+            machine_types(&json!(told)),
+            ["pc-q35-10.0", "pc-q35-9.2", "pc-q35-2.10", "pc-q35-2.9"]
+        );
+    }
+
+    #[test]
+    fn a_uefi_image_is_parted_where_its_variables_end_and_other_files_are_refused() {
+        let mut image = vec![0; 8_192];
+        assert!(Flash::of_image(Firmware::Uefi, image.clone()).is_err());
+        image[16..24].copy_from_slice(&[0x8d, 0x2b, 0xf1, 0xff, 0x96, 0x76, 0x8b, 0x4c]);
+        image[33] = 4;
+        let flash = Flash::of_image(Firmware::Uefi, image.clone()).unwrap();
+        assert_eq!((flash.variables.len(), flash.code.len()), (1_024, 7_168));
+        image[39] = 0xff;
+        assert!(Flash::of_image(Firmware::Uefi, image).is_err());
+    }
+}

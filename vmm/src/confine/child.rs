@@ -1,0 +1,229 @@
+//! Confinement of a monitor's children, QEMU and swtpm. This program is started once more for each, gives up everything, and only
+//! then becomes the other one.
+//!
+//! ```text
+//!  PID namespace ─► empty network ─► root of libraries ─► the machine's uid, no capabilities ─► Landlock ─► seccomp ─► waits ─► execve
+//! ```
+//! A child has the uid of its monitor, which could not stop it otherwise. It has no way back to it: in its own PID namespace the
+//! monitor has no number, and the calls that look into other processes are refused.
+
+use std::convert::Infallible;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use nix::sched::{CloneFlags, setns, unshare};
+use nix::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
+
+use super::{SECCOMP, become_user, files, holds, measure, not_root, privileges, root, syscalls};
+use crate::spec::Measure;
+
+/// Has a [`Launch`] as JSON, in the environment of a child.
+const VARIABLE: &str = "BATON_CHILD";
+/// What of the environment its program gets.
+const PASSED_ON: [&str; 3] = ["LD_LIBRARY_PATH", "QEMU_MODULE_DIR", "TZ"];
+/// What any program reads of a host.
+const OF_THE_HOST: [&str; 6] = [
+    "/lib",
+    "/lib64",
+    "/usr/lib",
+    "/usr/lib64",
+    "/etc/ld.so.cache",
+    "/etc/localtime",
+];
+/// And below the folder that it was installed into.
+const OF_ITS_PREFIX: [&str; 6] = [
+    "lib",
+    "lib64",
+    "share/qemu",
+    "share/qemu-kvm",
+    "share/seabios",
+    "share/seavgabios",
+];
+/// For a child to confine itself: it takes milliseconds.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+/// A program that is to be a monitor's child.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Launch {
+    /// Its file, by its whole path.
+    pub program: PathBuf,
+    /// What it is started with.
+    pub arguments: Vec<String>,
+    /// Whether it has /dev/kvm.
+    pub kvm: bool,
+    /// An empty file in memory that it may write, by its path in its own root, where it gets one.
+    pub written: Option<String>,
+    /// The machine's user.
+    pub uid: Option<u32>,
+    /// A folder that its root can be mounted over.
+    pub folder: PathBuf,
+}
+
+/// A child that is confined, and has not executed its program yet.
+#[derive(Debug)]
+pub struct Waiting {
+    /// Its standard input, output and error.
+    socket: UnixStream,
+    /// What confines it, each as `qemu: seccomp`.
+    pub measures: Vec<Measure>,
+    /// An argument that is known only now; empty: none.
+    pub last_argument: String,
+}
+
+impl Waiting {
+    /// Whether it has a root of its own.
+    pub fn has_root(&self) -> bool {
+        has_root(&self.measures)
+    }
+
+    /// Has it execute its program; answers where that says what goes wrong.
+    ///
+    /// # Errors
+    /// When it has ended.
+    pub fn let_go(mut self) -> io::Result<UnixStream> {
+        writeln!(self.socket, "{}", self.last_argument)?;
+        Ok(self.socket)
+    }
+}
+
+fn has_root(measures: &[Measure]) -> bool {
+    measures
+        .iter()
+        .any(|measure| measure.name.ends_with("mounts") && measure.applied)
+}
+
+impl Launch {
+    /// Starts it, with every descriptor that is not closed on exec; answers its number. Called on the main thread, while that is the only
+    /// one: the child dies with it.
+    ///
+    /// # Errors
+    /// When it cannot be started, or cannot become its user.
+    pub fn spawn(&self, name: &str) -> io::Result<(u32, Waiting)> {
+        let (socket, far) = UnixStream::pair()?;
+        let (far, own) = (OwnedFd::from(far), File::open("/proc/self/ns/pid")?);
+        let apart = unshare(CloneFlags::CLONE_NEWPID).is_ok();
+        let child = Command::new("/proc/self/exe")
+            .env(VARIABLE, serde_json::to_string(self)?)
+            .stdin(far.try_clone()?)
+            .stdout(far.try_clone()?)
+            .stderr(far)
+            .spawn();
+        if apart {
+            // Who is to have children elsewhere can have no threads.
+            setns(own, CloneFlags::CLONE_NEWPID)?;
+        }
+        let pid = child?.id();
+        socket.set_read_timeout(Some(PATIENCE))?;
+        // It says nothing more before it is let go.
+        let mut line = String::new();
+        io::BufRead::read_line(&mut io::BufReader::new(&socket), &mut line)?;
+        let told = serde_json::from_str(&line);
+        let mut measures: Vec<Measure> = told.map_err(|_| io::Error::other(line.trim()))?;
+        for measure in &mut measures {
+            measure.name = format!("{name}: {}", measure.name);
+        }
+        Ok((
+            pid,
+            Waiting {
+                socket,
+                measures,
+                last_argument: String::new(),
+            },
+        ))
+    }
+
+    /// Where this process was started as a child, it becomes that, or answers why not. Called first.
+    pub fn become_it() -> Option<io::Error> {
+        let told = std::env::var(VARIABLE).ok()?;
+        let launch = serde_json::from_str(&told).map_err(io::Error::from);
+        launch.and_then(Launch::execute).err()
+    }
+
+    fn execute(self) -> io::Result<Infallible> {
+        let measures = self.confine()?;
+        // After the change of user, which clears it. A monitor that died before has closed what is read next.
+        nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
+        writeln!(io::stdout(), "{}", serde_json::to_string(&measures)?)?;
+        let last = io::stdin()
+            .lines()
+            .next()
+            .ok_or(io::ErrorKind::UnexpectedEof)??;
+        let passed_on = PASSED_ON
+            .iter()
+            .filter_map(|name| Some((name, std::env::var_os(name)?)));
+        Err(Command::new(&self.program)
+            .args(&self.arguments)
+            .args(last.split_whitespace())
+            .env_clear()
+            .envs(passed_on)
+            .exec())
+    }
+
+    /// All that it can read.
+    fn readable(&self) -> Vec<PathBuf> {
+        let prefix = self.program.ancestors().nth(2).unwrap_or(Path::new("/"));
+        let own = OF_ITS_PREFIX.iter().map(|below| prefix.join(below));
+        let all = OF_THE_HOST
+            .iter()
+            .map(PathBuf::from)
+            .chain(own)
+            .chain([self.program.clone()]);
+        let mut all: Vec<PathBuf> = all.filter(|path| path.exists()).collect();
+        all.sort();
+        all.dedup_by(|inner, outer| inner.starts_with(outer));
+        all
+    }
+
+    fn confine(&self) -> io::Result<Vec<Measure>> {
+        let readable = self.readable();
+        let mut devices = vec!["/dev/null", "/dev/urandom"];
+        devices.extend(self.kvm.then_some("/dev/kvm"));
+        proto::core_dump::rule_out();
+        let mut measures = match nix::unistd::geteuid().is_root() {
+            true => vec![
+                match std::process::id() {
+                    1 => holds(
+                        "processes",
+                        "a PID namespace of its own, within its monitor's",
+                    ),
+                    _ => Measure::missing("processes", "this host gives it no PID namespace"),
+                },
+                measure("network", unshare(CloneFlags::CLONE_NEWNET), |()| {
+                    "none: a namespace without interfaces".into()
+                }),
+                measure(
+                    "mounts",
+                    root::of_program(
+                        &self.folder,
+                        &readable,
+                        (&devices, self.written.as_deref()),
+                        self.uid,
+                    ),
+                    |()| "a read-only root with its program, libraries and BIOS files".into(),
+                ),
+            ],
+            false => ["processes", "network", "mounts"].map(not_root).into(),
+        };
+        devices.extend(self.written.as_deref().filter(|_| has_root(&measures)));
+        measures.push(become_user(self.uid).map_err(io::Error::other)?);
+        privileges::drop_all()?;
+        measures.push(holds("capabilities", "none, and none to be had"));
+        measures.push(measure(
+            "landlock",
+            files::restrict_program(&readable, &devices),
+            |()| "reads its own files, writes none of the host's".into(),
+        ));
+        measures.push(measure(SECCOMP, syscalls::enter_child(), |()| {
+            "no sockets but those that it is given, no other processes; its own filter on top"
+                .into()
+        }));
+        Ok(measures)
+    }
+}

@@ -1,0 +1,332 @@
+//! What a PC remembers beside its disks: the variables of UEFI, and the state of its TPM. They change in memory, and are written to
+//! one file of the machine, under its token.
+//!
+//! ```text
+//!  0           1.5 MiB      3 MiB     3.5 MiB    4 MiB
+//!  │ variables │ variables  │ TPM     │ TPM      │        a record:  checksum │ number │ length │ content
+//! ```
+//! Each is written whole, over the older of its two records, and flushed. So whoever dies, one of them is as the firmware or the TPM
+//! had it at some moment. Written through, a first boot would wait for the storage server 16,000 times.
+
+mod flash;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use cluster_model::limits::{NVRAM_BYTES, SECTOR_BYTES};
+use storage_disk::disk::{Disk, DiskError};
+use tokio::sync::Notify;
+use xxhash_rust::xxh3::xxh3_64;
+
+pub use self::flash::VariableFlash;
+
+/// Checksum, number and length: 64 bits each, little-endian. The checksum (XXH3) is of all that follows it.
+const HEAD_BYTES: usize = 24;
+
+/// One of the two things that are remembered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// The flash with the variables of UEFI.
+    Variables,
+    /// swtpm's file.
+    Tpm,
+}
+
+impl Part {
+    fn record_bytes(self) -> u64 {
+        match self {
+            Part::Variables => NVRAM_BYTES * 3 / 8,
+            Part::Tpm => NVRAM_BYTES / 8,
+        }
+    }
+
+    /// How much of it there is room for, bytes.
+    pub fn bytes_max(self) -> usize {
+        self.record_bytes() as usize - HEAD_BYTES
+    }
+
+    /// Where its record of that number lies.
+    fn offset(self, number: u64) -> u64 {
+        let first = match self {
+            Part::Variables => 0,
+            Part::Tpm => 2 * Part::Variables.record_bytes(),
+        };
+        first + number % 2 * self.record_bytes()
+    }
+}
+
+/// Why nothing is remembered.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    /// The file cannot be read.
+    #[error("its NVRAM cannot be read: {0}")]
+    Disk(#[from] DiskError),
+    /// To begin anew would cost the keys that may be in it.
+    #[error(
+        "its NVRAM is damaged ({0:?}); go back to a snapshot or a backup, or give it a new one: clusterctl vm set NAME --new-nvram"
+    )]
+    Damaged(Part),
+}
+
+/// A part as it is now.
+#[derive(Debug, Default)]
+struct Present {
+    /// Empty until it is known: a destination hears it from QEMU.
+    content: Vec<u8>,
+    changes: u64,
+}
+
+/// A part as the file has it.
+#[derive(Debug, Default)]
+struct Stored {
+    /// The newest whole record; `None` until it was looked for, which a destination may not do before its permit.
+    record: Option<Record>,
+    /// The changes that are in it.
+    changes: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Record {
+    number: u64,
+    content: Bytes,
+}
+
+/// What is found in a record's place.
+enum Found {
+    Blank,
+    Torn,
+    Whole(Record),
+}
+
+/// A machine's NVRAM.
+#[derive(Debug)]
+pub struct Nvram {
+    /// `None`: it is gone with this process.
+    file: Option<Arc<dyn Disk>>,
+    present: Mutex<[Present; 2]>,
+    stored: tokio::sync::Mutex<[Stored; 2]>,
+    changed: Notify,
+}
+
+impl Nvram {
+    /// That of this file, of which nothing is read yet.
+    pub fn new(file: Option<Arc<dyn Disk>>) -> Nvram {
+        Nvram {
+            file,
+            present: Mutex::default(),
+            stored: Default::default(),
+            changed: Notify::new(),
+        }
+    }
+
+    fn present(&self) -> MutexGuard<'_, [Present; 2]> {
+        self.present.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What was saved last of a part; empty where it never was.
+    ///
+    /// # Errors
+    /// See [`LoadError`].
+    pub async fn load(&self, part: Part) -> Result<Bytes, LoadError> {
+        let Some(file) = &self.file else {
+            return Ok(Bytes::new());
+        };
+        let record = newest(&**file, part)
+            .await?
+            .ok_or(LoadError::Damaged(part))?;
+        self.stored.lock().await[part as usize].record = Some(record.clone());
+        Ok(record.content)
+    }
+
+    /// A part is so now, with [`Part::bytes_max`] at most; answers whether that is news.
+    pub fn set(&self, part: Part, content: &[u8]) -> bool {
+        self.change(part, |present| {
+            let differs = present != content;
+            content.clone_into(present);
+            differs
+        })
+    }
+
+    /// Has a part changed by somebody who answers whether it did.
+    fn change(&self, part: Part, change: impl FnOnce(&mut Vec<u8>) -> bool) -> bool {
+        let present = &mut self.present()[part as usize];
+        let changed = change(&mut present.content);
+        if changed {
+            present.changes += 1;
+            self.changed.notify_one();
+        }
+        changed
+    }
+
+    /// Waits until something has changed since this returned last.
+    pub async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Puts what has changed on stable storage. Whoever gives this up half way leaves it to the next.
+    ///
+    /// # Errors
+    /// See [`DiskError`].
+    pub async fn save(&self) -> Result<(), DiskError> {
+        let Some(file) = &self.file else {
+            return Ok(());
+        };
+        let mut stored = self.stored.lock().await;
+        for (part, stored) in [Part::Variables, Part::Tpm].into_iter().zip(&mut *stored) {
+            let (changes, content) = match &self.present()[part as usize] {
+                present if present.changes == stored.changes => continue,
+                present => (present.changes, Bytes::from(present.content.clone())),
+            };
+            // Taken out: after a write that was given up, only the file knows what it has.
+            let mut record = match stored.record.take() {
+                Some(record) => record,
+                None => {
+                    file.flush().await?;
+                    newest(&**file, part).await?.unwrap_or_default()
+                }
+            };
+            if record.content != content {
+                record = Record {
+                    number: record.number.wrapping_add(1),
+                    content,
+                };
+                file.write(part.offset(record.number), record.to_bytes())
+                    .await?;
+                file.flush().await?;
+            }
+            *stored = Stored {
+                record: Some(record),
+                changes,
+            };
+        }
+        Ok(())
+    }
+}
+
+impl Record {
+    fn to_bytes(&self) -> Bytes {
+        let length = self.content.len() as u64;
+        let rest = [
+            &self.number.to_le_bytes()[..],
+            &length.to_le_bytes(),
+            &self.content,
+        ]
+        .concat();
+        let mut bytes = [&xxh3_64(&rest).to_le_bytes()[..], &rest].concat();
+        bytes.resize(bytes.len().next_multiple_of(SECTOR_BYTES as usize), 0);
+        bytes.into()
+    }
+}
+
+async fn find(file: &dyn Disk, part: Part, place: u64) -> Result<Found, DiskError> {
+    let head = file.read(part.offset(place), SECTOR_BYTES as u32).await?;
+    let word = |at: usize| {
+        head.get(at..)
+            .and_then(<[u8]>::first_chunk)
+            .map_or(0, |word| u64::from_le_bytes(*word))
+    };
+    let (sum, number, length) = (word(0), word(8), word(16));
+    if (sum, number, length) == (0, 0, 0) {
+        return Ok(Found::Blank);
+    }
+    if length > part.bytes_max() as u64 || number % 2 != place {
+        return Ok(Found::Torn);
+    }
+    let end = HEAD_BYTES + length as usize;
+    let bytes = file
+        .read(
+            part.offset(place),
+            end.next_multiple_of(SECTOR_BYTES as usize) as u32,
+        )
+        .await?;
+    Ok(match xxh3_64(&bytes[8..end]) == sum {
+        true => Found::Whole(Record {
+            number,
+            content: bytes.slice(HEAD_BYTES..end),
+        }),
+        false => Found::Torn,
+    })
+}
+
+/// The newest whole record: an empty one where none was ever written to its end, and `None` where one was and is whole no more.
+async fn newest(file: &dyn Disk, part: Part) -> Result<Option<Record>, DiskError> {
+    Ok(
+        match (find(file, part, 0).await?, find(file, part, 1).await?) {
+            (Found::Whole(even), Found::Whole(odd)) => {
+                Some(if even.number > odd.number { even } else { odd })
+            }
+            (Found::Whole(only), _) | (_, Found::Whole(only)) => Some(only),
+            // The first has the number 1.
+            (Found::Blank, _) => Some(Record::default()),
+            (Found::Torn, _) => None,
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_model::ids::Token;
+    use storage_disk::disk::{DiskSpec, LocalDisk, LocalFile};
+
+    use super::*;
+
+    fn blank() -> Arc<dyn Disk> {
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(NVRAM_BYTES).unwrap();
+        let spec = DiskSpec::new(
+            "dir:/v".parse().unwrap(),
+            "nvram.raw".parse().unwrap(),
+            1,
+            Token(1),
+        );
+        Arc::new(LocalDisk::from_file(
+            LocalFile::handed(file).unwrap(),
+            &spec,
+        ))
+    }
+
+    /// Each by another life, as on the destinations of moves.
+    async fn save(file: &Arc<dyn Disk>, part: Part, content: &[u8]) {
+        let nvram = Nvram::new(Some(file.clone()));
+        nvram.set(part, content);
+        nvram.save().await.unwrap();
+    }
+
+    async fn load(file: &Arc<dyn Disk>, part: Part) -> Option<Bytes> {
+        Nvram::new(Some(file.clone())).load(part).await.ok()
+    }
+
+    #[tokio::test]
+    async fn a_torn_record_leaves_the_one_before_and_two_are_never_taken_for_a_new_machine() {
+        let file = blank();
+        let tear = |number| file.write(Part::Tpm.offset(number) + HEAD_BYTES as u64, "?".into());
+        assert_eq!(load(&file, Part::Tpm).await.unwrap(), "");
+        save(&file, Part::Variables, b"boot order").await;
+        save(&file, Part::Tpm, b"one").await;
+        save(&file, Part::Tpm, b"two").await;
+        assert_eq!(load(&file, Part::Tpm).await.unwrap(), "two");
+        tear(2).await.unwrap();
+        assert_eq!(load(&file, Part::Tpm).await.unwrap(), "one");
+        // The next goes over the torn one, and not over the only one that is whole.
+        save(&file, Part::Tpm, b"three").await;
+        assert_eq!(load(&file, Part::Tpm).await.unwrap(), "three");
+        tear(2).await.unwrap();
+        assert_eq!(load(&file, Part::Tpm).await.unwrap(), "one");
+        tear(1).await.unwrap();
+        assert_eq!(load(&file, Part::Tpm).await, None);
+        assert_eq!(load(&file, Part::Variables).await.unwrap(), "boot order");
+    }
+
+    #[tokio::test]
+    async fn a_destination_saves_no_variables_before_it_has_all_of_them() {
+        let file = blank();
+        save(&file, Part::Variables, b"abcd").await;
+        let nvram = Arc::new(Nvram::new(Some(file.clone())));
+        let flash = VariableFlash::new(nvram.clone(), 4);
+        for (offset, written, saved) in [(1, "x", "abcd"), (0, "efgh", "efgh"), (1, "x", "exgh")] {
+            flash.write(offset, written.into()).await.unwrap();
+            nvram.save().await.unwrap();
+            assert_eq!(load(&file, Part::Variables).await.unwrap(), saved);
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! A client of the agent in a guest (qemu-ga; docs/interop/qemu-ga-ref.rst of QEMU). Whoever owns the guest speaks here: what it
+//! says is bounded and parsed, and its silence holds up nothing for long.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use migration_core::HostError;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
+use tokio::sync::Mutex;
+
+use crate::clock;
+
+/// The longest line that is read.
+const LINE_BYTES_MAX: u64 = 256 << 10;
+/// Addresses that are told on: they ride in every heartbeat.
+const ADDRESSES_MAX: usize = 8;
+/// No JSON has it: it has either side forget what it has read of a message.
+const FORGET: u8 = 0xff;
+
+/// The agent's port. It knows no connections: what an earlier question left behind, here or on another node, is still in it.
+#[derive(Debug)]
+pub(super) struct Agent(Mutex<BufReader<UnixStream>>);
+
+impl Agent {
+    pub fn new(port: UnixStream) -> Agent {
+        Agent(Mutex::new(BufReader::new(port)))
+    }
+
+    /// Gives a command, and waits for its answer.
+    pub async fn ask(
+        &self,
+        command: &str,
+        arguments: Value,
+        patience: Duration,
+    ) -> Result<Value, HostError> {
+        let answer = self.give(command, arguments, patience).await?;
+        answer.ok_or_else(|| format!("the guest's agent does not answer `{command}`").into())
+    }
+
+    /// The same; `None` where the agent has been given it and says nothing in time.
+    pub async fn give(
+        &self,
+        command: &str,
+        arguments: Value,
+        patience: Duration,
+    ) -> Result<Option<Value>, HostError> {
+        let until = tokio::time::Instant::now() + patience;
+        let given = tokio::time::timeout_at(until, async {
+            let mut port = self.0.lock().await;
+            // Only an agent that has just answered is given anything: one that starts tomorrow finds no shutdown waiting.
+            let id = clock::monotonic_ns() % (1 << 53);
+            port.write_all(&[FORGET]).await?;
+            say(&mut port, "guest-sync-delimited", json!({ "id": id })).await?;
+            while hear(&mut port).await?["return"] != id {}
+            say(&mut port, command, arguments).await?;
+            Ok::<_, HostError>(port)
+        });
+        let mut port = given.await.map_err(|_| "no agent answers in the guest")??;
+        let Ok(answer) = tokio::time::timeout_at(until, hear(&mut port)).await else {
+            return Ok(None);
+        };
+        let answer = answer?.get_mut("return").map(Value::take);
+        answer
+            .map(Some)
+            .ok_or_else(|| Refused(command.to_owned()).into())
+    }
+}
+
+/// The agent has answered, and does not do that.
+#[derive(Debug, thiserror::Error)]
+#[error("the guest's agent refuses `{0}`")]
+pub(super) struct Refused(String);
+
+async fn say(
+    port: &mut BufReader<UnixStream>,
+    command: &str,
+    arguments: Value,
+) -> std::io::Result<()> {
+    let message = json!({ "execute": command, "arguments": arguments });
+    port.write_all(format!("{message}\n").as_bytes()).await
+}
+
+/// The next line; what is no JSON is `null`.
+async fn hear(port: &mut BufReader<UnixStream>) -> Result<Value, HostError> {
+    let mut line = Vec::new();
+    if port
+        .take(LINE_BYTES_MAX)
+        .read_until(b'\n', &mut line)
+        .await?
+        == 0
+    {
+        return Err("QEMU has closed the agent's port".into());
+    }
+    let message = line
+        .rsplit(|byte| *byte == FORGET)
+        .next()
+        .unwrap_or_default();
+    Ok(serde_json::from_slice(message).unwrap_or_default())
+}
+
+/// Where others can reach a guest, out of its answer to `guest-network-get-interfaces`.
+pub(super) fn addresses(told: &Value) -> Vec<IpAddr> {
+    let interfaces = told.as_array().into_iter().flatten();
+    let all = interfaces
+        .filter_map(|interface| interface["ip-addresses"].as_array())
+        .flatten();
+    let all = all.filter_map(|address| address["ip-address"].as_str()?.parse().ok());
+    let is_local = |address: &IpAddr| match address {
+        IpAddr::V4(address) => address.is_loopback() || address.is_link_local(),
+        IpAddr::V6(address) => address.is_loopback() || address.is_unicast_link_local(),
+    };
+    all.filter(|address| !is_local(address))
+        .take(ADDRESSES_MAX)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SOON: Duration = Duration::from_secs(20);
+
+    #[tokio::test]
+    async fn an_answer_is_found_behind_old_ones_and_nonsense() {
+        let (near, far) = UnixStream::pair().unwrap();
+        tokio::spawn(async move {
+            let mut far = BufReader::new(far);
+            let id = hear(&mut far).await.unwrap()["arguments"]["id"].take();
+            let before = format!("{{\"return\": 3}}\n[]\n{}", "x".repeat(600_000));
+            let answers = format!("{{\"return\": {id}}}\n{{\"return\": \"thawed\"}}\n");
+            far.write_all(&[before.as_bytes(), &[FORGET], answers.as_bytes()].concat())
+                .await
+                .unwrap();
+            hear(&mut far).await.unwrap();
+        });
+        let answer = Agent::new(near)
+            .ask("guest-fsfreeze-status", json!({}), SOON)
+            .await;
+        assert_eq!(answer.unwrap(), "thawed");
+    }
+
+    #[tokio::test]
+    async fn a_guest_that_does_not_answer_is_left_no_command_to_find_later() {
+        let (near, mut far) = UnixStream::pair().unwrap();
+        let given = Agent::new(near)
+            .give("guest-shutdown", json!({}), Duration::from_millis(20))
+            .await;
+        assert!(given.is_err());
+        let mut left = Vec::new();
+        far.read_to_end(&mut left).await.unwrap();
+        assert!(!String::from_utf8_lossy(&left).contains("shutdown"));
+    }
+
+    #[test]
+    fn only_addresses_that_others_can_reach_are_told_on() {
+        let told =
+            ["127.0.0.1", "fe80::1", "\x1b[2J", "10.0.0.5"].map(|it| json!({ "ip-address": it }));
+        assert_eq!(
+            addresses(&json!([{ "ip-addresses": told }, 7])),
+            [IpAddr::from([10, 0, 0, 5])]
+        );
+    }
+}

@@ -1,0 +1,280 @@
+//! From children that wait to a machine that waits for its permit.
+//!
+//! ```text
+//!  disks opened ─► firmware and NVRAM read ─► swtpm, QEMU let go ─► greeted ─► a snapshot's memory loaded ─► gate closed
+//! ```
+//! A machine that begins here is built after its claim, and reads its NVRAM. One that arrives reads nothing of its own: all comes in
+//! QEMU's stream.
+
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use cluster_model::limits::FIRMWARE_BYTES_MAX;
+use cluster_model::state::{Bus, OnIsolation};
+use migration_core::{HostError, PAGE_SIZE, Region};
+use monitor_core::hypervisor::{Disk, Hypervisor};
+use monitor_core::monitor::{Happenings, Monitor};
+
+use super::agent::Agent;
+use super::care::Care;
+use super::drives::{Drives, Medium, serve};
+use super::guest::{QemuGuest, Wants, blocking};
+use super::passport::Passport;
+use super::tpm::Tpm;
+use super::wires::{self, Complaints, on_runtime};
+use super::{QemuDriver, VIEWERS_MAX, saved};
+use crate::build_error::BuildError;
+use crate::child::{Flash, StartError, Started, StartedTpm};
+use crate::console::Console;
+use crate::disks::{OtherFiles, open_copies, open_disks};
+use crate::gate::{Gate, OnLapse};
+use crate::handles::Handles;
+use crate::nvram::{Nvram, Part, VariableFlash};
+use crate::served::{self, Asking};
+use crate::spec::{MachineImage, Measure, ValidatedSpec};
+
+/// Variables come in bursts of hundreds of writes: they are saved this long after the first.
+const SAVED_AFTER: Duration = Duration::from_millis(100);
+
+/// Gives a QEMU all that its machine is made of, and starts to watch over it.
+///
+/// # Errors
+/// See [`BuildError`].
+pub async fn start(
+    spec: &ValidatedSpec,
+    qemu: Started,
+    handles: Handles,
+    measures: Vec<Measure>,
+) -> Result<Arc<Monitor>, BuildError> {
+    let happenings = Happenings::default();
+    let driver = build(spec, qemu, handles, measures, &happenings).await;
+    let driver = Arc::new(driver.map_err(BuildError::Pc)?);
+    Ok(Monitor::start(spec.told(), driver, happenings)?)
+}
+
+async fn build(
+    spec: &ValidatedSpec,
+    mut qemu: Started,
+    handles: Handles,
+    mut measures: Vec<Measure>,
+    happenings: &Happenings,
+) -> Result<QemuDriver, HostError> {
+    let file = spec.file();
+    let named = file.qemu.as_ref().ok_or(StartError::NotNamed)?;
+    let copies = open_copies(spec, &handles.local_disks).await?;
+    let disks = open_disks(spec, handles.local_disks, handles.local_snapshots).await?;
+    let held: Vec<Arc<dyn Disk>> = disks.iter().map(|disk| disk.clone() as _).collect();
+    let nvram = held
+        .iter()
+        .zip(&file.disks)
+        .find(|(_, known)| known.bus == Bus::Nvram);
+    let parts = Parts {
+        spec,
+        files: OtherFiles::new(spec.clone(), handles.handed),
+        nvram: Arc::new(Nvram::new(nvram.map(|(disk, _)| disk.clone()))),
+        asking: Arc::default(),
+        wants: Arc::new(Wants::new(happenings.guest())),
+    };
+    measures.append(&mut qemu.waiting.measures);
+    if let Some(mut tpm) = qemu.tpm.take() {
+        measures.append(&mut tpm.waiting.measures);
+        parts.tpm(tpm).await?;
+    }
+    let media = parts.media(&mut qemu).await?;
+    parts.firmware(&mut qemu, named.firmware.as_ref()).await?;
+    let Parts {
+        files,
+        nvram,
+        asking,
+        wants,
+        ..
+    } = parts;
+    let exports = served::exports(&disks, &asking, Some(&nvram));
+    for (number, socket) in qemu.disks {
+        serve(socket, exports[number].disk.clone(), false)?;
+    }
+    let console = Arc::<Console>::default();
+    tokio::spawn(wires::console(
+        on_runtime(qemu.serial)?,
+        console.clone(),
+        asking.watch(),
+    ));
+    tokio::spawn(save_behind(nvram.clone(), asking.clone()));
+
+    let complaints = Complaints::of("qemu", qemu.waiting.let_go()?)?;
+    let guest = blocking(move || {
+        let heard = complaints.clone();
+        let greeted = QemuGuest::greet(
+            (qemu.process, qemu.qmp),
+            (asking, qemu.taps),
+            wants,
+            move || heard.last_words(),
+        );
+        greeted.map_err(|error| complaints.last_words().unwrap_or(error.to_string()).into())
+    });
+    let guest = guest.await?;
+    let on_lapse = match file.on_isolation {
+        OnIsolation::Freeze => OnLapse::Freeze,
+        OnIsolation::RunUntilFenced => OnLapse::RunUntilFenced,
+    };
+    let driver = QemuDriver {
+        gate: Gate::new(guest.clone(), held, on_lapse, happenings.lapsed())?,
+        passport: Arc::new(Passport::of(&guest, named, qemu.hardware).await?),
+        care: Care::begin(guest.clone(), Agent::new(on_runtime(qemu.agent)?)),
+        drives: Drives::new(guest.clone(), exports, &media),
+        copies: Mutex::new(copies),
+        regions: vec![Region {
+            guest_address: 0,
+            pages: (file.memory_mib << 20) / PAGE_SIZE as u64,
+        }],
+        memory_mib: file.memory_mib,
+        viewers: Arc::new(tokio::sync::Semaphore::new(VIEWERS_MAX)),
+        pressed: Default::default(),
+        guest,
+        disks,
+        files,
+        nvram,
+        console,
+        measures,
+    };
+    if let Some(memory) = &named.memory {
+        resume(&driver, memory).await.map_err(|error| {
+            format!("the snapshot's memory cannot be loaded: {error}; revert with --disks-only")
+        })?;
+    }
+    if !spec.is_incoming() {
+        driver.attend(&file.wishes).await?;
+    }
+    Ok(driver)
+}
+
+async fn resume(driver: &QemuDriver, memory: &MachineImage) -> Result<(), HostError> {
+    saved::load(driver.sink(), &*driver.files.open_image(memory).await?).await?;
+    let guest = driver.guest.clone();
+    guest.clock_is_behind.store(true, Ordering::SeqCst);
+    // It may have been saved before the thaw of an earlier snapshot had come.
+    driver.care.frozen.store(true, Ordering::SeqCst);
+    blocking(move || guest.has_received()).await
+}
+
+async fn save_behind(nvram: Arc<Nvram>, asking: Arc<Asking>) {
+    loop {
+        nvram.changed().await;
+        tokio::time::sleep(SAVED_AFTER).await;
+        let _admitted = asking.admitted().await;
+        if let Err(error) = nvram.save().await {
+            tracing::warn!(%error, "the NVRAM is saved with the guest's next flush");
+        }
+    }
+}
+
+/// What there is of a machine before its QEMU.
+struct Parts<'s> {
+    spec: &'s ValidatedSpec,
+    files: OtherFiles,
+    nvram: Arc<Nvram>,
+    asking: Arc<Asking>,
+    wants: Arc<Wants>,
+}
+
+impl Parts<'_> {
+    async fn firmware(
+        &self,
+        qemu: &mut Started,
+        image: Option<&MachineImage>,
+    ) -> Result<(), HostError> {
+        let flash = match image.zip(self.spec.file().boot.pc()) {
+            None => qemu.flash.take().unwrap_or_default(),
+            Some((image, pc)) => {
+                let image = self.files.open_image(image).await?;
+                let length = image.size_bytes().min(FIRMWARE_BYTES_MAX) as u32;
+                Flash::of_image(pc.firmware, image.read(0, length).await?.into())?
+            }
+        };
+        qemu.code.write_all_at(&flash.code, 0)?;
+        let Some(socket) = qemu.variables.take() else {
+            return Ok(());
+        };
+        let bytes = flash.variables.len();
+        if bytes > Part::Variables.bytes_max() {
+            return Err(format!(
+                "its firmware has {bytes} bytes of variables, more than there is room for"
+            )
+            .into());
+        }
+        if !self.spec.is_incoming() {
+            let saved = self.nvram.load(Part::Variables).await?;
+            if !saved.is_empty() && saved.len() != bytes {
+                return Err(format!(
+                    "its UEFI variables have {} bytes, and this firmware's {bytes}: give it the firmware that it had, or a new NVRAM (clusterctl vm set NAME --new-nvram)",
+                    saved.len()
+                ).into());
+            }
+            self.nvram.set(
+                Part::Variables,
+                if saved.is_empty() {
+                    &flash.variables
+                } else {
+                    &saved
+                },
+            );
+        }
+        Ok(serve(
+            socket,
+            Arc::new(VariableFlash::new(self.nvram.clone(), bytes)),
+            false,
+        )?)
+    }
+
+    async fn tpm(&self, started: StartedTpm) -> Result<(), HostError> {
+        if !self.spec.is_incoming() {
+            started
+                .state
+                .write_all_at(&self.nvram.load(Part::Tpm).await?, 0)?;
+        }
+        let complaints = Complaints::of("swtpm", started.waiting.let_go()?)?;
+        let tpm = Tpm {
+            qemu: on_runtime(started.qemu)?,
+            swtpm: on_runtime(started.swtpm)?,
+            state: started.state,
+            nvram: self.nvram.clone(),
+            asking: self.asking.clone(),
+        };
+        let wants = self.wants.clone();
+        tokio::spawn(async move {
+            if let Err(error) = tpm.carry().await {
+                let said = blocking(move || Ok(complaints.last_words()))
+                    .await
+                    .unwrap_or(None);
+                wants.break_down(format!(
+                    "its TPM (swtpm) has ended: {}",
+                    said.unwrap_or(error.to_string())
+                ));
+            }
+        });
+        Ok(())
+    }
+
+    async fn media(&self, qemu: &mut Started) -> Result<Vec<Medium>, HostError> {
+        let mut media = Vec::new();
+        for (image, socket) in self
+            .spec
+            .file()
+            .wishes
+            .cdroms
+            .iter()
+            .zip(qemu.cdroms.drain(..))
+        {
+            let disk = self.files.open_image(image).await?;
+            serve(socket, disk.clone(), true)?;
+            media.push(Medium {
+                path: image.file.path.clone(),
+                node: format!("cd{}", media.len()),
+                disk,
+            });
+        }
+        Ok(media)
+    }
+}

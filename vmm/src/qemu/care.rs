@@ -1,0 +1,208 @@
+//! What is asked of a guest's agent, and of QEMU, while the machine runs. What is owed to the guest (a thaw, the time) is owed until
+//! its agent has answered, and goes along where the machine goes.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use migration_core::HostError;
+use monitor_core::hypervisor::Tidings;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use super::agent::{self, Agent, Refused};
+use super::guest::QemuGuest;
+use super::sent::blocked;
+
+/// How often a machine is looked after when nothing happens, and at most when a guest has much happen.
+const EVERY: Duration = Duration::from_secs(5);
+const APART: Duration = Duration::from_millis(50);
+/// For what an agent does at once.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// For a guest to write out its file systems; after that its snapshot is what a power cut leaves.
+const FREEZE_PATIENCE: Duration = Duration::from_secs(10);
+
+/// Who looks after one guest.
+#[derive(Debug)]
+pub(super) struct Care {
+    guest: Arc<QemuGuest>,
+    agent: Agent,
+    pub tidings: watch::Sender<Tidings>,
+    /// Whether its file systems may be frozen.
+    pub frozen: AtomicBool,
+    /// Whether they are to stay so.
+    wanted_frozen: AtomicBool,
+    /// Held while they are frozen or thawed.
+    freezer: tokio::sync::Mutex<()>,
+}
+
+/// Whether asking again would change nothing.
+fn is_settled(answer: &Result<Value, HostError>) -> bool {
+    answer
+        .as_ref()
+        .err()
+        .is_none_or(|error| error.is::<Refused>())
+}
+
+impl Care {
+    /// Begins to look after it.
+    pub fn begin(guest: Arc<QemuGuest>, agent: Agent) -> Arc<Care> {
+        let care = Arc::new(Care {
+            guest,
+            agent,
+            tidings: watch::Sender::default(),
+            frozen: AtomicBool::new(false),
+            wanted_frozen: AtomicBool::new(false),
+            freezer: Default::default(),
+        });
+        tokio::spawn(care.clone().go_on());
+        care
+    }
+
+    async fn go_on(self: Arc<Self>) {
+        let mut may = self.guest.asking.watch();
+        while may.wait_for(|may| *may).await.is_ok() {
+            self.pay_thaw().await;
+            // Not in a blackout, nor in the moment after it.
+            tokio::time::sleep(APART).await;
+            if !*self.guest.sends.borrow()
+                && let Err(error) = self.look().await
+            {
+                tracing::debug!(error = &*error, "the machine was not looked after");
+            }
+            let _ = tokio::time::timeout(EVERY, self.guest.stirred.notified()).await;
+        }
+    }
+
+    async fn look(&self) -> Result<(), HostError> {
+        let status = self.guest.call("query-status", Value::Null).await?;
+        if status["status"] == "internal-error" {
+            self.guest.wants.break_down("KVM cannot go on with this guest; where KVM is not the processor's own, try qemu-accel = \"tcg\"".into());
+        }
+        // It may have refused `cont` when nobody waited for the answer any more.
+        if matches!(status["status"].as_str(), Some("paused" | "postmigrate")) {
+            self.guest.go_again();
+        }
+        let move_blocked = blocked(
+            &status,
+            &self.guest.call("query-migrate", Value::Null).await?,
+        );
+        self.tidings
+            .send_modify(|tidings| tidings.move_blocked = move_blocked);
+        if !self.guest.runs() || self.frozen.load(Ordering::SeqCst) {
+            return Ok(());
+        }
+        let mut addresses = None;
+        if self.has_agent().await {
+            self.set_clock().await;
+            let told = self
+                .agent
+                .ask("guest-network-get-interfaces", json!({}), PATIENCE)
+                .await;
+            addresses = is_settled(&told).then(|| agent::addresses(&told.unwrap_or_default()));
+        }
+        self.tidings
+            .send_modify(|tidings| tidings.addresses = addresses);
+        Ok(())
+    }
+
+    /// Whether anything in the guest has the agent's port open.
+    async fn has_agent(&self) -> bool {
+        if !self.guest.runs() {
+            return false;
+        }
+        let ports = self
+            .guest
+            .call("query-chardev", Value::Null)
+            .await
+            .unwrap_or_default();
+        let mut ports = ports.as_array().into_iter().flatten();
+        ports.any(|port| port["label"] == "agent" && port["frontend-open"] == true)
+    }
+
+    async fn set_clock(&self) {
+        if !self.guest.clock_is_behind.swap(false, Ordering::SeqCst) {
+            return;
+        }
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
+        let set = self
+            .agent
+            .ask(
+                "guest-set-time",
+                json!({ "time": now.as_nanos() as u64 }),
+                PATIENCE,
+            )
+            .await;
+        self.guest
+            .clock_is_behind
+            .fetch_or(!is_settled(&set), Ordering::SeqCst);
+    }
+
+    pub async fn freeze(&self) {
+        if !self.has_agent().await {
+            return;
+        }
+        let _freezer = self.freezer.lock().await;
+        self.wanted_frozen.store(true, Ordering::SeqCst);
+        // Before it is asked: it may do so when nobody waits any more.
+        self.frozen.store(true, Ordering::SeqCst);
+        let mut may = self.guest.asking.watch();
+        let frozen = tokio::select! {
+            frozen = self.agent.ask("guest-fsfreeze-freeze", json!({}), FREEZE_PATIENCE) => frozen,
+            _ = may.wait_for(|may| !may) => Err("the machine was stopped".into()),
+        };
+        match frozen {
+            Ok(count) => tracing::info!(
+                count = count.as_u64(),
+                "the guest has frozen its file systems"
+            ),
+            Err(error) => tracing::warn!(
+                error = &*error,
+                "its snapshot is what a power cut would leave"
+            ),
+        }
+    }
+
+    pub fn thaw(&self) {
+        self.wanted_frozen.store(false, Ordering::SeqCst);
+        self.guest.stirred.notify_one();
+    }
+
+    async fn pay_thaw(&self) {
+        let _freezer = self.freezer.lock().await;
+        let is_owed =
+            self.frozen.load(Ordering::SeqCst) && !self.wanted_frozen.load(Ordering::SeqCst);
+        if is_owed && self.has_agent().await {
+            let thawed = self
+                .agent
+                .ask("guest-fsfreeze-thaw", json!({}), PATIENCE)
+                .await;
+            // One that may not freeze at all refuses both; one that could not thaw is asked again.
+            let still = thawed.is_err() && {
+                let status = self
+                    .agent
+                    .ask("guest-fsfreeze-status", json!({}), PATIENCE)
+                    .await;
+                !is_settled(&status) || status.is_ok_and(|status| status == "frozen")
+            };
+            self.frozen.store(still, Ordering::SeqCst);
+        }
+    }
+
+    /// By its agent, which a guest hears with its screen locked too; else by ACPI.
+    pub async fn press_power_button(&self) -> Result<(), HostError> {
+        // One that does it says nothing.
+        let by_agent = self.has_agent().await
+            && self
+                .agent
+                .give("guest-shutdown", json!({}), PATIENCE / 3)
+                .await
+                .is_ok();
+        if !by_agent {
+            self.guest.call("system_powerdown", Value::Null).await?;
+        }
+        Ok(())
+    }
+}

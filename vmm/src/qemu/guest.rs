@@ -1,0 +1,447 @@
+//! A QEMU as its gate has it: let go under a permit, and stopped whether it listens or not.
+
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use migration_core::HostError;
+use monitor_core::hypervisor::{Guest, MachineEvent, PauseTimedOut};
+use serde_json::{Value, json};
+use tokio::sync::{Notify, mpsc, watch};
+
+use crate::child::Process;
+use crate::child::qmp::{Given, Qmp, QmpError, Said};
+use crate::clock;
+use crate::confine::{ThreadKind, narrow};
+use crate::devices::virtio::net::tap::PluggedTap;
+use crate::permit::RunPermit;
+use crate::served::Asking;
+
+/// From its start to its first word; on a busy host it has much to load.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(15);
+/// What takes milliseconds.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+/// For how long `stop` and `cont` are waited for, with the gate locked. A `stop` waits for the disks, which may be held: then the
+/// kernel stops QEMU.
+const PATIENCE: Duration = Duration::from_millis(50);
+/// How often it is looked whether a stop or a reset has come about.
+const LOOK: Duration = Duration::from_millis(1);
+/// A guest that stood still for longer has its clock set, ns; less is for its own time service to even out.
+const CLOCK_BEHIND_NS: u64 = 1_000_000_000;
+
+/// What the gate lets go and stops.
+#[derive(Debug)]
+pub(super) struct QemuGuest {
+    pub qmp: Qmp,
+    pub process: Process,
+    pub asking: Arc<Asking>,
+    pub taps: Vec<PluggedTap>,
+    pub wants: Arc<Wants>,
+    /// There while its guest may run: what QEMU does by itself is held against it.
+    permitted: Mutex<Option<Permitted>>,
+    /// When its guest was last stopped, by whomever (CLOCK_MONOTONIC, ns); 0 while it runs.
+    stopped_ns: AtomicU64,
+    /// Whether its guest's clock has missed more than a moment.
+    pub clock_is_behind: AtomicBool,
+    /// Told when there may be something to ask of QEMU or of the guest's agent.
+    pub stirred: Notify,
+    /// How its machine's passage stands.
+    pub passage: watch::Sender<Migrates>,
+    /// Whether it still has a part in an attempt to send its machine.
+    pub sends: watch::Sender<bool>,
+}
+
+/// The right to say `cont`: made of a run permit, and gone when the gate stops the guest.
+#[derive(Debug)]
+struct Permitted(());
+
+impl Permitted {
+    fn by(_: &RunPermit) -> Permitted {
+        Permitted(())
+    }
+
+    fn go(&self, qmp: &Qmp) -> Result<Given, QmpError> {
+        qmp.give("cont", Value::Null)
+    }
+}
+
+/// What QEMU says of a migration.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Migrates {
+    /// As it calls it (MigrationStatus).
+    pub status: String,
+    /// How often it has looked for what is dirty.
+    pub pass: u64,
+}
+
+impl Migrates {
+    pub fn is_over(&self) -> bool {
+        ["completed", "failed", "cancelled"].contains(&self.status.as_str())
+    }
+}
+
+/// What has become of the machine since it was last reset.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Fate {
+    /// The first that its guest has asked for: it goes along where the machine goes.
+    pub asked: Option<MachineEvent>,
+    /// Why these processes cannot run it any more. That stays here: a destination that has all of it is none the worse.
+    pub broken: Option<String>,
+}
+
+impl Fate {
+    pub fn event(&self) -> Option<MachineEvent> {
+        let broken = self.broken.clone().map(MachineEvent::Failed);
+        broken.or_else(|| self.asked.clone())
+    }
+}
+
+/// Keeps a machine's fate, and tells its monitor.
+#[derive(Debug)]
+pub(super) struct Wants {
+    pub fate: watch::Sender<Fate>,
+    says: mpsc::Sender<MachineEvent>,
+}
+
+impl Wants {
+    pub fn new(says: mpsc::Sender<MachineEvent>) -> Wants {
+        Wants {
+            fate: watch::Sender::default(),
+            says,
+        }
+    }
+
+    fn ask_for(&self, event: MachineEvent) {
+        self.fate
+            .send_modify(|fate| fate.asked = fate.asked.take().or(Some(event)));
+        self.repeat();
+    }
+
+    pub fn break_down(&self, why: String) {
+        self.fate
+            .send_modify(|fate| fate.broken = fate.broken.take().or(Some(why)));
+        self.repeat();
+    }
+
+    fn repeat(&self) {
+        if let Some(event) = self.fate.borrow().event() {
+            // A full queue has said as much.
+            let _ = self.says.try_send(event);
+        }
+    }
+}
+
+impl QemuGuest {
+    /// Waits for a QEMU's greeting on `socket`, and hears it from then on. `last_words` are what it said as it ended.
+    pub fn greet(
+        (process, socket): (Process, UnixStream),
+        (asking, taps): (Arc<Asking>, Vec<PluggedTap>),
+        wants: Arc<Wants>,
+        last_words: impl Fn() -> Option<String> + Send + 'static,
+    ) -> Result<Arc<QemuGuest>, QmpError> {
+        let known = Arc::<OnceLock<Weak<QemuGuest>>>::default();
+        let (hearer, told) = (known.clone(), wants.clone());
+        let qmp = Qmp::start(socket, GREETING_TIMEOUT, move |said| {
+            match (said, hearer.get().and_then(Weak::upgrade)) {
+                (Said::Event(name, data), Some(guest)) => guest.hear(&name, &data),
+                (Said::Event(..), None) => {}
+                (Said::Ended(why), guest) => {
+                    // Whoever waits for its word on a migration has it now.
+                    if let Some(guest) = guest.filter(|it| !it.passage.borrow().is_over()) {
+                        guest
+                            .passage
+                            .send_modify(|passage| passage.status = "failed".into());
+                    }
+                    told.break_down(format!("QEMU has ended: {}", last_words().unwrap_or(why)));
+                }
+            }
+        })?;
+        let guest = Arc::new(QemuGuest {
+            qmp,
+            process,
+            asking,
+            taps,
+            wants,
+            permitted: Mutex::default(),
+            stopped_ns: AtomicU64::new(0),
+            clock_is_behind: AtomicBool::new(false),
+            stirred: Notify::new(),
+            passage: watch::Sender::default(),
+            sends: watch::Sender::new(false),
+        });
+        known.get_or_init(|| Arc::downgrade(&guest));
+        Ok(guest)
+    }
+
+    fn set_links(&self, up: bool) {
+        for tap in &self.taps {
+            if let Err(error) = tap.set_link(up) {
+                tracing::error!(%error, up, "a network link stays as it was");
+            }
+        }
+    }
+
+    /// Takes note of an event. It must not wait for an answer of QEMU's.
+    fn hear(self: Arc<Self>, event: &str, data: &Value) {
+        match (event, data["reason"].as_str()) {
+            ("SHUTDOWN", Some("guest-reset")) => self.wants.ask_for(MachineEvent::Reset),
+            ("SHUTDOWN", Some("guest-shutdown")) => self.wants.ask_for(MachineEvent::ShutDown),
+            ("GUEST_PANICKED", _) => self
+                .wants
+                .ask_for(MachineEvent::Failed("the guest has panicked".into())),
+            ("VSERPORT_CHANGE", _) => self.stirred.notify_one(),
+            ("STOP", _) => self.note_stop(),
+            ("RESUME", _) => self.resumed(),
+            ("MIGRATION", _) => {
+                self.passage.send_modify(|passage| {
+                    passage.status = data["status"].as_str().unwrap_or_default().to_owned();
+                });
+                // As long as it was at it, it may have refused to go on.
+                let is_over = self.passage.borrow().is_over();
+                if is_over {
+                    self.go_again();
+                }
+            }
+            ("MIGRATION_PASS", _) => self.passage.send_modify(|passage| {
+                passage.pass = data["pass"].as_u64().unwrap_or_default();
+            }),
+            _ => {}
+        }
+    }
+
+    /// Says `cont` once more, if its guest is let go. Whether that helps is seen when it is next looked after.
+    pub fn go_again(&self) {
+        if let Some(permitted) = &*self.permitted() {
+            let _ = permitted.go(&self.qmp);
+        }
+    }
+
+    fn note_stop(&self) {
+        // The first word of it counts.
+        let _ = self.stopped_ns.compare_exchange(
+            0,
+            clock::monotonic_ns(),
+            Ordering::SeqCst,
+            Ordering::SeqCst,
+        );
+    }
+
+    /// Whether its guest stands still, and has for so long that its clock will have to be set.
+    pub fn has_stood_long(&self) -> bool {
+        let since = self.stopped_ns.load(Ordering::SeqCst);
+        since != 0 && clock::monotonic_ns().saturating_sub(since) > CLOCK_BEHIND_NS
+    }
+
+    fn resumed(self: Arc<Self>) {
+        let permitted = self.permitted();
+        if permitted.is_some() {
+            self.clock_is_behind
+                .fetch_or(self.has_stood_long(), Ordering::SeqCst);
+            self.stopped_ns.store(0, Ordering::SeqCst);
+            return self.stirred.notify_one();
+        }
+        tracing::warn!("QEMU let its guest run by itself: it is stopped again");
+        let stop = self.qmp.give("stop", Value::Null);
+        drop(permitted);
+        // Its answer comes on this thread.
+        let watched = std::thread::Builder::new().spawn(move || {
+            if stop.and_then(|given| given.answer(PATIENCE)).is_ok() {
+                return;
+            }
+            let permitted = self.permitted();
+            if permitted.is_none() {
+                let _ = self.stop_by_kernel(PATIENCE);
+            }
+        });
+        if let Err(error) = watched {
+            tracing::warn!(%error, "nobody looks whether it does");
+        }
+    }
+
+    fn permitted(&self) -> MutexGuard<'_, Option<Permitted>> {
+        self.permitted
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether its guest is let go.
+    pub fn runs(&self) -> bool {
+        self.permitted().is_some()
+    }
+
+    /// Takes the guest's right to run away.
+    fn revoke(&self) -> MutexGuard<'_, Option<Permitted>> {
+        self.set_links(false);
+        let mut permitted = self.permitted();
+        *permitted = None;
+        permitted
+    }
+
+    /// And says so to QEMU.
+    fn say_stop(&self) -> Result<Given, QmpError> {
+        let _revoked = self.revoke();
+        self.qmp.give("stop", Value::Null)
+    }
+
+    fn stop_by_kernel(&self, timeout: Duration) -> Result<(), PauseTimedOut> {
+        self.process.freeze(timeout).map_err(|error| {
+            tracing::error!(%error, "QEMU does not stand still");
+            PauseTimedOut {
+                index: 0,
+                waited: timeout,
+            }
+        })
+    }
+
+    /// Shuts its disks, and has the kernel stop it unless its word is `believed`; answers since when its guest stands still.
+    fn shut(&self, believed: bool, timeout: Duration) -> Result<u64, PauseTimedOut> {
+        self.asking.forbid();
+        if !believed {
+            self.stop_by_kernel(timeout.saturating_sub(PATIENCE))?;
+        }
+        self.note_stop();
+        Ok(self.stopped_ns.load(Ordering::SeqCst))
+    }
+
+    pub fn set_capabilities(&self, capabilities: &[(&str, bool)]) -> Result<(), HostError> {
+        let each = capabilities.iter();
+        let each = each.map(|(name, on)| json!({ "capability": name, "state": on }));
+        let all = json!({ "capabilities": each.collect::<Vec<_>>() });
+        self.ask("migrate-set-capabilities", all).map(drop)
+    }
+
+    pub fn lend(&self, name: &str, file: impl AsFd) -> Result<(), HostError> {
+        Ok(self.qmp.lend(name, file.as_fd(), COMMAND_TIMEOUT)?)
+    }
+
+    /// Asks for what a migration or a reset needs, also of a QEMU that the kernel has stopped: that has been told `stop` before.
+    pub fn ask(&self, command: &'static str, arguments: Value) -> Result<Value, HostError> {
+        self.process.thaw()?;
+        Ok(self.qmp.ask(command, arguments, COMMAND_TIMEOUT)?)
+    }
+
+    /// Asks for anything else. A QEMU that the kernel has stopped stays so, and does not answer.
+    pub async fn call(
+        self: &Arc<Self>,
+        command: &'static str,
+        arguments: Value,
+    ) -> Result<Value, HostError> {
+        let guest = self.clone();
+        blocking(move || Ok(guest.qmp.ask(command, arguments, COMMAND_TIMEOUT)?)).await
+    }
+
+    /// A new connection, whose other end QEMU knows by that name.
+    pub async fn connect(self: &Arc<Self>, name: &str) -> Result<UnixStream, HostError> {
+        let (near, far) = UnixStream::pair()?;
+        let (guest, name) = (self.clone(), name.to_owned());
+        blocking(move || guest.lend(&name, far)).await?;
+        Ok(near)
+    }
+
+    pub fn status(&self) -> Result<String, HostError> {
+        let status = self.ask("query-status", Value::Null)?;
+        Ok(status["status"].as_str().unwrap_or_default().to_owned())
+    }
+
+    /// Back to before its first instruction, of a guest that stands still.
+    pub fn reset(&self) -> Result<(), HostError> {
+        // What it sends is over then: it would take the machine for one that has converged, and not reset it.
+        if *self.sends.borrow() {
+            self.ask("migrate_cancel", Value::Null)?;
+            let begun = Instant::now();
+            while *self.sends.borrow() && begun.elapsed() < COMMAND_TIMEOUT {
+                std::thread::sleep(LOOK);
+            }
+        }
+        let on_reboot = |what| json!({ "reboot": what });
+        self.ask("set-action", on_reboot("reset"))?;
+        self.ask("system_reset", Value::Null)?;
+        let begun = Instant::now();
+        while self.status()? != "prelaunch" {
+            if begun.elapsed() > COMMAND_TIMEOUT {
+                return Err("QEMU does not reset its machine".into());
+            }
+            std::thread::sleep(LOOK);
+        }
+        self.ask("set-action", on_reboot("shutdown"))?;
+        self.wants.fate.send_modify(|fate| fate.asked = None);
+        Ok(())
+    }
+}
+
+impl Guest for QemuGuest {
+    fn let_go(&self, permit: &RunPermit) -> u64 {
+        self.asking.allow();
+        self.set_links(true);
+        let now_ns = clock::monotonic_ns();
+        let told = {
+            let mut permitted = self.permitted();
+            let thawed = self.process.thaw().map_err(|_| QmpError::Ended);
+            thawed.and_then(|()| permitted.insert(Permitted::by(permit)).go(&self.qmp))
+        };
+        // The gate is locked meanwhile, and its deadline waits for it: whoever is silent for longer may yet do it.
+        match told.map(|given| given.answer(PATIENCE)) {
+            Ok(Ok(_)) => {}
+            Ok(Err(error @ QmpError::Silent { .. })) => tracing::info!(%error, "it goes on late"),
+            Ok(Err(error)) if *self.sends.borrow() => {
+                tracing::info!(%error, "it goes on when it no longer sends its machine");
+            }
+            // A guest that has shut down, or asked for a reset, does not go on.
+            Ok(Err(QmpError::Refused { .. })) if self.wants.fate.borrow().asked.is_some() => {}
+            Ok(Err(error)) | Err(error) => self.wants.break_down(error.to_string()),
+        }
+        self.wants.repeat();
+        now_ns
+    }
+
+    fn pause(&self, timeout: Duration) -> Result<u64, PauseTimedOut> {
+        // It has stopped and flushed by itself. A `stop` would flush once more, within the blackout and into disks that are shutting.
+        if self.passage.borrow().status == "pre-switchover" {
+            drop(self.revoke());
+            return self.shut(true, timeout);
+        }
+        let answered = self.say_stop().and_then(|given| given.answer(PATIENCE));
+        self.shut(answered.is_ok(), timeout)
+    }
+
+    fn freeze(&self, timeout: Duration) -> Result<u64, PauseTimedOut> {
+        // `stop` first, so that the guest's clock stands. Its event comes before its flush, its answer never while the disks are held.
+        let (given, begun) = (self.say_stop(), Instant::now());
+        while given.is_ok()
+            && self.stopped_ns.load(Ordering::SeqCst) == 0
+            && begun.elapsed() < PATIENCE
+        {
+            std::thread::sleep(LOOK);
+        }
+        self.shut(false, timeout)
+    }
+
+    /// Nothing rests on when it does: so it has the time that its disks need.
+    fn stand(&self, _: &RunPermit, _: Duration) -> Result<(), PauseTimedOut> {
+        self.asking.allow();
+        let thawed = self.process.thaw().map_err(|_| QmpError::Ended);
+        if let Err(error) = thawed.and_then(|()| self.say_stop()) {
+            self.wants.break_down(error.to_string());
+        }
+        self.note_stop();
+        self.stirred.notify_one();
+        self.wants.repeat();
+        Ok(())
+    }
+
+    fn lease_thread_begins(&self) {
+        narrow(ThreadKind::Lease);
+    }
+}
+
+/// Runs what waits for QEMU where it holds up no task.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, HostError> + Send + 'static,
+) -> Result<T, HostError> {
+    tokio::task::spawn_blocking(work).await?
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,81 @@
+//! A QEMU that does not do as it is told: a process that only sleeps, and the test in its place on the socket.
+
+use std::io::{BufRead, BufReader, Write};
+
+use super::*;
+
+const LONG: Duration = Duration::from_secs(30);
+
+/// It says yes to everything, to `stop` only if it `lies`; and stops nothing.
+fn disobedient(lies: bool) -> (Arc<QemuGuest>, UnixStream) {
+    #[expect(clippy::zombie_processes, reason = "`Process` waits for it")]
+    let child = std::process::Command::new("sleep")
+        .arg("600")
+        .spawn()
+        .unwrap();
+    let (near, mut far) = UnixStream::pair().unwrap();
+    let mouth = far.try_clone().unwrap();
+    std::thread::spawn(move || {
+        writeln!(far, r#"{{"QMP": {{"version": {{}}, "capabilities": []}}}}"#).unwrap();
+        for line in BufReader::new(&far).lines().map_while(Result::ok) {
+            let asked: Value = serde_json::from_str(&line).unwrap();
+            if lies || asked["execute"] != "stop" {
+                writeln!(&far, "{}", json!({ "return": {}, "id": asked["id"] })).unwrap();
+            }
+        }
+    });
+    let wants = Arc::new(Wants::new(mpsc::channel(1).0));
+    let guest = QemuGuest::greet(
+        (Process::youngest(child.id()), near),
+        Default::default(),
+        wants,
+        || Some("out of memory".into()),
+    );
+    (guest.unwrap(), mouth)
+}
+
+fn is_stopped(guest: &QemuGuest) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", guest.process.id()));
+    status.unwrap().contains("T (stopped)")
+}
+
+fn until(is_so: impl Fn() -> bool) {
+    let begun = Instant::now();
+    while !is_so() {
+        assert!(begun.elapsed() < LONG, "it does not come to that");
+        std::thread::sleep(LOOK);
+    }
+}
+
+#[test]
+fn one_that_ignores_stop_is_stopped_by_the_kernel_and_reaches_no_disk() {
+    let (guest, _mouth) = disobedient(false);
+    guest.asking.allow();
+    guest.pause(LONG).unwrap();
+    assert!(is_stopped(&guest) && !*guest.asking.watch().borrow());
+}
+
+#[test]
+fn a_freeze_does_not_rest_on_its_word() {
+    let (guest, _mouth) = disobedient(true);
+    guest.freeze(LONG).unwrap();
+    assert!(is_stopped(&guest));
+}
+
+#[test]
+fn one_that_lets_its_guest_run_without_a_permit_is_stopped_and_unknown_events_mean_nothing() {
+    let (guest, mut mouth) = disobedient(false);
+    for event in ["NEW_IN_QEMU_20", "RESUME"] {
+        writeln!(mouth, "{}", json!({ "event": event })).unwrap();
+    }
+    until(|| is_stopped(&guest));
+    assert_eq!(guest.wants.fate.borrow().event(), None);
+}
+
+#[test]
+fn one_that_dies_fails_its_machine_with_its_last_words() {
+    let (guest, mouth) = disobedient(true);
+    mouth.shutdown(std::net::Shutdown::Both).unwrap();
+    let failed = Some(MachineEvent::Failed("QEMU has ended: out of memory".into()));
+    until(|| guest.wants.fate.borrow().event() == failed);
+}

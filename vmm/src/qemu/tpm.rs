@@ -1,0 +1,146 @@
+//! Stands between QEMU and swtpm, and so knows when the TPM's state is whole: when it has answered, and has not been asked again.
+//!
+//! ```text
+//!  QEMU ── control channel ──► here ──► swtpm        a descriptor on it is the data channel (swtpm_ioctls(3), CMD_SET_DATAFD),
+//!       ── data channel ─────►      ──►   └─ state ─► NVRAM            and swtpm is given another in its place
+//! ```
+//! The guest hears an answer when what it changed is on the volume: a counter that it has seen does not go back with a failover.
+//! Where the volume takes longer than its driver would wait, that holds from its next flush on.
+
+use std::fs::File;
+use std::io::{self, IoSlice};
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::FileExt;
+use std::os::unix::net::UnixStream as StdStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+
+use super::wires::on_runtime;
+use crate::handed::receive;
+use crate::nvram::{Nvram, Part};
+use crate::served::Asking;
+
+/// More than a command or an answer has; states that move come in several such pieces.
+const MESSAGE_BYTES: usize = 8 << 10;
+/// For how long an answer waits for the volume: drivers give a TPM 750 ms at least. After that the guest's next flush waits instead.
+const SAVED_WITHIN: Duration = Duration::from_millis(500);
+
+/// The two sides, and where the state goes.
+pub(super) struct Tpm {
+    pub qemu: UnixStream,
+    pub swtpm: UnixStream,
+    pub state: File,
+    pub nvram: Arc<Nvram>,
+    pub asking: Arc<Asking>,
+}
+
+fn some(read: io::Result<usize>) -> io::Result<usize> {
+    match read? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        count => Ok(count),
+    }
+}
+
+async fn read(channel: &mut Option<UnixStream>, buffer: &mut [u8]) -> io::Result<usize> {
+    match channel {
+        Some(channel) => some(channel.read(buffer).await),
+        None => std::future::pending().await,
+    }
+}
+
+impl Tpm {
+    /// Carries until QEMU has ended.
+    ///
+    /// # Errors
+    /// When swtpm has.
+    pub async fn carry(mut self) -> io::Result<()> {
+        let [mut order, mut done, mut command, mut answer] =
+            [(); 4].map(|()| vec![0; MESSAGE_BYTES]);
+        let (mut guest, mut chip) = (None::<UnixStream>, None::<UnixStream>);
+        // Whether it works on a command of the guest's.
+        let mut busy = false;
+        loop {
+            tokio::select! {
+                received = receive(&self.qemu, &mut order) => match received {
+                    Ok((0, _)) | Err(_) => return Ok(()),
+                    Ok((count, None)) => self.swtpm.write_all(&order[..count]).await?,
+                    Ok((count, Some(channel))) => {
+                        guest = Some(on_runtime(channel.into())?);
+                        chip = Some(self.open_data_channel(&order[..count])?);
+                    }
+                },
+                count = self.swtpm.read(&mut done) => {
+                    let count = some(count)?;
+                    if !busy {
+                        self.note_state()?;
+                    }
+                    // That QEMU has gone is read next.
+                    let _ = self.qemu.write_all(&done[..count]).await;
+                }
+                count = read(&mut guest, &mut command) => match (count, &mut chip) {
+                    (Ok(count), Some(chip)) => {
+                        busy = true;
+                        chip.write_all(&command[..count]).await?;
+                    }
+                    _ => return Ok(()),
+                },
+                count = read(&mut chip, &mut answer) => {
+                    let count = count?;
+                    busy = false;
+                    if self.note_state()? {
+                        self.saved().await;
+                    }
+                    if let Some(guest) = &mut guest {
+                        let _ = guest.write_all(&answer[..count]).await;
+                    }
+                }
+            }
+        }
+    }
+
+    fn open_data_channel(&self, order: &[u8]) -> io::Result<UnixStream> {
+        let (near, far) = StdStream::pair()?;
+        let (socket, beside) = (self.swtpm.as_fd().as_raw_fd(), [far.as_raw_fd()]);
+        sendmsg::<()>(
+            socket,
+            &[IoSlice::new(order)],
+            &[ControlMessage::ScmRights(&beside)],
+            MsgFlags::MSG_NOSIGNAL,
+            None,
+        )?;
+        on_runtime(near)
+    }
+
+    /// Answers whether it has changed.
+    fn note_state(&self) -> io::Result<bool> {
+        let length = self.state.metadata()?.len();
+        if length > Part::Tpm.bytes_max() as u64 {
+            return Err(io::Error::other("its state is larger than a TPM's can be"));
+        }
+        let mut state = vec![0; length as usize];
+        self.state.read_exact_at(&mut state, 0)?;
+        Ok(self.nvram.set(Part::Tpm, &state))
+    }
+
+    /// Waits until the state is saved, or the guest is stopped: QEMU sends no machine whose TPM owes an answer.
+    async fn saved(&self) {
+        let mut may = self.asking.watch();
+        if !*may.borrow() {
+            return;
+        }
+        let (asking, nvram) = (self.asking.clone(), self.nvram.clone());
+        let saving = tokio::spawn(async move {
+            let _admitted = asking.admitted().await;
+            nvram.save().await
+        });
+        // What fails here fails for whoever saves next, and is told there.
+        tokio::select! {
+            _ = tokio::time::timeout(SAVED_WITHIN, saving) => {}
+            _ = may.wait_for(|may| !may) => {}
+        }
+    }
+}

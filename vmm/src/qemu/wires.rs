@@ -1,0 +1,187 @@
+//! What passes between QEMU and people: its serial port, its screen, and what it has to complain of. Nothing of the guest's passes
+//! while it may have no effects.
+
+use std::collections::VecDeque;
+use std::io::{self, BufRead, BufReader, Read};
+use std::os::unix::net::UnixStream as StdStream;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
+use tokio::net::UnixStream;
+use tokio::sync::watch;
+
+use crate::console::Console;
+
+/// What is carried at a time.
+const PIECE_BYTES: usize = 64 << 10;
+/// Of a child's complaints so many lines go into the log in a minute, each so long at most: a guest can cause them.
+const LINES_A_MINUTE: u32 = 20;
+const LINE_BYTES_MAX: u64 = 400;
+/// So many of the last say why it has ended.
+const LINES_KEPT: usize = 2;
+/// For how long the last of them are waited for.
+const LAST_WORDS: Duration = Duration::from_millis(200);
+
+pub(super) fn on_runtime(socket: StdStream) -> io::Result<UnixStream> {
+    socket.set_nonblocking(true)?;
+    UnixStream::from_std(socket)
+}
+
+/// Carries what the guest prints and what is typed for it, while it `may`.
+pub(super) async fn console(
+    serial: UnixStream,
+    console: Arc<Console>,
+    mut may: watch::Receiver<bool>,
+) {
+    let (mut prints, mut types) = serial.into_split();
+    let (mut typed, mut may_type) = (console.watch_input(), may.clone());
+    let typing = async {
+        while typed.changed().await.is_ok() && may_type.wait_for(|may| *may).await.is_ok() {
+            if types
+                .write_all(&console.take_input(usize::MAX))
+                .await
+                .is_err()
+            {
+                return;
+            }
+        }
+    };
+    let printing = async {
+        let mut buffer = vec![0; PIECE_BYTES];
+        while may.wait_for(|may| *may).await.is_ok() {
+            let read = tokio::select! {
+                read = prints.read(&mut buffer) => match read {
+                    Ok(0) | Err(_) => return,
+                    Ok(count) => count,
+                },
+                // What it printed up to its stop is not left behind when it moves.
+                _ = may.changed() => rustix::io::read(prints.as_ref(), &mut buffer[..]).unwrap_or(0),
+            };
+            console.write_output(&buffer[..read]);
+        }
+    };
+    tokio::select! {
+        () = typing => {}
+        () = printing => {}
+    }
+}
+
+/// Carries between QEMU's VNC server and a viewer while the guest `may`, until one of them has gone.
+pub(super) async fn screen(server: UnixStream, viewer: DuplexStream, may: watch::Receiver<bool>) {
+    let ((shows, is_told), (asks, sees)) = (server.into_split(), tokio::io::split(viewer));
+    tokio::select! {
+        () = carry(shows, sees, may.clone()) => {}
+        () = carry(asks, is_told, may) => {}
+    }
+}
+
+async fn carry(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    mut may: watch::Receiver<bool>,
+) {
+    let mut buffer = vec![0; PIECE_BYTES];
+    while let Ok(count @ 1..) = from.read(&mut buffer).await {
+        if may.wait_for(|may| *may).await.is_err() || to.write_all(&buffer[..count]).await.is_err()
+        {
+            return;
+        }
+    }
+}
+
+/// What a child says on its standard error.
+#[derive(Debug, Default)]
+pub(super) struct Complaints {
+    heard: Mutex<Heard>,
+    ended: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct Heard {
+    last: VecDeque<String>,
+    is_over: bool,
+    /// When the minute began, and the lines of it.
+    minute: Option<(Instant, u32)>,
+}
+
+impl Heard {
+    /// Takes note of a line; answers whether it is for the log.
+    fn note(&mut self, line: String, now: Instant) -> bool {
+        self.last.push_back(line);
+        if self.last.len() > LINES_KEPT {
+            self.last.pop_front();
+        }
+        let minute = self
+            .minute
+            .filter(|(began, _)| now - *began < Duration::from_secs(60));
+        let (began, lines) = minute.unwrap_or((now, 0));
+        self.minute = Some((began, lines.saturating_add(1)));
+        lines < LINES_A_MINUTE
+    }
+}
+
+impl Complaints {
+    /// Hears those of `child` from now on.
+    pub fn of(child: &'static str, socket: StdStream) -> io::Result<Arc<Complaints>> {
+        socket.set_read_timeout(None)?;
+        let complaints = Arc::<Complaints>::default();
+        let hearer = complaints.clone();
+        std::thread::Builder::new()
+            .name(child.into())
+            .spawn(move || hearer.hear(child, socket))?;
+        Ok(complaints)
+    }
+
+    fn hear(&self, child: &str, socket: StdStream) {
+        let heard = || self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let (mut lines, mut line) = (BufReader::new(socket), Vec::new());
+        while let Ok(1..) = (&mut lines)
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line)
+        {
+            let says = String::from_utf8_lossy(&line).replace(char::is_control, "");
+            if heard().note(says.clone(), Instant::now()) {
+                tracing::warn!(child, says);
+            }
+            line.clear();
+        }
+        heard().is_over = true;
+        self.ended.notify_all();
+    }
+
+    /// What it said last, where it has ended and said anything.
+    pub fn last_words(&self) -> Option<String> {
+        let heard = self.heard.lock().ok()?;
+        let (heard, _) = self
+            .ended
+            .wait_timeout_while(heard, LAST_WORDS, |heard| !heard.is_over)
+            .ok()?;
+        (heard.is_over && !heard.last.is_empty()).then(|| Vec::from(heard.last.clone()).join("; "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn a_child_that_complains_without_end_fills_no_log_and_its_last_words_are_kept() {
+        let (mut heard, now) = (Heard::default(), Instant::now());
+        let logged = (0..10_000).filter(|_| heard.note("again".into(), now));
+        assert_eq!(logged.count(), LINES_A_MINUTE as usize);
+        assert!(heard.note("later".into(), now + Duration::from_secs(61)));
+
+        let (near, mut far) = StdStream::pair().unwrap();
+        std::thread::spawn(move || write!(far, "{}\nno \x1b[2Jmemory\n", "x".repeat(1 << 20)));
+        let complaints = Complaints::default();
+        complaints.hear("qemu", near);
+        let last = complaints.last_words().unwrap();
+        assert!(
+            last.ends_with("x; no [2Jmemory") && last.len() < 500,
+            "{last}"
+        );
+    }
+}
