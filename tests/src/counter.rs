@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+use nix::unistd::Pid;
 
 use crate::cluster::TestCluster;
 
@@ -49,19 +50,38 @@ fn disk(folder: &Path) -> anyhow::Result<PathBuf> {
     Ok(image)
 }
 
-/// Starts one of that name.
+/// Starts one of that name on that node, with a TPM: so it has all the processes that a machine can have.
 ///
 /// # Errors
 /// When there are no binutils, or the cluster refuses.
-pub async fn start(cluster: &TestCluster, name: &str) -> anyhow::Result<()> {
+pub async fn start(cluster: &TestCluster, name: &str, node: &str) -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let image = disk(folder.path())?.display().to_string();
     cluster.ctl(&["image", "import", &image]).await?.ended(0)?;
-    let create = ["vm", "create", name, "--firmware", "bios", "--memory", "64"];
-    let disk = ["--disk", "vol-a:1MiB:counter"];
-    let created = cluster.ctl(&[&create[..], &disk].concat()).await?;
-    created.ended(0)?;
-    Ok(())
+    cluster.does(&format!("vm create {name} --firmware bios --tpm --memory 64 --disk vol-a:1MiB:counter --no-start")).await?;
+    cluster
+        .does(&format!("vm start {name} --on {node}"))
+        .await
+        .map(drop)
+}
+
+/// The children of a node's monitors whose programs' names begin so.
+///
+/// # Errors
+/// When there is no such node.
+pub fn children(cluster: &TestCluster, node: &str, program: &str) -> anyhow::Result<Vec<Pid>> {
+    let folder = &cluster.local.nodes[cluster.local.index_of(node)?].folder;
+    // Any of them may end meanwhile.
+    let read = |pid: i32, file: &str| {
+        std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/{file}")).unwrap_or_default()
+    };
+    let monitors = clusterctl::local::processes_of(&folder.join("vms"));
+    let all: String = monitors.iter().map(|pid| read(*pid, "children")).collect();
+    let all = all.split_whitespace().filter_map(|pid| pid.parse().ok());
+    Ok(all
+        .filter(|pid| read(*pid, "comm").starts_with(program))
+        .map(Pid::from_raw)
+        .collect())
 }
 
 /// What its disk says, as the storage server has it.

@@ -123,7 +123,29 @@ impl TestCluster {
         run_with("clusterctl", arguments, &variables).await
     }
 
-    /// The same, of a command that talks on: with pipes to it.
+    /// What `clusterctl` prints for a line of words that is to succeed.
+    ///
+    /// # Errors
+    /// When it does not.
+    pub async fn does(&self, line: &str) -> anyhow::Result<String> {
+        let said = self.ctl(&line.split(' ').collect::<Vec<_>>()).await?;
+        Ok(said.ended(0).with_context(|| line.to_owned())?.out)
+    }
+
+    /// Sees that such a line is refused, and in which words.
+    ///
+    /// # Errors
+    /// When it is not.
+    pub async fn refuses(&self, line: &str, words: &str) -> anyhow::Result<()> {
+        let said = self.ctl(&line.split(' ').collect::<Vec<_>>()).await?;
+        anyhow::ensure!(
+            said.refuses_with(&[words]),
+            "{line}: no `{words}` in {said:?}"
+        );
+        Ok(())
+    }
+
+    /// As [`TestCluster::ctl`], of a command that talks on: with pipes to it.
     ///
     /// # Errors
     /// When it cannot be started.

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 
+pub mod children;
 pub mod matrix;
 mod scene;
 mod table;
@@ -55,6 +56,8 @@ pub enum Deed {
     StartDaemon(Party),
     /// Its monitor alone dies.
     KillMonitor(Party),
+    /// That child of its monitor alone dies.
+    KillChild(Party, &'static str),
     /// Its `clusterd` is frozen as it stands, what reaches it waits.
     StopDaemon(Party),
     /// Nothing passes between the two.

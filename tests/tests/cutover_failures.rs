@@ -56,7 +56,7 @@ fn is_known_to_qemu(row: &Row) -> bool {
     !row.failpoints().iter().any(|name| rounds.contains(name))
 }
 
-#[ignore = "takes QEMU, which has to be of qemu-utils' version: .ci/long qemu-cutover"]
+#[ignore = "takes minutes: .ci/long qemu-cutover"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_row_holds_for_a_machine_on_qemu_too() -> anyhow::Result<()> {
     if !tests::counter::has_qemu() {
@@ -69,6 +69,7 @@ async fn every_row_holds_for_a_machine_on_qemu_too() -> anyhow::Result<()> {
     let only = std::env::var(ONLY).unwrap_or_default();
     let chosen = |row: &&Row| only.split(',').any(|word| row.title().contains(word));
     let rows: Vec<&Row> = rows()
+        .chain(tests::cutover::children::ROWS)
         .filter(chosen)
         .filter(|row| is_known_to_qemu(row))
         .collect();

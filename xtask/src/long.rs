@@ -183,8 +183,8 @@ const SUITES: &[Suite] = &[
     },
     Suite {
         name: "qemu",
-        tries: "a machine that boots from its disk, on QEMU, reboots, moves and fails over (apt-get install qemu-system-x86, of qemu-utils' version)",
-        chores: &["test --all --run-ignored only -E test(boots_from_its_disk)"],
+        tries: "machines on QEMU: fifty moves under load, Secure Boot and a TPM through a failover, a boot from CD, from QEMU 7.2 to the installed one under KVM",
+        chores: &["test --all --run-ignored all -E binary_id(tests::field)&test(/^qemu::/)"],
         figures: " run: ",
     },
     Suite {

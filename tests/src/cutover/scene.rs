@@ -1,6 +1,7 @@
 //! A row on a cluster: who is who, where the migration is held, what is done, what came of it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -120,7 +121,7 @@ impl Stage {
         match guest {
             Guest::SelfChecking => drop(cluster.create(&Machine::small(VM)).await?),
             Guest::Counting => {
-                counter::start(&cluster, VM).await?;
+                counter::start(&cluster, VM, "n1").await?;
                 // It boots again when it has counted to 20.
                 counts_beyond(&cluster, VM, 25).await?;
             }
@@ -153,6 +154,7 @@ impl Stage {
             doubt_since: Instant::now(),
         };
         scene.begin(row).await?;
+        let logs = scene.logs();
         scene.doubt_since = Instant::now();
         for deed in row.deeds {
             scene
@@ -163,6 +165,10 @@ impl Stage {
         scene.disarm()?;
         let doubt = scene.decided().await?;
         let outcome = scene.outcome(row.outcomes).await?;
+        for log in logs {
+            let log = std::io::read_to_string(log)?;
+            ensure!(!log.contains("let its guest run by itself"), "{log}");
+        }
         ensure!(
             doubt <= row.doubt.at_most(),
             "{outcome:?}, but decided only after {doubt:.1?}: later than {:?} allows",
@@ -184,18 +190,6 @@ impl Stage {
                 self.cluster.local.start_node(at)?;
             }
         }
-        let count = self.cluster.local.nodes.len();
-        self.cluster
-            .wait("every node up", async || {
-                let nodes = self.cluster.nodes().await?;
-                let up = nodes
-                    .iter()
-                    .filter(|node| node.state() == NodeState::Up)
-                    .count();
-                let led = nodes.iter().any(|node| node.leader);
-                Ok((up == count && led).then_some(()))
-            })
-            .await?;
         // A node that has just come back answers from what it has applied so far.
         self.cluster
             .wait("every node knowing where the machine runs", async || {
@@ -209,6 +203,17 @@ impl Stage {
                 }
                 let agreed = seen.len() == 1 && seen.iter().all(|(_, _, runs)| *runs);
                 Ok(agreed.then_some(()))
+            })
+            .await?;
+        self.cluster
+            .wait("every node up", async || {
+                let nodes = self.cluster.nodes().await?;
+                let up = nodes
+                    .iter()
+                    .filter(|node| node.state() == NodeState::Up)
+                    .count();
+                let led = nodes.iter().any(|node| node.leader);
+                Ok((up == self.cluster.local.nodes.len() && led).then_some(()))
             })
             .await
     }
@@ -373,6 +378,7 @@ impl Scene<'_> {
             | Deed::KillDaemon(_)
             | Deed::StartDaemon(_)
             | Deed::KillMonitor(_)
+            | Deed::KillChild(..)
             | Deed::StopDaemon(_)
             | Deed::Cut(..)
             | Deed::CutOneWay(..)
@@ -407,6 +413,7 @@ impl Scene<'_> {
                 self.cluster.local.start_node(at)?;
             }
             Deed::KillMonitor(party) => self.kill_monitors(party).await?,
+            Deed::KillChild(party, program) => self.kill_child(party, program).await?,
             Deed::StopDaemon(party) => {
                 let pid = self.cluster.local.nodes[self.index(party)?].pid;
                 let pid = nix::unistd::Pid::from_raw(pid);
@@ -566,6 +573,36 @@ impl Scene<'_> {
             })
             .await?;
         looked.map_err(anyhow::Error::msg)
+    }
+
+    /// Waits until its monitor has heard of it too.
+    async fn kill_child(&self, party: Party, program: &str) -> anyhow::Result<()> {
+        let children = counter::children(self.cluster, self.name(party), program)?;
+        let child = *children.first().context("it has no such child")?;
+        let before = self.monitors_of(party).await?;
+        nix::sys::signal::kill(child, nix::sys::signal::Signal::SIGKILL)?;
+        let heard = async || {
+            let now = self.monitors_of(party).await?;
+            // What a quiet source has sent is none the worse for it.
+            let unaware = |it: &wire::MonitorStatus| {
+                before.iter().any(|was| was.nonce == it.nonce)
+                    && !matches!(it.phase(), wire::Phase::Failed | wire::Phase::Quiet)
+            };
+            Ok((!now.iter().any(unaware)).then_some(()))
+        };
+        self.cluster.wait("its monitor to hear of it", heard).await
+    }
+
+    /// The logs of the monitors that there are now; they can be read when those have gone.
+    fn logs(&self) -> Vec<File> {
+        let all = self
+            .cluster
+            .local
+            .nodes
+            .iter()
+            .flat_map(|node| monitors(&node.folder));
+        all.filter_map(|folder| File::open(folder.join("log")).ok())
+            .collect()
     }
 
     async fn kill_monitors(&self, party: Party) -> anyhow::Result<()> {

@@ -1,70 +1,69 @@
-//! Machines that boot from their disks, on QEMU.
+//! Machines that boot from their disks, on a real QEMU: what only a guest with a firmware and its own drivers can show.
 
-use anyhow::{Context, ensure};
+mod daily;
+mod firmware;
+mod hosts;
+mod troubles;
+
+use anyhow::ensure;
 use proto::admin::VmState;
 use tests::cluster::{Setup, TestCluster};
-use tests::counter::{self, counts_beyond};
+use tests::pc::{Status, WORKER_DISK};
 
-#[ignore = "takes QEMU, which has to be of qemu-utils' version: .ci/long qemu"]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_that_boots_from_its_disk_moves_and_fails_over_and_its_disk_never_goes_back()
--> anyhow::Result<()> {
-    if !counter::has_qemu() {
-        proto::skip!(
-            "a_machine_that_boots_from_its_disk",
-            "no QEMU: apt-get install qemu-system-x86"
-        );
-        return Ok(());
-    }
-    let cluster = TestCluster::start(Setup::default()).await?;
-    counter::start(&cluster, "pc").await?;
-    let host = cluster.vm("pc").await?.node;
-    // It has rebooted by then.
-    let first = counts_beyond(&cluster, "pc", 25).await?;
-    ensure!(first.boots > 1, "{first:?}");
+const VM: &str = "pc";
+
+/// A cluster with the worker's image. Its leases are the usual ones: an emulated processor takes a whole core.
+async fn cluster(setup: Setup) -> anyhow::Result<TestCluster> {
+    let cluster = TestCluster::start(Setup {
+        fast: false,
+        ..setup
+    })
+    .await?;
+    cluster.import_worker().await?;
+    Ok(cluster)
+}
+
+/// Makes the worker's machine on n1, and waits until it works.
+async fn boot(cluster: &TestCluster, options: &str) -> anyhow::Result<Status> {
     cluster
-        .wait("word of the reboot", async || {
-            let events = cluster.events().await?;
-            let mut reboots = events.iter().filter(|event| event.kind == "vm.rebooted");
-            Ok(reboots.next().map(|_| ()))
+        .does(&format!(
+            "vm create {VM} --no-start --disk {WORKER_DISK},bus=virtio {options}"
+        ))
+        .await?;
+    cluster.does("vm start pc --on n1").await?;
+    works_on(cluster, 1).await
+}
+
+/// Waits until the worker has checked its memory and written its disk once more, in that life of its.
+async fn works_on(cluster: &TestCluster, boots: u64) -> anyhow::Result<Status> {
+    let was = cluster.wait_worker(VM, |now| now.boots >= boots).await?;
+    let now = cluster
+        .wait_worker(VM, |now| {
+            now.flushed > was.flushed && now.rounds > was.rounds
         })
         .await?;
+    ensure!(now.boots == boots, "not its boot {boots}: {now:?}");
+    Ok(now)
+}
 
-    let mut others = ["n1", "n2", "n3"].into_iter().filter(|node| *node != host);
-    let other = others.next_back().context("another node")?;
-    // There and back, as it runs: it does not boot anew.
-    let mut later = first;
-    for to in [other, &host, other, &host] {
-        let migrate = ["vm", "migrate", "pc", "--to", to];
-        cluster.ctl(&migrate).await?.ended(0)?;
-        later = counts_beyond(&cluster, "pc", later.number).await?;
-    }
-    ensure!(later.boots == first.boots, "{first:?}, and then {later:?}");
-    let snapshot = ["vm", "snapshot", "create", "pc", "before"];
-    cluster.ctl(&snapshot).await?.ended(0)?;
-    let later = counts_beyond(&cluster, "pc", later.number).await?;
-
-    // Its QEMU lives on where it was, and may do nothing.
-    cluster.isolate(&host, false);
+/// Waits until a command of the guest's succeeds.
+async fn guest_finds(cluster: &TestCluster, command: &str) -> anyhow::Result<String> {
     cluster
-        .wait("the machine to be started elsewhere", async || {
-            let vm = cluster.seen_by("pc", other).await?;
-            Ok((vm.node != host && vm.state() == VmState::Running).then_some(()))
-        })
-        .await?;
-    // What it counted before it was stopped may be beyond what was seen.
-    let after = cluster
-        .wait("it has booted again", async || {
-            let now = counter::counted(&cluster, "pc").await?;
-            Ok((now.boots > later.boots).then_some(now))
-        })
-        .await?;
-    ensure!(after.number > later.number, "{later:?}, then {after:?}");
-    cluster.relay.heal_all();
-    counts_beyond(&cluster, "pc", after.number).await?;
+        .wait(command, async || cluster.shell(VM, command).await.map(Some))
+        .await
+}
 
-    // A guest that knows no power button is not waited for.
-    let stop = ["vm", "stop", "pc", "--force"];
-    cluster.ctl(&stop).await?.ended(0)?;
+/// Its host loses its power, and it is started on another.
+async fn fail_over(cluster: &mut TestCluster) -> anyhow::Result<()> {
+    let (before, host) = (cluster.worker(VM).await?, cluster.vm(VM).await?.node);
+    let at = cluster.local.index_of(&host)?;
+    cluster.local.kill_node(at);
+    let elsewhere = async || {
+        let vm = cluster.vm(VM).await?;
+        Ok((vm.node != host && vm.state() == VmState::Running).then_some(()))
+    };
+    cluster.wait("the failover", elsewhere).await?;
+    let after = works_on(cluster, before.boots + 1).await?;
+    ensure!(after.found >= before.flushed, "{before:?}, then {after:?}");
     Ok(())
 }

@@ -11,7 +11,11 @@ async fn told(cluster: &TestCluster, kind: &str) -> anyhow::Result<usize> {
     Ok(events.iter().filter(|event| event.kind == kind).count())
 }
 
-async fn wait_told(cluster: &TestCluster, kind: &str, times: usize) -> anyhow::Result<()> {
+pub(super) async fn wait_told(
+    cluster: &TestCluster,
+    kind: &str,
+    times: usize,
+) -> anyhow::Result<()> {
     cluster
         .wait(kind, async || {
             Ok((told(cluster, kind).await? >= times).then_some(()))

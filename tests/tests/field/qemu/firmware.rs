@@ -1,0 +1,96 @@
+//! What a machine remembers beside its disks, and what else it boots from.
+
+use anyhow::{Context, ensure};
+use tests::cluster::TestCluster;
+use tests::pc::{WORKER_DISK, worker_iso, worker_or_skip};
+
+use super::{VM, boot, cluster, fail_over, works_on};
+
+/// Sees what the variable holds and where the counter stands, and has both go on.
+async fn goes_on_from(cluster: &TestCluster, vm: &str, count: u64) -> anyhow::Result<()> {
+    let next = count + 1;
+    let said = cluster
+        .shell(
+            vm,
+            &format!("worker efi get; worker tpm; worker efi set at-{next}; sync"),
+        )
+        .await?;
+    ensure!(
+        said == format!("at-{count}\n{next}"),
+        "after {count}: {said}"
+    );
+    Ok(())
+}
+
+#[ignore = "boots five times under Secure Boot: .ci/long qemu"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn under_secure_boot_variables_and_the_tpm_go_wherever_the_machine_goes() -> anyhow::Result<()>
+{
+    if !tests::all_or_skip("secure_boot") || !worker_or_skip("secure_boot") {
+        return Ok(());
+    }
+    let mut cluster = cluster(crate::setup()).await?;
+    boot(&cluster, "--os windows-11 --cpu 1 --memory 512").await?;
+    ensure!(cluster.shell(VM, "worker secure-boot").await? == "1");
+    let first: u64 = cluster.shell(VM, "worker tpm").await?.parse()?;
+    cluster
+        .shell(VM, &format!("worker efi set at-{first}"))
+        .await?;
+    cluster.does("vm migrate pc --to n2").await?;
+    goes_on_from(&cluster, VM, first).await?;
+    works_on(&cluster, 1).await?;
+    fail_over(&mut cluster).await?;
+    goes_on_from(&cluster, VM, first + 1).await?;
+
+    cluster.does("vm reset pc").await?;
+    works_on(&cluster, 3).await?;
+    goes_on_from(&cluster, VM, first + 2).await?;
+    cluster.does("vm clone pc twin").await?;
+    goes_on_from(&cluster, "twin", first + 3).await?;
+    let folder = tempfile::tempdir()?;
+    cluster
+        .does(&format!("vm backup pc --to {}", folder.path().display()))
+        .await?;
+    let mut files = std::fs::read_dir(folder.path())?
+        .flatten()
+        .map(|entry| entry.path());
+    let manifest = files
+        .find(|file| file.extension().is_some_and(|end| end == "json"))
+        .context("a manifest")?;
+    cluster
+        .does(&format!("vm restore {} --name back", manifest.display()))
+        .await?;
+    goes_on_from(&cluster, "back", first + 3).await
+}
+
+#[ignore = "boots four times: .ci/long qemu"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn it_boots_from_a_cd_from_every_bus_and_by_a_firmware_of_the_image_store()
+-> anyhow::Result<()> {
+    let cluster = cluster(crate::setup()).await?;
+    cluster
+        .does(&format!(
+            "image import {} --name cd",
+            worker_iso()?.display()
+        ))
+        .await?;
+    cluster
+        .does("image import /usr/share/ovmf/OVMF.fd --name own --kind firmware")
+        .await?;
+    for options in [
+        "--os other --cdrom cd --disk vol-a:8MiB".to_owned(),
+        "--firmware uefi --cdrom cd --disk vol-a:8MiB".to_owned(),
+        format!("--os other --disk {WORKER_DISK},bus=sata --cpu-model Nehalem-v1"),
+        format!("--firmware uefi --firmware-image own --disk {WORKER_DISK},bus=scsi"),
+    ] {
+        cluster
+            .does(&format!("vm create pc --memory 256 {options}"))
+            .await?;
+        cluster.shell(VM, "touch /here").await.context(options)?;
+        cluster.does("vm migrate pc").await?;
+        cluster.shell(VM, "ls /here").await?;
+        cluster.does("vm shutdown pc").await?;
+        cluster.does("vm delete pc --yes").await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,127 @@
+//! What hosts have of QEMU, and what QEMU has of its host.
+
+use anyhow::ensure;
+use nix::sys::signal::{Signal, kill};
+use tests::cluster::{Setup, TestCluster};
+use tests::counter::{self, children, counted, counts_beyond};
+
+use super::VM;
+
+/// Starts a node's daemon anew with that QEMU, and waits until the cluster knows it by these words.
+async fn give(
+    cluster: &mut TestCluster,
+    node: &str,
+    (program, accel): (&str, &str),
+    known: &str,
+) -> anyhow::Result<()> {
+    let settings = [("BATON_QEMU", program), ("BATON_QEMU_ACCEL", accel)];
+    cluster
+        .local
+        .plan
+        .environment
+        .extend(settings.map(|(name, value)| (name.into(), value.into())));
+    let at = cluster.local.index_of(node)?;
+    cluster.local.kill_clusterd(at);
+    cluster.local.start_node(at)?;
+    let is_known = async || {
+        let mut nodes = cluster.nodes().await?.into_iter();
+        let says = |qemu: &str| qemu.ends_with(known) && qemu.is_empty() == known.is_empty();
+        Ok(nodes.find(|it| it.name == node && says(&it.qemu)).map(drop))
+    };
+    cluster.wait("word of its QEMU", is_known).await
+}
+
+async fn counts_on(cluster: &TestCluster, boots: u32) -> anyhow::Result<()> {
+    let booted = async || Ok(Some(counted(cluster, VM).await?).filter(|now| now.boots >= boots));
+    let was = cluster.wait(&format!("its boot {boots}"), booted).await?;
+    let now = counts_beyond(cluster, VM, was.number + 5).await?;
+    ensure!(now.boots == boots, "not its boot {boots}: {now:?}");
+    Ok(())
+}
+
+fn patient() -> Setup {
+    Setup {
+        fast: false,
+        ..crate::setup()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn qemu_is_confined_its_death_is_a_crash_and_a_node_without_it_says_so() -> anyhow::Result<()>
+{
+    if !tests::all_or_skip("qemu_is_confined") {
+        return Ok(());
+    }
+    let mut cluster = TestCluster::start(patient()).await?;
+    counter::start(&cluster, VM, "n1").await?;
+    // It reboots once by itself.
+    counts_on(&cluster, 2).await?;
+    cluster.does("vm reset pc").await?;
+    counts_on(&cluster, 3).await?;
+    let checked = cluster.ctl(&["node", "check", "n1"]).await?.out;
+    for (program, boots) in [("qemu", 4), ("swtpm", 5)] {
+        ensure!(checked.contains(program), "{checked}");
+        let pid = children(&cluster, &cluster.wait_running(VM).await?.node, program)?[0];
+        let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}"));
+        let status = read("status")?;
+        for line in ["Seccomp:\t2", "CapEff:\t0000000000000000", "NoNewPrivs:\t1"] {
+            ensure!(status.contains(line), "{program} has no {line}: {status}");
+        }
+        ensure!(
+            !status.contains("Uid:\t0") && read("root/etc/passwd").is_err(),
+            "{status}"
+        );
+        for kind in ["net", "pid", "mnt"] {
+            let of = |pid: String| std::fs::read_link(format!("/proc/{pid}/ns/{kind}"));
+            ensure!(
+                of(pid.to_string())? != of("self".into())?,
+                "{program} has our {kind}"
+            );
+        }
+        kill(pid, Signal::SIGKILL)?;
+        counts_on(&cluster, boots).await?;
+    }
+    let other = tests::lab::next_node(&cluster, VM, 1).await?;
+    give(&mut cluster, &other, ("/nowhere/qemu", "auto"), "").await?;
+    cluster
+        .refuses(
+            &format!("vm migrate pc --to {other}"),
+            "has no QEMU: apt-get install",
+        )
+        .await?;
+    cluster
+        .refuses("vm set pc --firmware-image lost", "is neither an image")
+        .await?;
+    cluster
+        .refuses("image import /bin/sh --name cd --kind iso", "ISO")
+        .await
+}
+
+#[ignore = "unpacks a second QEMU: .ci/long qemu"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn under_kvm_a_machine_moves_from_an_old_qemu_to_a_new_one_and_not_back() -> anyhow::Result<()>
+{
+    if !tests::kvm_or_skip("from_an_old_qemu") {
+        return Ok(());
+    }
+    let old = tests::pc::old_qemu()?.display().to_string();
+    let mut cluster = TestCluster::start(patient()).await?;
+    give(&mut cluster, "n1", (&old, "kvm"), "7.2 (kvm)").await?;
+    give(&mut cluster, "n2", ("qemu-system-x86_64", "kvm"), "(kvm)").await?;
+    counter::start(&cluster, VM, "n1").await?;
+    ensure!(cluster.does("vm show pc").await?.contains("pc-q35-7.2"));
+    counts_on(&cluster, 2).await?;
+    cluster.does("vm migrate pc --to n2").await?;
+    counts_on(&cluster, 2).await?;
+    cluster
+        .refuses("vm migrate pc --to n1", "the one there is older")
+        .await?;
+
+    give(&mut cluster, "n1", (&old, "tcg"), "7.2 (tcg)").await?;
+    cluster.does("vm stop pc --force").await?;
+    cluster.does("vm start pc --on n1").await?;
+    counts_on(&cluster, 3).await?;
+    cluster
+        .refuses("vm migrate pc --to n3", "would lose memory")
+        .await
+}

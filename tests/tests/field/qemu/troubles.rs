@@ -1,0 +1,152 @@
+//! One guest that works, and talks, through all that a cluster does to it.
+
+use anyhow::{Context, ensure};
+use proto::admin::MigrationState;
+use proto::testing::by_tier;
+use tests::cluster::{Setup, TestCluster};
+use tests::counter::children;
+use tests::lab;
+use tests::pc::{ADDRESS, worker_or_skip};
+
+use super::{VM, boot, cluster, guest_finds, works_on};
+use crate::ways::wait_told;
+
+const PING: &str = "ping -c 1 -W 1 10.77.0.1";
+
+#[test]
+fn a_guest_under_load_lives_through_moves_a_drain_an_abort_a_freeze_and_storage_that_goes_away()
+-> anyhow::Result<()> {
+    if !tests::all_or_skip("qemu_under_load") || !worker_or_skip("qemu_under_load") {
+        return Ok(());
+    }
+    // Before any other thread is started: threads and processes inherit their starter's network.
+    lab::enter()?;
+    tokio::runtime::Runtime::new()?.block_on(scenario())
+}
+
+async fn scenario() -> anyhow::Result<()> {
+    let cluster = cluster(Setup::default()).await?;
+    cluster
+        .does("network add prod --bridge lan-n1 --on n2=lan-n2 --on n3=lan-n3")
+        .await?;
+    boot(
+        &cluster,
+        "--firmware bios --memory 256 --nic prod --nic prod,model=e1000e",
+    )
+    .await?;
+    let load = "worker pause 10; ip addr add 10.77.0.2/24 dev eth0; ping -i 0.05 10.77.0.1 >/dev/null 2>&1 &";
+    cluster.shell(VM, load).await?;
+    for round in 0..by_tier(1, 50) {
+        let to = lab::next_node(&cluster, VM, round).await?;
+        cluster.does(&format!("vm migrate pc --to {to}")).await?;
+        works_on(&cluster, 1).await?;
+        guest_finds(&cluster, PING).await?;
+    }
+    let host = cluster.vm(VM).await?.node;
+    cluster.does(&format!("drain {host}")).await?;
+    is_silent_in_doubt_and_goes_on_after_the_abort(&cluster, &host).await?;
+    let told = async || {
+        Ok(cluster
+            .does("vm show pc")
+            .await?
+            .contains(ADDRESS)
+            .then_some(()))
+    };
+    cluster
+        .wait("its agent's word of its address", told)
+        .await?;
+    freezes_and_has_its_clock_set(&cluster).await?;
+
+    let host = cluster.vm(VM).await?.node;
+    cluster.cut(&host, "nfs");
+    wait_told(&cluster, "volume.redirected", 1).await?;
+    works_on(&cluster, 1).await?;
+    cluster.relay.heal_all();
+
+    let (folder, host) = (tempfile::tempdir()?, cluster.wait_running(VM).await?.node);
+    cluster
+        .does(&format!(
+            "volume add local dir:{} --nodes {host}",
+            folder.path().display()
+        ))
+        .await?;
+    cluster.does("vm move-storage pc --to-volume local").await?;
+    works_on(&cluster, 1).await?;
+    guest_finds(&cluster, PING).await.map(drop)
+}
+
+/// How many frames have come out of taps, and when the storage server last wrote the disk.
+fn effects(cluster: &TestCluster) -> anyhow::Result<(u64, std::time::SystemTime)> {
+    let (taps, counts) = (
+        lab::taps()?,
+        std::fs::read_to_string("/proc/thread-self/net/dev")?,
+    );
+    let frames = counts.lines().filter_map(|line| {
+        let (name, numbers) = line.trim().split_once(':')?;
+        taps.iter().find(|(tap, _)| tap == name)?;
+        numbers.split_whitespace().nth(1)?.parse::<u64>().ok()
+    });
+    let written = crate::files(cluster)?
+        .into_iter()
+        .filter_map(|file| file.metadata().ok()?.modified().ok());
+    Ok((frames.sum(), written.max().context("a disk")?))
+}
+
+/// For so long that the guest would have sent, and written, dozens of times, and its clock is behind.
+async fn has_no_effect(cluster: &TestCluster) -> anyhow::Result<()> {
+    let before = effects(cluster)?;
+    tokio::time::sleep(std::time::Duration::from_millis(1_500)).await;
+    let after = effects(cluster)?;
+    ensure!(
+        before.0 > 0 && after == before,
+        "{before:?}, then {after:?}"
+    );
+    Ok(())
+}
+
+async fn is_silent_in_doubt_and_goes_on_after_the_abort(
+    cluster: &TestCluster,
+    drained: &str,
+) -> anyhow::Result<()> {
+    guest_finds(cluster, PING).await?;
+    let before = cluster.vm(VM).await?;
+    let mut nodes = cluster.local.nodes.iter();
+    let to = nodes
+        .find(|it| it.name != drained && it.name != before.node)
+        .context("a third node")?;
+    cluster.arm(&to.name, "agent.before_cutover=hold")?;
+    let id = cluster.begin_migration(VM, &to.name).await?;
+    let held = async || {
+        Ok(std::fs::read_to_string(to.folder.join("clusterd.log"))?
+            .contains("failpoint holds")
+            .then_some(()))
+    };
+    cluster.wait("the doubt", held).await?;
+    has_no_effect(cluster).await?;
+    cluster.does(&format!("migration cancel {id}")).await?;
+    cluster.arm(&to.name, "")?;
+    ensure!(cluster.wait_migration(&id).await?.state() == MigrationState::Aborted);
+    works_on(cluster, 1).await?;
+    let after = cluster.vm(VM).await?;
+    ensure!(
+        after.node == before.node && after.token > before.token,
+        "{after:?}"
+    );
+    Ok(())
+}
+
+async fn freezes_and_has_its_clock_set(cluster: &TestCluster) -> anyhow::Result<()> {
+    cluster.shell(VM, "date -s 2001-01-01").await?;
+    let host = cluster.vm(VM).await?.node;
+    // Nobody has a majority, so nobody else is given the machine.
+    for node in ["n1", "n2"] {
+        cluster.isolate(node, false);
+    }
+    cluster.wait_frozen(VM, &host).await?;
+    let qemu = children(cluster, &host, "qemu")?[0];
+    ensure!(std::fs::read_to_string(format!("/proc/{qemu}/status"))?.contains("T (stopped)"));
+    has_no_effect(cluster).await?;
+    cluster.relay.heal_all();
+    guest_finds(cluster, "[ $(date +%Y) != 2001 ]").await?;
+    works_on(cluster, 1).await.map(drop)
+}
