@@ -180,6 +180,11 @@ pub struct Guest {
 impl Guest {
     /// Writes to `hot_pages` pages at random: bursts of 32 writes, `pause` between them.
     pub fn start(machine: &Arc<Fake>, hot_pages: u64, pause: Duration) -> Guest {
+        Guest::within(WORDS, machine, hot_pages, pause)
+    }
+
+    /// The same, to so many `words` of each page: the rest stays as it is, however long a busy host takes.
+    pub fn within(words: u64, machine: &Arc<Fake>, hot_pages: u64, pause: Duration) -> Guest {
         let over = Arc::new(AtomicBool::new(false));
         let writes = Arc::new(AtomicU64::new(0));
         let (ended, count, fake) = (Arc::clone(&over), Arc::clone(&writes), Arc::clone(machine));
@@ -201,10 +206,10 @@ impl Guest {
                         let page =
                             random.random_range(0..hot_pages.min(fake.regions[region].pages));
                         let number = count.fetch_add(1, SeqCst);
-                        if number % 64 == 63 {
+                        if words == WORDS && number % 64 == 63 {
                             fake.guest_zero(region, page);
                         } else {
-                            fake.guest_write(region, page, random.random_range(0..WORDS), number);
+                            fake.guest_write(region, page, random.random_range(0..words), number);
                         }
                     }
                 }

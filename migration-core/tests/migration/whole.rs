@@ -342,7 +342,7 @@ async fn pages_in_which_few_words_change_go_again_as_these_words() {
     let mut bytes_a_page = Vec::new();
     for capabilities in [Capabilities::PACKED, Capabilities::OURS] {
         let (source, sink) = (Fake::filled(36), Fake::new());
-        let _guest = Guest::start(&source, 400, Duration::from_micros(100));
+        let _guest = Guest::within(16, &source, 400, Duration::from_micros(100));
         let mut attempt = in_process(2);
         attempt.send_options.cap = Cap::new(8 << 20);
         attempt.send_options.capabilities = capabilities;
