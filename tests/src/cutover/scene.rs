@@ -167,7 +167,7 @@ impl Stage {
         let outcome = scene.outcome(row.outcomes).await?;
         for log in logs {
             let log = std::io::read_to_string(log)?;
-            ensure!(!log.contains("let its guest run by itself"), "{log}");
+            ensure!(!has_run_by_itself(&log), "{log}");
         }
         ensure!(
             doubt <= row.doubt.at_most(),
@@ -711,6 +711,15 @@ impl Scene<'_> {
             })
             .await
     }
+}
+
+/// Whether a monitor's QEMU has let its guest go. It does when it is told to give up before *quiet*, and must at no other time.
+fn has_run_by_itself(log: &str) -> bool {
+    log.match_indices("let its guest run by itself")
+        .any(|(at, _)| {
+            let last = log[..at].rsplit(" event=").next().unwrap_or_default();
+            !last.starts_with("to stop for a cutover") && !last.starts_with("to give a cutover up")
+        })
 }
 
 /// Whether a monitor's guest takes steps.
