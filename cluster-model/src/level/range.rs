@@ -75,7 +75,7 @@ pub const DAILY_VERBS: u32 = 2;
 /// What this build can work at.
 pub const LEVELS: Levels = Levels {
     oldest: FIRST,
-    newest: 2,
+    newest: 3,
 };
 
 /// What is assumed of a node that has not said it.

@@ -11,9 +11,10 @@ use crate::testing::World;
 use crate::trust::every_command;
 
 /// What each level wrote, from the first on.
-const GOLDEN: [&str; 2] = [
+const GOLDEN: [&str; 3] = [
     include_str!("../../tests/levels/1.json"),
     include_str!("../../tests/levels/2.json"),
+    include_str!("../../tests/levels/3.json"),
 ];
 
 /// What a level wrote: every command, and a state made of some.
