@@ -10,6 +10,7 @@ pub mod counter;
 pub mod ctl;
 pub mod cutover;
 pub mod figures;
+pub mod knfsd;
 pub mod lab;
 pub mod linux;
 pub mod loopback;

@@ -45,6 +45,8 @@ enum Guest {
     /// No guest, but made like one: Debian 12's own QEMU, unpacked beside the installed one.
     #[value(name = "qemu-7.2")]
     OldQemu,
+    /// Debian's kernel NFS server, as a kernel and an initramfs for QEMU.
+    Knfsd,
 }
 
 /// The recipe's folder.
@@ -73,6 +75,7 @@ pub fn run(args: &GuestArgs) -> anyhow::Result<()> {
         Guest::Pc => pc::WORKER.folder(&cache),
         Guest::Cloud => pc::CLOUD.folder(&cache),
         Guest::OldQemu => pc::OLD_QEMU.folder(&cache),
+        Guest::Knfsd => pc::KNFSD.folder(&cache),
     }?;
     for file in std::fs::read_dir(folder)? {
         println!("{}", file?.path().display());

@@ -36,6 +36,13 @@ pub const CLOUD: Recipe = Recipe {
     ingredients: &["common.sh"],
 };
 
+/// Debian's kernel NFS server.
+pub const KNFSD: Recipe = Recipe {
+    name: "knfsd",
+    script: "knfsd.sh",
+    ingredients: &["common.sh", "knfsd-init"],
+};
+
 /// QEMU 7.2.
 pub const OLD_QEMU: Recipe = Recipe {
     name: "qemu-7.2",
