@@ -22,9 +22,10 @@ pub fn secret(question: &str, instead: &str) -> Result<String, CliError> {
             "there is nobody to ask for it here; try: {instead}"
         )));
     }
+    // Before the prompt: a quick answer would otherwise be echoed and then discarded.
+    let quiet = Quiet::enter()?;
     eprint!("{question}: ");
     std::io::stderr().flush()?;
-    let quiet = Quiet::enter()?;
     let line = line(stdin.lock().bytes());
     drop(quiet);
     eprintln!();
