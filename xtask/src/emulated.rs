@@ -21,7 +21,8 @@ use crate::{build, guest, retries};
 /// Flags of `cargo xtask emulated`.
 #[derive(Args)]
 pub struct EmulatedArgs {
-    /// Which trials: `left`, which the last `cargo xtask test --kvm-elsewhere` could not run (also without a name); `machine`
+    /// Which trials: `left`, which the last `cargo xtask test --kvm-elsewhere` could not run (the default); `sample`, a short
+    /// run if that left any; `kvm`, all suites that need KVM; `machine`
     /// (minutes), `lifecycle`, `isolation`, `field`, `attack`.
     part: Option<String>,
 }
@@ -57,6 +58,12 @@ const LEFT: &str = "left";
 fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
     Ok(match name {
         LEFT => left()?,
+        "sample" if left()?.is_empty() => Vec::new(),
+        "sample" => vec![
+            all("machine", 1),
+            some("monitor", &["working_guest_moves"], 2),
+        ],
+        "kvm" => COSTS.map(|(suite, cost)| all(suite, cost)).into(),
         // The quickest look at whether a monitor runs on that kernel.
         "machine" => vec![
             all("machine", 2),
@@ -114,7 +121,7 @@ fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
             ),
         ],
         other => bail!(
-            "there is no part {other:?}; there are left, machine, lifecycle, isolation, field, attack"
+            "there is no part {other:?}; there are left, sample, kvm, machine, lifecycle, isolation, field, attack"
         ),
     })
 }

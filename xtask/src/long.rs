@@ -146,6 +146,12 @@ const SUITES: &[Suite] = &[
         figures: " tests passed",
     },
     Suite {
+        name: "emulated-kvm",
+        tries: "the suites that need KVM, in emulated hosts",
+        chores: &["emulated kvm"],
+        figures: " tests passed",
+    },
+    Suite {
         name: "emulated-lifecycle",
         tries: "clusters whose machines move, and whose daemons and nodes die, in emulated machines",
         chores: &["emulated lifecycle"],

@@ -23,11 +23,10 @@ const SLOWEST_SHOWN: usize = 12;
 /// Flags of `cargo xtask test`.
 #[derive(Args)]
 pub struct TestArgs {
-    /// Also run what needs root and installed packages; then a SKIPPED is a failure.
+    /// Also run what needs root and installed packages; then only tests that need a missing /dev/kvm may be skipped.
     #[arg(long)]
     all: bool,
-    /// Where there is no /dev/kvm: the tests that need it are written down for `cargo xtask emulated left`, which has to follow,
-    /// and are no failure here.
+    /// Record the tests that were skipped for lack of /dev/kvm, for `cargo xtask emulated sample` or `left`.
     #[arg(long)]
     kvm_elsewhere: bool,
     /// Given to the test runner, for example a filter.
@@ -87,12 +86,9 @@ pub fn run(args: &TestArgs) -> anyhow::Result<()> {
 fn run_with(args: &TestArgs, variables: &[(&str, &Path)]) -> anyhow::Result<()> {
     let kvm = build::kvm();
     if let Err(why) = &kvm {
-        let then = if args.kvm_elsewhere {
-            "is left to emulated machines"
-        } else {
-            "fails this run"
-        };
-        println!("{why}\nGuests run in user mode now; what needs KVM itself {then}.");
+        println!(
+            "{why}\nTest guests run in user mode and QEMU guests under TCG. Tests that need KVM are skipped."
+        );
     }
     layers::run()?;
     edges::run()?;
@@ -184,11 +180,10 @@ fn run_with(args: &TestArgs, variables: &[(&str, &Path)]) -> anyhow::Result<()> 
         bail!("tests failed");
     }
     if args.kvm_elsewhere {
-        let left = told.take_those_for_kvm();
-        println!("{} tests need KVM and did not run here", left.len());
-        emulated::leave(&left)?;
-    } else if !told.skipped.is_empty() {
-        kvm?;
+        emulated::leave(&told.for_kvm)?;
+    }
+    if kvm.is_err() {
+        told.excuse_kvm();
     }
     told.judge(args.all, &retried)
 }
@@ -233,22 +228,41 @@ impl Told {
         for (suite, test) in &self.flaky {
             println!("  FLAKY {suite} {test}");
         }
-        if !self.skipped.is_empty() {
-            println!("{} skipped:", self.skipped.len());
-            for line in &self.skipped {
-                println!("  {line}");
-            }
-        }
+        print!("{}", self.skip_report());
     }
 
-    /// Forgets those that were skipped for want of KVM, and says which they are. One whose name is not known stays.
-    fn take_those_for_kvm(&mut self) -> BTreeSet<(String, String)> {
-        let taken = std::mem::take(&mut self.for_kvm);
-        let for_kvm = self.skipped.iter().filter(|why| why.contains(KVM)).count();
-        if for_kvm == taken.len() {
-            self.skipped.retain(|why| !why.contains(KVM));
+    /// Lists the skipped tests and how to run them.
+    fn skip_report(&self) -> String {
+        let (kvm, others): (Vec<&str>, Vec<&str>) = self
+            .skipped
+            .iter()
+            .map(String::as_str)
+            .partition(|why| why.contains(KVM));
+        let mut report = String::new();
+        for (lines, remedy) in [
+            (
+                kvm,
+                "use a host with /dev/kvm, or as root on Debian: cargo xtask emulated kvm",
+            ),
+            (
+                others,
+                "as root on Debian: .ci/packages && cargo xtask test --all",
+            ),
+        ] {
+            if !lines.is_empty() {
+                report += &format!(
+                    "{} skipped:\n  {}\nTo run these, {remedy}\n",
+                    lines.len(),
+                    lines.join("\n  ")
+                );
+            }
         }
-        taken
+        report
+    }
+
+    /// On a host without KVM, tests that need it do not fail the run.
+    fn excuse_kvm(&mut self) {
+        self.skipped.retain(|why| !why.contains(KVM));
     }
 
     /// Fails where nothing may be skipped and something was, and where a test passed at another try that has none.
@@ -290,24 +304,24 @@ mod tests {
     }
 
     #[test]
-    fn only_tests_that_need_kvm_and_are_known_may_run_elsewhere() {
+    fn tests_that_need_kvm_are_listed_with_a_remedy_and_do_not_fail_the_run() {
         let one = [
             "        PASS [   0.010s] (7/9) vmm::guest it_checks",
             "SKIPPED it checks: /dev/kvm cannot be opened (x)",
         ];
         let mut known = told(&one);
-        let left = known.take_those_for_kvm();
+        let report = known.skip_report();
+        assert!(report.contains("it checks") && report.contains("xtask emulated kvm"));
+        known.excuse_kvm();
+        let left = known.for_kvm.clone();
         assert_eq!(
             Vec::from_iter(left),
             [("vmm::guest".into(), "it_checks".into())]
         );
         assert!(known.judge(true, &BTreeMap::new()).is_ok());
         let mut both = told(&[one[0], one[1], "SKIPPED b: no root"]);
-        both.take_those_for_kvm();
+        both.excuse_kvm();
         assert!(both.judge(true, &BTreeMap::new()).is_err());
-        let mut nameless = told(&one[1..]);
-        assert!(nameless.take_those_for_kvm().is_empty());
-        assert!(nameless.judge(true, &BTreeMap::new()).is_err());
     }
 
     #[test]

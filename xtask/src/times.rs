@@ -3,7 +3,7 @@
 //! ```text
 //!  .ci/run ──► xtask times begin                    what the script's own commands took so far
 //!          ──► xtask step NAME -- command …         target/ci-times/N-NAME.json
-//!          ──► xtask times end                      a table, target/ci-times.json; red over 1.25 × the budget
+//!          ──► xtask times end                      a table, target/ci-times.json; a warning over 1.25 × the budget
 //! ```
 //! Processor seconds are those of the processes that a step waited for, and of theirs, as the kernel adds them up
 //! (proc(5), cutime and cstime). They hardly depend on who else uses the machine; seconds on the wall do. A
@@ -24,7 +24,7 @@ use crate::{build, git, long, slowness};
 
 /// What steps may cost, in the repository.
 const BUDGETS: &str = ".ci/budgets";
-/// Over so much of its budget the total is red, and a step is named.
+/// A step or the total gets a warning above this multiple of its budget.
 const OVER: f64 = 1.25;
 /// The kernel's unit for times of processes, on every machine that we run on (`getconf CLK_TCK`).
 const TICKS_PER_S: f64 = 100.0;
@@ -173,7 +173,9 @@ pub fn run(args: TimesArgs) -> anyhow::Result<ExitCode> {
             if failed {
                 return Ok(ExitCode::FAILURE);
             }
-            run.judge(&budgets)?;
+            if let Some(warning) = run.warning(&budgets) {
+                println!("{warning}");
+            }
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -292,15 +294,10 @@ impl Run {
         )
     }
 
-    /// Fails when it cost too much.
-    fn judge(&self, budgets: &BTreeMap<String, Budget>) -> anyhow::Result<()> {
+    /// Warns about the total. Hosts differ too much for a time budget to fail a run.
+    fn warning(&self, budgets: &BTreeMap<String, Budget>) -> Option<String> {
         let (took, may) = self.totals(budgets);
-        ensure!(
-            took <= OVER * may,
-            "this landing took {took:.0} processor seconds, more than {OVER} × the {may:.0} that {BUDGETS} allows: \
-             take the time out again where the table says, or say in {BUDGETS} why it is worth it"
-        );
-        Ok(())
+        (took > OVER * may).then(|| format!("WARNING: this run took {took:.0} CPU seconds, more than {OVER} × the {may:.0} in {BUDGETS}"))
     }
 }
 
@@ -366,21 +363,25 @@ mod tests {
     }
 
     #[test]
-    fn the_total_is_red_and_a_step_alone_is_only_named() {
+    fn the_total_and_each_step_get_a_warning_above_their_budgets() {
         let budgets = read_budgets("a 100 # why\n\nb 100\nguest 10 once\n").expect("budgets");
         let uneven = run(&[("a", 199.0), ("b", 50.0)]);
-        assert!(uneven.judge(&budgets).is_ok());
+        assert!(uneven.warning(&budgets).is_none());
         let table = uneven.table(&budgets);
         assert!(table.contains("199      100  WARNING"), "{table}");
         assert!(!table.contains("50      100  WARNING"), "{table}");
-        assert!(run(&[("a", 199.0), ("b", 52.0)]).judge(&budgets).is_err());
+        assert!(
+            run(&[("a", 199.0), ("b", 52.0)])
+                .warning(&budgets)
+                .is_some()
+        );
         // Whoever adds a step says what it may cost.
         let more = run(&[("a", 100.0), ("b", 100.0), ("c", 51.0)]);
-        assert!(more.judge(&budgets).is_err());
+        assert!(more.warning(&budgets).is_some());
         assert!(more.table(&budgets).contains("none  WARNING"));
         // A machine's first time does not count.
         let first = run(&[("a", 100.0), ("b", 100.0), ("guest", 1_000.0)]);
-        assert!(first.judge(&budgets).is_ok());
+        assert!(first.warning(&budgets).is_none());
     }
 
     #[test]
