@@ -16,7 +16,6 @@ use crate::child::{Started, prepare};
 use crate::devices::selfcheck::witness::Witness;
 use crate::devices::virtio::net::tap::PluggedTap;
 use crate::handed::Handed;
-use crate::memory::Backing;
 use crate::run_log::{self, RunLog};
 use crate::spec::ValidatedSpec;
 use crate::userfault::UserFaults;
@@ -120,12 +119,10 @@ impl Handles {
             _ => None,
         };
         let accelerator = Accelerator::open()?;
-        // Memory that the guest's own code shares with this process cannot be waited for alone.
         let may_come_late = file
             .incoming
             .as_ref()
-            .is_some_and(|incoming| incoming.post_copy)
-            && accelerator.backing() == Backing::Own;
+            .is_some_and(|incoming| incoming.post_copy);
         let user_faults = may_come_late.then(UserFaults::open).transpose();
         if let Err(error) = &user_faults {
             tracing::debug!(%error, "all of the guest's memory has to come before it runs");

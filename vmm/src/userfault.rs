@@ -101,6 +101,14 @@ impl UserFaults {
         self.request(UFFDIO_UNREGISTER, &mut uffdio_range { start, len })
     }
 
+    /// Wakes the threads that wait in this range, after its pages were filled through another mapping.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub fn wake(&self, start: u64, len: u64) -> io::Result<()> {
+        self.request(UFFDIO_WAKE, &mut uffdio_range { start, len })
+    }
+
     /// Addresses that were touched, within `wait`.
     ///
     /// # Errors
@@ -190,8 +198,7 @@ impl UserFaults {
                 Ok(()) | Err((Some(libc::EAGAIN), _)) => {}
                 Err((Some(libc::EEXIST), _)) => {
                     // Who came to wait for it just before it was there is woken too.
-                    let (start, len) = (start + done, PAGE_BYTES);
-                    self.request(UFFDIO_WAKE, &mut uffdio_range { start, len })?;
+                    self.wake(start + done, PAGE_BYTES)?;
                     done += PAGE_BYTES;
                 }
                 Err((_, error)) => return Err(error),

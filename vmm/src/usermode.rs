@@ -33,6 +33,7 @@ use crate::kvm::hex::{Hex, StateFormatError};
 use decode::{Access, Step};
 use trap::{Extended, Trap};
 pub use trap::{Registration, set_immediate_exit};
+pub(crate) use views::LOWEST;
 use views::Views;
 
 /// The longest instruction of x86-64, bytes.

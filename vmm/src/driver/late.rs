@@ -9,6 +9,7 @@ use vm_memory::{GuestMemoryBackend, GuestMemoryRegion};
 use crate::machine::Machine;
 use crate::memory;
 use crate::userfault::UserFaults;
+use crate::usermode;
 
 /// Where a huge page's worth of memory lacks more pieces than that, all of it is fetched again: to drop one costs a system call and splits the
 /// huge page, to send one more a few microseconds.
@@ -32,6 +33,23 @@ impl Late {
         let regions = self.machine.memory().iter();
         let range = |region: &vm_memory::GuestRegionMmap<_>| (region.as_ptr() as u64, region.len());
         regions.map(range).collect()
+    }
+
+    /// Start and length of a part of a region in the second mapping, through which a user-mode guest accesses its memory
+    /// at guest-physical addresses. Only such a guest's memory is a file. The kernel tracks faults per mapping.
+    fn guest_view(&self, region: usize, first_page: u64, len: u64) -> Option<(u64, u64)> {
+        let region = self.machine.memory().iter().nth(region)?;
+        region.file_offset()?;
+        let start = region.start_addr().0 + first_page * PAGE_SIZE as u64;
+        let (start, end) = (start.max(usermode::LOWEST), start + len);
+        (start < end).then(|| (start, end - start))
+    }
+
+    fn wake_guest(&self, region: usize, first_page: u64, len: u64) -> Result<(), HostError> {
+        if let Some((start, len)) = self.guest_view(region, first_page, len) {
+            self.faults.wake(start, len)?;
+        }
+        Ok(())
     }
 
     fn address(&self, region: usize, page: u64) -> Result<u64, HostError> {
@@ -69,6 +87,9 @@ impl LatePages for Late {
         {
             // Before anything is dropped: the kernel may make a huge page of what is left, and zeroes of what is not.
             self.faults.watch(start, len)?;
+            if let Some((start, len)) = self.guest_view(region, 0, len) {
+                self.faults.watch(start, len)?;
+            }
             widen(missing, len / PAGE_SIZE as u64);
             let mut page = 0;
             let is_missing = |page: u64| missing[(page / 64) as usize] >> (page % 64) & 1 == 1;
@@ -89,29 +110,37 @@ impl LatePages for Late {
 
     fn touched(&self, wait: Duration) -> Result<Vec<(usize, u64)>, HostError> {
         let touched = self.faults.touched(wait)?;
-        let ranges = self.ranges();
         let place = |address: u64| {
-            let mut regions = ranges.iter().enumerate();
-            let (region, (start, _)) =
-                regions.find(|(_, (start, len))| (*start..start + len).contains(&address))?;
-            Some((region, (address - start) / PAGE_SIZE as u64))
+            let mut regions = self.machine.memory().iter().enumerate();
+            regions.find_map(|(number, region)| {
+                let guest_view = region.file_offset().map(|_| region.start_addr().0);
+                let mut starts = guest_view.into_iter().chain([region.as_ptr() as u64]);
+                let start =
+                    starts.find(|start| (*start..start + region.len()).contains(&address))?;
+                Some((number, (address - start) / PAGE_SIZE as u64))
+            })
         };
         Ok(touched.into_iter().filter_map(place).collect())
     }
 
     fn put_pages(&self, region: usize, first_page: u64, data: &[u8]) -> Result<(), HostError> {
         let address = self.address(region, first_page)?;
-        Ok(self.faults.copy(address, data)?)
+        self.faults.copy(address, data)?;
+        self.wake_guest(region, first_page, data.len() as u64)
     }
 
     fn put_zeroes(&self, region: usize, first_page: u64, count: u64) -> Result<(), HostError> {
         let address = self.address(region, first_page)?;
-        Ok(self.faults.zero(address, count * PAGE_SIZE as u64)?)
+        self.faults.zero(address, count * PAGE_SIZE as u64)?;
+        self.wake_guest(region, first_page, count * PAGE_SIZE as u64)
     }
 
     fn all_there(&self) -> Result<(), HostError> {
-        for (start, len) in self.ranges() {
+        for (region, (start, len)) in self.ranges().into_iter().enumerate() {
             self.faults.leave(start, len)?;
+            if let Some((start, len)) = self.guest_view(region, 0, len) {
+                self.faults.leave(start, len)?;
+            }
         }
         Ok(())
     }

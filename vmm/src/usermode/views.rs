@@ -11,7 +11,7 @@ use crate::devices::GuestMemory;
 use crate::layout::PAGE_BYTES;
 
 /// No program may map anything below this (vm.mmap_min_addr); nothing that such guests touch lies there.
-const LOWEST: u64 = 0x1_0000;
+pub(crate) const LOWEST: u64 = 0x1_0000;
 
 const READ: libc::c_int = libc::PROT_READ | libc::PROT_EXEC;
 const WRITE: libc::c_int = READ | libc::PROT_WRITE;
