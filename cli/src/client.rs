@@ -8,8 +8,9 @@ mod tls;
 
 use std::time::Duration;
 
-use proto::admin::Change;
+use futures::stream::{FuturesUnordered, StreamExt};
 use proto::admin::admin_client::AdminClient;
+use proto::admin::{Change, VersionRequest};
 use proto::token::AccessToken;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -24,6 +25,8 @@ pub const LOCAL_SOCKET: &str = "/var/lib/baton/clusterd.sock";
 pub const OTHER_NODE_PATIENCE: Duration = Duration::from_secs(20);
 /// How often it tries.
 const OTHER_NODE_PAUSE: Duration = Duration::from_millis(200);
+/// The head start of each server over the next one, so that a dead host costs no connect timeout.
+const HEAD_START: Duration = Duration::from_millis(250);
 /// The largest answer read: a list of 100,000 machines fits.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
@@ -94,7 +97,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the endpoint's server; of several to the first that answers.
+    /// Connects to the endpoint's server; of several, to the first that is ready.
     ///
     /// # Errors
     /// A malformed address; no token for a server on the network; nothing answers; what answers is not the
@@ -103,22 +106,39 @@ impl Client {
         let bearer = Bearer::of(endpoint.token.as_ref())?;
         let servers = Server::parse_all(&endpoint.servers)?;
         let several = servers.len() > 1;
-        let mut first_error = None;
-        for server in servers {
-            match channel(&server, endpoint.token.as_ref()).await {
-                Ok(channel) => {
-                    return Ok(Client {
-                        api: AdminClient::with_interceptor(Noted(channel), bearer)
-                            .max_decoding_message_size(MESSAGE_BYTES_MAX),
-                        endpoint: endpoint.clone(),
-                    });
+        let client = |channel| Client {
+            api: AdminClient::with_interceptor(Noted(channel), bearer.clone())
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+            endpoint: endpoint.clone(),
+        };
+        let bearer = &bearer;
+        let mut attempts = FuturesUnordered::new();
+        for (server, position) in servers.into_iter().zip(0u32..) {
+            attempts.push(async move {
+                if position > 0 {
+                    tokio::time::sleep(HEAD_START * position).await;
                 }
-                Err(error @ CliError::Connect { .. }) => {
-                    first_error.get_or_insert(error);
-                }
-                Err(other) => return Err(other),
+                let channel = channel(&server, endpoint.token.as_ref()).await?;
+                let ready = !several || is_ready(channel.clone(), bearer.clone()).await;
+                Ok::<_, CliError>((channel, ready))
+            });
+        }
+        let (mut fallback, mut errors) = (None, Vec::new());
+        while let Some(attempt) = attempts.next().await {
+            match attempt {
+                Ok((channel, true)) => return Ok(client(channel)),
+                Ok((channel, false)) => fallback = fallback.or(Some(channel)),
+                Err(error) => errors.push(error),
             }
         }
+        // Without a quorum, any node can still report its last known state.
+        if let Some(channel) = fallback {
+            return Ok(client(channel));
+        }
+        // A wrong certificate or a missing token says more than a host that is down.
+        let first_error = errors
+            .into_iter()
+            .min_by_key(CliError::is_about_the_connection);
         Err(match first_error {
             Some(CliError::Connect { cause, .. }) if several => CliError::Connect {
                 server: endpoint.servers.clone(),
@@ -150,6 +170,22 @@ impl Client {
                 }
                 Err(_) => tokio::time::sleep(OTHER_NODE_PAUSE).await,
             }
+        }
+    }
+}
+
+/// Whether the node has caught up and reaches a quorum. Other refusals are left to the real call.
+async fn is_ready(channel: Channel, bearer: Bearer) -> bool {
+    let mut probe = tonic::Request::new(VersionRequest {});
+    probe.metadata_mut().insert(proto::confirm::PROBE, 1.into());
+    match AdminClient::with_interceptor(channel, bearer)
+        .version(probe)
+        .await
+    {
+        Ok(reply) => !reply.metadata().contains_key(proto::confirm::HEARD),
+        Err(status) => {
+            status.code() != tonic::Code::Unavailable
+                && !CliError::from(status).is_about_the_connection()
         }
     }
 }

@@ -203,8 +203,8 @@ pub struct Given {
 
 impl Given {
     /// Where to connect and what to show: what is given wins over the context that is named, that over the
-    /// current one, that over this host's own socket. A named context lends its token to a server that is given;
-    /// the current one does not, it may be of another cluster.
+    /// current one, that over this host's own socket. A given network server gets the context's token. That is safe
+    /// for a server of another cluster: the token is sent only after TLS has verified the cluster's root certificate.
     ///
     /// # Errors
     /// When the named context is not there, or its token is none; when `contexts` cannot be had but must.
@@ -213,9 +213,17 @@ impl Given {
         contexts: impl FnOnce() -> Result<Contexts, CliError>,
     ) -> Result<Endpoint, CliError> {
         if let (Some(servers), None) = (&self.server, &self.context) {
+            let current_token = || {
+                let contexts = (!servers.contains('/')).then(contexts)?.ok()?;
+                contexts
+                    .get(contexts.current.as_ref()?)
+                    .ok()?
+                    .access()
+                    .ok()?
+            };
             return Ok(Endpoint {
                 servers: servers.clone(),
-                token: self.token.clone(),
+                token: self.token.clone().or_else(current_token),
             });
         }
         let contexts = contexts()?;

@@ -20,7 +20,8 @@ pub enum Command {
     Add {
         /// What to call it.
         name: String,
-        /// Where it answers: `HOST:PORT`, several with commas between them, or a socket's path.
+        /// Where it answers: `HOST:PORT`, several with commas between them, or a socket's path. The other voters'
+        /// addresses are added, so that the context works when one node is down.
         servers: String,
         /// Do not try the connection first.
         #[arg(long)]
@@ -196,11 +197,11 @@ async fn add(
         )?)?),
         None => None,
     };
-    let endpoint = Endpoint { servers, token };
+    let mut endpoint = Endpoint { servers, token };
     let found = if no_check {
         "not tried".to_owned()
     } else {
-        look(&endpoint).await?
+        discover(&mut endpoint, on_the_network).await?
     };
     // Read again: the person may have taken their time.
     let mut contexts = Contexts::load(&path)?;
@@ -215,8 +216,8 @@ async fn add(
     say(c, &contexts, name, &text)
 }
 
-/// Whether the cluster answers and lets this token in, in words.
-async fn look(endpoint: &Endpoint) -> Result<String, CliError> {
+/// Verifies the token, adds the voters to a network endpoint, and describes the cluster.
+async fn discover(endpoint: &mut Endpoint, on_the_network: bool) -> Result<String, CliError> {
     let mut connection = Connection::open(endpoint).await?;
     let version = connection
         .api
@@ -230,6 +231,18 @@ async fn look(endpoint: &Endpoint) -> Result<String, CliError> {
         .await?
         .into_inner()
         .nodes;
+    for node in nodes
+        .iter()
+        .filter(|node| on_the_network && node.role != "learner")
+    {
+        let known = endpoint
+            .servers
+            .split(',')
+            .any(|server| server.trim() == node.address);
+        if !known && matches!(Server::parse(&node.address), Ok(Server::Network(_))) {
+            endpoint.servers = format!("{},{}", endpoint.servers, node.address);
+        }
+    }
     let nodes = output::counted(nodes.len() as u64, "node");
     Ok(format!("clusterd {version}, {nodes}"))
 }

@@ -121,12 +121,17 @@ fn given_wins_over_named_over_current_over_the_local_socket() {
 }
 
 #[test]
-fn a_named_context_lends_its_token_and_the_current_one_does_not() {
+fn a_given_network_server_gets_the_token_of_the_named_or_current_context() {
     let server = Given {
         server: Some("p3:7440".into()),
         ..Given::default()
     };
-    assert_eq!(chosen(&server, two()).token, None);
+    assert_eq!(chosen(&server, two()), endpoint("p3:7440", "t-lab"));
+    let socket = Given {
+        server: Some("/x/clusterd.sock".into()),
+        ..Given::default()
+    };
+    assert_eq!(chosen(&socket, two()).token, None);
     let of_prod = Given {
         context: Some("prod".into()),
         ..server

@@ -7,8 +7,10 @@ use cluster_model::{
     Call, ClusterState, Command, Envelope, LogIndex, Node, Outcome, Reply, RequestId, Volume, trust,
 };
 use futures::Stream;
+use futures::future::BoxFuture;
 use proto::admin::admin_server::{Admin, AdminServer};
 use proto::admin::*;
+use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::asker::Asker;
@@ -22,6 +24,9 @@ const REQUEST_ID_BYTES_MAX: usize = 128;
 /// The longest name of an actor, bytes.
 const ACTOR_BYTES_MAX: usize = 128;
 
+/// Concurrent quorum reads for unknown tokens. Anyone who reaches the port can cause one.
+const TOKEN_CHECKS_MAX: usize = 4;
+
 /// A stream of answers.
 pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -29,12 +34,16 @@ pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 #[derive(Clone)]
 pub struct AdminService {
     pub(super) backend: Arc<dyn Backend>,
+    token_checks: Arc<Semaphore>,
 }
 
 impl AdminService {
     /// The API of that node.
     pub fn new(backend: Arc<dyn Backend>) -> AdminService {
-        AdminService { backend }
+        AdminService {
+            backend,
+            token_checks: Arc::new(Semaphore::new(TOKEN_CHECKS_MAX)),
+        }
     }
 
     /// The API of a running node, ready to be served.
@@ -58,9 +67,42 @@ impl AdminService {
         }
     }
 
-    /// Who makes the call of that name, proved.
-    fn asker<T>(&self, name: &str, request: &Request<T>) -> Result<Asker, Status> {
-        Asker::prove(name, request, &self.state(), self.backend.wall_ms())
+    /// Authenticates and authorizes a call. A node that has just restarted, or lags, may not know a valid token yet,
+    /// so a token is refused only on state that a quorum has confirmed.
+    fn asker<'a, T>(
+        &'a self,
+        name: &'a str,
+        request: &Request<T>,
+    ) -> BoxFuture<'a, Result<Asker, Status>> {
+        let head =
+            Request::from_parts(request.metadata().clone(), request.extensions().clone(), ());
+        self.authenticate(name, head)
+    }
+
+    fn authenticate<'a>(
+        &'a self,
+        name: &'a str,
+        request: Request<()>,
+    ) -> BoxFuture<'a, Result<Asker, Status>> {
+        Box::pin(async move {
+            let prove = || Asker::prove(name, &request, &self.state(), self.backend.wall_ms());
+            match prove() {
+                Err(refusal)
+                    if refusal.code() == tonic::Code::Unauthenticated
+                        && request.metadata().contains_key("authorization") => {}
+                proved => return proved,
+            }
+            let _permit = self.token_checks.acquire().await;
+            let confirmed = self.backend.confirm().await;
+            prove().map_err(|refusal| match confirmed {
+                Err(super::BackendError::NoQuorum(_)) => super::error::status(
+                    tonic::Code::Unavailable,
+                    "E-NOQUORUM",
+                    "this node is not ready: it cannot verify the access token until it has caught up with the cluster; try again, or use another node: clusterctl --server HOST:PORT",
+                ),
+                _ => refusal,
+            })
+        })
     }
 
     /// For who asks that a call's answer be confirmed: when most voters were last heard, if they do not answer now.
@@ -71,7 +113,8 @@ impl AdminService {
         let call = trust::Call::parse(name)?;
         // A status says so itself.
         let reads = !call.changes() && !matches!(call, Call::Version | Call::ClusterStatus);
-        if !reads || self.state().cluster.is_none() {
+        let probes = request.metadata().contains_key(proto::confirm::PROBE);
+        if !(reads || probes) || self.state().cluster.is_none() {
             return None;
         }
         let silent = self.backend.confirm().await.is_err();
@@ -231,7 +274,7 @@ macro_rules! hand_on {
                 async fn $method(&self, request: Request<$request>) -> Result<Response<$reply>, Status> {
                     // A call's request is called after it.
                     let name = stringify!($request).trim_end_matches("Request");
-                    let asker = self.asker(name, &request)?.with_content(request.get_ref());
+                    let asker = self.asker(name, &request).await?.with_content(request.get_ref());
                     let since = self.unconfirmed(name, &request).await;
                     let reply = AdminService::$method(self, &asker, request.into_inner()).await?;
                     Ok(answer(reply, since))
@@ -243,7 +286,7 @@ macro_rules! hand_on {
                 &self,
                 request: Request<Streaming<VmConsoleInput>>,
             ) -> Result<Response<Self::VmConsoleStream>, Status> {
-                let asker = self.asker("VmConsole", &request)?;
+                let asker = self.asker("VmConsole", &request).await?;
                 let answers = AdminService::vm_console(self, &asker, request.into_inner()).await?;
                 Ok(Response::new(answers))
             }
@@ -253,7 +296,7 @@ macro_rules! hand_on {
                 &self,
                 request: Request<Streaming<VmDisksInput>>,
             ) -> Result<Response<Self::VmDisksStream>, Status> {
-                let asker = self.asker("VmDisks", &request)?;
+                let asker = self.asker("VmDisks", &request).await?;
                 let answers = self.serve(&asker, Served::Disks, request.into_inner()).await?;
                 Ok(Response::new(answers))
             }
@@ -263,7 +306,7 @@ macro_rules! hand_on {
                 &self,
                 request: Request<Streaming<VmDisksInput>>,
             ) -> Result<Response<Self::VmScreenStream>, Status> {
-                let asker = self.asker("VmScreen", &request)?;
+                let asker = self.asker("VmScreen", &request).await?;
                 let answers = self.serve(&asker, Served::Screen, request.into_inner()).await?;
                 Ok(Response::new(answers))
             }
@@ -273,7 +316,7 @@ macro_rules! hand_on {
                 &self,
                 request: Request<VmBackupRequest>,
             ) -> Result<Response<Self::VmBackupStream>, Status> {
-                let asker = self.asker("VmBackup", &request)?;
+                let asker = self.asker("VmBackup", &request).await?;
                 let answers = AdminService::vm_backup(self, &asker, request.into_inner()).await?;
                 Ok(Response::new(answers))
             }
@@ -283,7 +326,7 @@ macro_rules! hand_on {
                 &self,
                 request: Request<Streaming<ImagePart>>,
             ) -> Result<Response<Self::ImagePutStream>, Status> {
-                let asker = self.asker("ImagePut", &request)?;
+                let asker = self.asker("ImagePut", &request).await?;
                 let answers = AdminService::image_put(self, &asker, request.into_inner()).await?;
                 Ok(Response::new(answers))
             }
@@ -293,7 +336,7 @@ macro_rules! hand_on {
                 &self,
                 request: Request<ImageVerifyRequest>,
             ) -> Result<Response<Self::ImageVerifyStream>, Status> {
-                let asker = self.asker("ImageVerify", &request)?;
+                let asker = self.asker("ImageVerify", &request).await?;
                 let answers = AdminService::image_verify(self, &asker, request.into_inner()).await?;
                 Ok(Response::new(answers))
             }
@@ -303,14 +346,14 @@ macro_rules! hand_on {
                 &self,
                 request: Request<MigrationWatchRequest>,
             ) -> Result<Response<Self::MigrationWatchStream>, Status> {
-                let asker = self.asker("MigrationWatch", &request)?;
+                let asker = self.asker("MigrationWatch", &request).await?;
                 let answers = AdminService::migration_watch(self, &asker, request.into_inner()).await?;
                 Ok(Response::new(answers))
             }
 
             type EventsStream = Answers<EventView>;
             async fn events(&self, request: Request<EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
-                let asker = self.asker("Events", &request)?;
+                let asker = self.asker("Events", &request).await?;
                 let since = self.unconfirmed("Events", &request).await;
                 let answers = AdminService::events(self, &asker, request.into_inner()).await?;
                 Ok(answer(answers, since))
