@@ -1,5 +1,6 @@
 //! `clusterctl dev`: a cluster on this machine, to try things and to break them.
 
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -9,7 +10,7 @@ use proto::token::AccessToken;
 use crate::Context;
 use crate::client::CliError;
 use crate::contexts::{self, Contexts, Entry};
-use crate::local::{LocalCluster, Plan};
+use crate::local::{API_PORT, LocalCluster, NFS_PORT, NODES_MAX, Plan};
 use crate::output::{self, Format};
 
 /// What can be done with the local cluster.
@@ -29,7 +30,7 @@ pub enum Command {
         /// Count a node as lost after 2.8 s and not 6.5 s.
         #[arg(long)]
         fast: bool,
-        /// Where it lives.
+        /// The cluster's directory. Clusters in different directories run side by side.
         #[arg(long, default_value_os_t = default_folder())]
         folder: PathBuf,
     },
@@ -60,33 +61,72 @@ pub enum Command {
     },
 }
 
-/// What the local cluster is called among the contexts.
-const CONTEXT: &str = "dev";
+/// Bound during `dev up`, so that two of them at once choose different subnets.
+const RESERVATION_PORT: u16 = API_PORT - 1;
+
+/// Gives the plan the first subnet 127.42.N.0/24 that no cluster uses. It is reserved until the result is dropped.
+fn reserve_subnet(plan: &mut Plan) -> Result<TcpListener, CliError> {
+    let mut cause = String::new();
+    for third in 0..=u8::MAX {
+        plan.subnet = [127, 42, third];
+        let reserve = || -> std::io::Result<TcpListener> {
+            let reservation = TcpListener::bind((plan.ip(0), RESERVATION_PORT))?;
+            TcpListener::bind((plan.ip(0), NFS_PORT))?;
+            for node in 1..=NODES_MAX {
+                TcpListener::bind((plan.ip(node), API_PORT))?;
+            }
+            Ok(reservation)
+        };
+        match reserve() {
+            Ok(reservation) => return Ok(reservation),
+            Err(error) => cause = error.to_string(),
+        }
+    }
+    Err(CliError::Local(format!(
+        "no address in 127.42.0.0/16 is free ({cause}); does a service listen on port {NFS_PORT} or {API_PORT} of all addresses?"
+    )))
+}
+
+/// The cluster's context: `dev`, then `dev-2`, and so on.
+fn context_name(plan: &Plan) -> String {
+    match plan.subnet[2] {
+        0 => "dev".into(),
+        third => format!("dev-{}", u16::from(third) + 1),
+    }
+}
+
+/// The option that selects this cluster in other `dev` commands.
+fn folder_option(plan: &Plan) -> String {
+    if plan.folder == default_folder() {
+        return String::new();
+    }
+    format!(
+        " --folder '{}'",
+        plan.folder.display().to_string().replace('\'', r"'\''")
+    )
+}
 
 fn default_folder() -> PathBuf {
     std::env::temp_dir().join(format!("baton-dev-{}", nix::unistd::getuid()))
 }
 
 /// Keeps the cluster as a context; says how it is meant on a command line.
-fn remember(cluster: &LocalCluster) -> Result<&'static str, CliError> {
+fn remember(cluster: &LocalCluster) -> Result<String, CliError> {
+    let name = &context_name(&cluster.plan);
     let path = contexts::path()?;
     let mut contexts = Contexts::load(&path)?;
-    if let Some(entry) = contexts
-        .contexts
-        .get(CONTEXT)
-        .filter(|entry| !is_local(entry))
-    {
+    if let Some(entry) = contexts.contexts.get(name).filter(|entry| !is_local(entry)) {
         return Err(CliError::Local(format!(
-            "there is a context {CONTEXT} already, and it is of another cluster ({})",
+            "there is a context {name} already, and it is of another cluster ({})",
             entry.servers
         )));
     }
-    contexts.put(CONTEXT, Entry::of(&cluster.endpoint_of_all()?));
+    contexts.put(name, Entry::of(&cluster.endpoint_of_all()?));
     contexts.save(&path)?;
-    Ok(if contexts.current.as_deref() == Some(CONTEXT) {
-        ""
+    Ok(if contexts.current.as_deref() == Some(name) {
+        String::new()
     } else {
-        " -C dev"
+        format!(" -C {name}")
     })
 }
 
@@ -99,14 +139,14 @@ fn is_local(entry: &Entry) -> bool {
 }
 
 /// Forgets the context, if it is this cluster's.
-fn forget(token: Option<&AccessToken>) -> Result<(), CliError> {
+fn forget(name: &str, token: Option<&AccessToken>) -> Result<(), CliError> {
     let path = contexts::path()?;
     let mut contexts = Contexts::load(&path)?;
-    let kept = contexts.contexts.get(CONTEXT).map(Entry::access);
+    let kept = contexts.contexts.get(name).map(Entry::access);
     if let Some(Ok(Some(kept))) = kept
         && Some(&kept) == token
     {
-        contexts.remove(CONTEXT);
+        contexts.remove(name);
         contexts.save(&path)?;
     }
     Ok(())
@@ -118,17 +158,21 @@ fn shown(cluster: &LocalCluster, kept: bool) -> serde_json::Value {
         "plan": cluster.plan,
         "nodes": cluster.nodes,
         "nfs": cluster.nfs,
-        "context": kept.then_some(CONTEXT),
+        "context": kept.then(|| context_name(&cluster.plan)),
     })
 }
 
-fn screen(nodes: u8, cluster: &LocalCluster, ask: Result<&str, CliError>) -> String {
-    let (how, with) = match ask {
+fn screen(nodes: u8, cluster: &LocalCluster, ask: Result<String, CliError>) -> String {
+    let (name, folder) = (context_name(&cluster.plan), folder_option(&cluster.plan));
+    let (how, with) = match ask.as_deref() {
         Ok("") => (
-            "it is the current context, dev: clusterctl status".to_owned(),
+            format!("it is the current context, {name}: clusterctl status"),
             "",
         ),
-        Ok(with) => (format!("the context is dev: clusterctl{with} status"), with),
+        Ok(with) => (
+            format!("the context is {name}: clusterctl{with} status"),
+            with,
+        ),
         Err(error) => (
             format!(
                 "no context could be kept ({error})\n  export CLUSTERCTL_SERVER={}",
@@ -142,7 +186,7 @@ fn screen(nodes: u8, cluster: &LocalCluster, ask: Result<&str, CliError>) -> Str
         Err(_) => "\n  /dev/kvm cannot be opened: guests run in user mode, which is for trials",
     };
     format!(
-        "✔ {nodes} nodes are up; every connection between them, and yours to them, is TLS 1.3{guests}\n  {how}\n  clusterctl{with} vm create web-1 --disk vol-a:64MiB\n  clusterctl{with} migrate web-1\n  clusterctl dev kill n2      (then: clusterctl{with} events -f)\n  clusterctl dev down"
+        "✔ {nodes} nodes are up; every connection between them, and yours to them, is TLS 1.3{guests}\n  {how}\n  clusterctl{with} vm create web-1 --disk vol-a:64MiB\n  clusterctl{with} migrate web-1\n  clusterctl dev kill n2{folder}      (then: clusterctl{with} events -f)\n  clusterctl dev down{folder}"
     )
 }
 
@@ -159,15 +203,15 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             fast,
             folder,
         } => {
-            let plan = Plan {
-                folder,
-                subnet: [127, 42, 0],
+            let mut plan = Plan {
+                folder: std::path::absolute(folder)?,
                 memory_mib,
                 cpus,
                 fast,
                 nfs_tls: true,
                 ..Plan::default()
             };
+            let _reservation = reserve_subnet(&mut plan)?;
             let cluster = LocalCluster::up(plan, nodes, |step| eprintln!("  {step}")).await?;
             let ask = remember(&cluster);
             match c.output {
@@ -177,10 +221,10 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
         Command::Down { folder } => {
             let cluster = LocalCluster::load(&folder)?;
-            let token = cluster.token().ok();
+            let (name, token) = (context_name(&cluster.plan), cluster.token().ok());
             cluster.down()?;
-            if let Err(error) = forget(token.as_ref()) {
-                eprintln!("note: the context {CONTEXT} is still there: {error}");
+            if let Err(error) = forget(&name, token.as_ref()) {
+                eprintln!("note: the context {name} is still there: {error}");
             }
             if c.output == Format::Table {
                 output::text("✔ stopped and removed")?;
@@ -201,7 +245,9 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             cluster.save()?;
             if c.output == Format::Table {
                 output::text(format!(
-                    "✔ {node} is dead; watch: clusterctl -C dev events -f; bring it back: clusterctl dev start {node}"
+                    "✔ {node} is dead; watch: clusterctl -C {} events -f; bring it back: clusterctl dev start {node}{}",
+                    context_name(&cluster.plan),
+                    folder_option(&cluster.plan)
                 ))?;
             }
         }
@@ -227,7 +273,7 @@ mod tests {
 
     use super::*;
     use crate::client::Endpoint;
-    use crate::local::{API_PORT, Member};
+    use crate::local::Member;
 
     fn cluster() -> LocalCluster {
         let member = |name: &str| Member {
@@ -249,7 +295,7 @@ mod tests {
     fn what_is_printed_of_a_local_cluster_has_no_secret() {
         let json = shown(&cluster(), true).to_string();
         assert!(json.contains("127.42.0.11:7440"), "{json}");
-        for text in [json, screen(1, &cluster(), Ok(" -C dev"))] {
+        for text in [json, screen(1, &cluster(), Ok(" -C dev".into()))] {
             assert!(
                 !text.contains("hidden") && !text.contains("RECOVER"),
                 "{text}"
@@ -259,8 +305,10 @@ mod tests {
 
     #[test]
     fn the_next_steps_name_the_context_only_where_they_must() {
-        assert!(screen(1, &cluster(), Ok("")).contains("clusterctl vm create"));
-        assert!(screen(1, &cluster(), Ok(" -C dev")).contains("clusterctl -C dev vm create"));
+        assert!(screen(1, &cluster(), Ok(String::new())).contains("clusterctl vm create"));
+        assert!(
+            screen(1, &cluster(), Ok(" -C dev".into())).contains("clusterctl -C dev vm create")
+        );
         let unkept = screen(1, &cluster(), Err(CliError::Local("no home".into())));
         assert!(
             unkept.contains("CLUSTERCTL_SERVER=/x/n1/clusterd.sock"),

@@ -22,8 +22,11 @@ const SUMMARY_PATIENCE: Duration = Duration::from_secs(2);
 /// `drain`.
 #[derive(Debug, clap::Args)]
 pub struct DrainArgs {
-    /// The node to empty.
+    /// The node to drain. `drain node NAME` is accepted too.
     node: String,
+    /// The name, in `drain node NAME`.
+    #[arg(hide = true)]
+    name: Option<String>,
     /// Disks that no other node reaches go along with their machines.
     #[arg(long)]
     with_storage: bool,
@@ -35,18 +38,36 @@ pub struct DrainArgs {
 /// `uncordon`.
 #[derive(Debug, clap::Args)]
 pub struct UncordonArgs {
-    /// The node.
+    /// The node. `uncordon node NAME` is accepted too.
     node: String,
+    /// The name, in `uncordon node NAME`.
+    #[arg(hide = true)]
+    name: Option<String>,
     /// Also bring back the machines that its last drain moved away.
     #[arg(long)]
     failback: bool,
+}
+
+/// Reads `NAME` or `node NAME`.
+fn node_name(first: &str, second: Option<String>) -> Result<String, CliError> {
+    match second {
+        None => Ok(first.to_owned()),
+        Some(name) if first == "node" => Ok(name),
+        Some(other) => Err(CliError::Refused {
+            code: "E-NAME".into(),
+            message: format!(
+                "expected one node, got `{first}` and `{other}`; run the command once for each"
+            ),
+        }),
+    }
 }
 
 /// `clusterctl drain`.
 ///
 /// # Errors
 /// What the node refused.
-pub async fn drain(c: &Context, args: DrainArgs) -> Result<ExitCode, CliError> {
+pub async fn drain(c: &Context, mut args: DrainArgs) -> Result<ExitCode, CliError> {
+    args.node = node_name(&args.node, args.name.take())?;
     let mut connection = c.connect().await?;
     let ask = |dry_run| NodeDrainRequest {
         change: c.change(),
@@ -296,7 +317,8 @@ pub(super) fn drain_line(status: &DrainStatus) -> String {
 ///
 /// # Errors
 /// What the node refused.
-pub async fn uncordon(c: &Context, args: UncordonArgs) -> Result<ExitCode, CliError> {
+pub async fn uncordon(c: &Context, mut args: UncordonArgs) -> Result<ExitCode, CliError> {
+    args.node = node_name(&args.node, args.name.take())?;
     let request = NodeUncordonRequest {
         change: c.change(),
         node: args.node.clone(),
