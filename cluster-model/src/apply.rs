@@ -15,6 +15,7 @@ mod failback;
 mod fencing;
 mod files;
 pub(crate) mod growth;
+mod history;
 mod images;
 mod migrations;
 mod networks;
@@ -38,7 +39,7 @@ use crate::ids::{LogIndex, Name, NodeId, RequestId, Token, VmId, VolumeId};
 use crate::rejection::Rejection;
 use crate::reply::{Outcome, Reply};
 use crate::safeguards::{Safeguard, Safeguards};
-use crate::state::{Answered, ClusterState, EVENTS_MAX, Node, REQUESTS_MAX, Vm};
+use crate::state::{Answered, ClusterState, Node, REQUESTS_MAX, Vm};
 
 /// The longest text that a person may give as a reason, bytes.
 const REASON_BYTES_MAX: usize = 1_024;
@@ -498,9 +499,7 @@ impl ClusterState {
             why: why.filter(|_| entry.safeguards.hold(Safeguard::EventsSayWhy)),
         }));
         entry.sequence += 1;
-        while self.events.len() > EVENTS_MAX {
-            self.events.pop_front();
-        }
+        self.trim_events();
     }
 
     /// Takes the next token from the one counter.

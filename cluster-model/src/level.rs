@@ -13,20 +13,24 @@
 
 mod range;
 
-pub use self::range::{
-    ASKS_FOR_DISKS, CPU_FEATURES, DAILY_VERBS, DEVICES, DISCARDS, DISK_BOOTS, EXPORTS, FENCING,
-    FIRST, FREE_PAGES, GROWTH, GUEST_ANNOUNCES, HOT_GUESTS, IMAGES, LEVELS, Levels, POST_COPY,
-    REDIRECTS, SNAPSHOTS, STORAGE_MOVES, TRANSPORTS, WATCHDOGS,
-};
+pub use self::range::*;
 use crate::command::{Command, ReleaseReason};
 use crate::event::AlertKind;
 use crate::rejection::Rejection;
-use crate::state::{Bus, ClusterState, NicModel, Node};
+use crate::state::{Bus, ClusterState, NicModel, Node, SnapshotChange};
 
 impl Command {
     /// The level that brought this command, or a field that it uses: nodes of an older one cannot read it.
     pub fn level(&self) -> u32 {
+        // The first match wins, so newer levels come first.
         match self {
+            Command::Snapshot {
+                change: SnapshotChange::TakeTemporary { .. },
+                ..
+            } => TEMPORARY_SNAPSHOTS,
+            Command::RegisterNode { facts, .. } if facts.migration_support.is_some() => {
+                MIGRATION_SUPPORT
+            }
             Command::ChangeVm { change, .. } if change.accept_disks => ASKS_FOR_DISKS,
             Command::Release {
                 reason: ReleaseReason::NotItsDisks(_),
@@ -107,7 +111,11 @@ impl ClusterState {
     /// # Errors
     /// [`Rejection::TooNew`].
     pub fn may_write(&self, command: &Command) -> Result<(), Rejection> {
-        let needs = command.level();
+        let mut needs = command.level();
+        // Older entries must replay unchanged, so the collision is refused here instead of in `apply`.
+        if self.level < UNIQUE_FILE_NAMES && self.would_share_a_file(command) {
+            needs = UNIQUE_FILE_NAMES;
+        }
         // A cluster begins at some level: nothing is read by anybody else before.
         if needs <= self.level || self.cluster.is_none() {
             return Ok(());

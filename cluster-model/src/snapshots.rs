@@ -29,6 +29,9 @@ pub const ENTRY_BYTES: u64 = 8;
 /// Snapshots of a machine, with those that are out of sight.
 pub const SNAPSHOTS_MAX: usize = 32;
 
+/// A temporary snapshot of this age has lost its client: no backup or clone takes two days.
+const ABANDONED_AFTER_MS: u64 = 2 * 86_400_000;
+
 impl Keeps {
     /// Where the blocks begin in a snapshot's file of a disk of that size: behind the table.
     pub fn blocks_at(disk_bytes: u64) -> u64 {
@@ -59,6 +62,21 @@ impl Vm {
     /// The snapshot of that number.
     pub fn snapshot(&self, id: SnapshotId) -> Option<&Snapshot> {
         self.snapshots.iter().find(|known| known.id == id)
+    }
+
+    /// Temporary snapshots left by interrupted backups and clones, unless the VM is about to revert to one.
+    pub fn abandoned_snapshots(&self, now_ms: u64) -> Vec<SnapshotId> {
+        let abandoned = |known: &&Snapshot| {
+            known.temporary
+                && !known.deleted
+                && self.reverts_to != Some(known.id)
+                && now_ms.saturating_sub(known.at_ms) > ABANDONED_AFTER_MS
+        };
+        self.snapshots
+            .iter()
+            .filter(abandoned)
+            .map(|known| known.id)
+            .collect()
     }
 
     /// Whether it has a snapshot that its present disks are needed for.

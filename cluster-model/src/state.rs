@@ -20,6 +20,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::disks::is_device;
+pub(crate) use self::disks::own_ending;
 pub use self::disks::{
     DEVICE_DISK, Disk, DiskSource, DiskSpec, FenceClass, Redirect, Volume, first_path, moved_file,
     own_file,
@@ -33,7 +34,7 @@ pub use self::moves::{
     Drain, Failback, Migration, MigrationCause, MigrationOptions, MigrationState,
 };
 pub use self::networks::Network;
-pub use self::nodes::{Absence, Duty, Liveness, Node, NodeFacts};
+pub use self::nodes::{Absence, Duty, Liveness, MigrationSupport, Node, NodeFacts};
 pub use self::pc::{Bus, CloudInit, Firmware, NicModel, Os, Pc, Qemu, QemuFacts, QemuVersion};
 pub use self::snapshots::{Keeps, SavedMemory, Snapshot, SnapshotChange};
 pub use self::vms::Vms;

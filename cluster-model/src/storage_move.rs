@@ -72,7 +72,7 @@ impl ClusterState {
             let to = self.goes_to(disk, node.id, storage)?;
             Some(Disk {
                 volume: to.id,
-                path: moved_file(&disk.path, migration),
+                path: moved_file(&self.base_name(disk), migration),
                 made: false,
                 image: None,
                 since: Token::NONE,

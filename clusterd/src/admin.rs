@@ -14,6 +14,7 @@ mod error;
 mod events;
 mod exports;
 mod images;
+mod mac_addresses;
 mod migrations;
 mod networks;
 mod node_backend;
@@ -27,6 +28,7 @@ mod settings;
 mod snapshots;
 pub mod soft;
 mod spec;
+mod test_guest;
 #[cfg(test)]
 mod tests;
 mod tokens;

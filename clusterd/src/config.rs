@@ -641,6 +641,7 @@ impl Config {
             migration_transport: self.migration_transport,
             // Which links count is the cluster's to say.
             link_mbit_s: 0,
+            migration_support: None,
         }
     }
 

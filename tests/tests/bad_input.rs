@@ -151,6 +151,7 @@ fn spec() -> VmSpec {
         vcpus: 1,
         memory_mib: 64,
         boot: Some(Boot::SelfCheck(SelfCheckBoot {
+            overwrite_disks: true,
             working_set_mib: 8,
             dirty_mib_s: 1,
         })),

@@ -35,6 +35,9 @@ struct Cli {
     /// Print what this host's processor can do, as guests can be told of it, and end.
     #[arg(long, exclusive = true)]
     cpu_features: bool,
+    /// Print the optional migration features that work on this host, as JSON, and exit.
+    #[arg(long, exclusive = true)]
+    migration_support: bool,
     /// Print what that QEMU can be on this host with that accelerator (kvm or tcg), as JSON, and end.
     #[arg(long, exclusive = true, num_args = 2, value_names = ["PROGRAM", "ACCELERATOR"])]
     qemu_facts: Vec<String>,
@@ -67,6 +70,14 @@ fn main() -> ExitCode {
     let cli = Cli::parse();
     let arguments = match (cli.machine, &cli.qemu_facts[..]) {
         (Some(arguments), _) => arguments,
+        (None, _) if cli.migration_support => {
+            return print(serde_json::to_string(
+                &cluster_model::state::MigrationSupport {
+                    post_copy: vmm::userfault::UserFaults::open().is_ok(),
+                    rdma: migration_core::tls::rdma::look().is_ok(),
+                },
+            ));
+        }
         (None, [program, accelerator]) => {
             let facts = installed::facts(program.as_ref(), accelerator == "kvm");
             return print(facts.map(|facts| serde_json::json!(facts)));

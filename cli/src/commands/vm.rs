@@ -8,6 +8,7 @@ mod cloud_init;
 mod console;
 pub mod create;
 mod devices;
+pub(crate) mod disk_files;
 mod export;
 mod import;
 mod power;
@@ -397,6 +398,13 @@ async fn list(connection: &mut Connection, name: &str) -> Result<Vec<VmView>, Cl
 /// # Errors
 /// When there is none.
 pub async fn find(connection: &mut Connection, name: &str) -> Result<VmView, CliError> {
+    // In a list request, an empty name selects every VM.
+    if name.is_empty() {
+        return Err(CliError::Refused {
+            code: "E-NOTFOUND".into(),
+            message: "the VM name is empty; list the VMs: clusterctl vm list".into(),
+        });
+    }
     list(connection, name)
         .await?
         .pop()
@@ -404,6 +412,17 @@ pub async fn find(connection: &mut Connection, name: &str) -> Result<VmView, Cli
             code: "E-NOTFOUND".into(),
             message: format!("there is no machine {name}; try: clusterctl vm list"),
         })
+}
+
+/// Refuses an empty name for a new VM before any disk is copied. `remedy` says where to give one.
+fn require_name(name: &str, remedy: &str) -> Result<(), CliError> {
+    if name.trim().is_empty() {
+        return Err(CliError::Refused {
+            code: "E-NAME".into(),
+            message: format!("the VM needs a name made of a-z, 0-9 and '-'; {remedy}"),
+        });
+    }
+    Ok(())
 }
 
 /// Waits until the machine is in that state and prints it.
@@ -550,10 +569,18 @@ async fn begin_migration(c: &Context, request: VmMigrateRequest) -> Result<ExitC
             }
         }
         eprintln!(
-            "Predicted {} · blackout ≤ {} ms",
+            "Predicted {} · downtime target {} ms",
             output::millis(reply.predicted_ms),
             reply.predicted_blackout_ms
         );
+    }
+    for warning in &reply.warnings {
+        match c.output {
+            Format::Table => eprintln!("warning: {warning}"),
+            // A dry run prints the whole reply.
+            Format::Json if dry_run => {}
+            Format::Json => eprintln!("{}", serde_json::json!({ "warning": warning })),
+        }
     }
     if dry_run {
         if c.output == Format::Json {

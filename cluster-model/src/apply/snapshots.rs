@@ -29,6 +29,13 @@ impl ClusterState {
     ) -> Applied {
         match change {
             SnapshotChange::Take { name, keeps } => self.take_snapshot(entry, vm, name, *keeps),
+            SnapshotChange::TakeTemporary { name } => {
+                self.take_snapshot(entry, vm, name, Keeps::Contents)?;
+                if let Some(snapshot) = self.vm_mut(vm)?.snapshots.last_mut() {
+                    snapshot.temporary = true;
+                }
+                Ok(Outcome::Nothing)
+            }
             SnapshotChange::Delete { snapshot } => self.delete_snapshot(entry, vm, *snapshot),
             SnapshotChange::Revert { snapshot } => self.revert(entry, vm, *snapshot),
             SnapshotChange::TakeWithMemory { name } => self.take_with_memory(entry, vm, name),
@@ -117,7 +124,7 @@ impl ClusterState {
         let file = |(number, disk): (usize, &Disk)| Disk {
             id: DiskId::of(entry.index, number),
             volume: disk.volume,
-            path: snapshot_file(&disk.path, id, since),
+            path: snapshot_file(&self.base_name(disk), id, since),
             size_bytes: keeps.file_bytes(disk.size_bytes),
             made: false,
             image: None,
@@ -131,6 +138,7 @@ impl ClusterState {
             id,
             name: name.clone(),
             keeps,
+            temporary: false,
             at_ms: entry.at_ms,
             files: known.disks.iter().enumerate().map(file).collect(),
             disk_bytes: known.disks.iter().map(|disk| disk.size_bytes).collect(),

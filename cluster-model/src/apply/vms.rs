@@ -101,6 +101,7 @@ impl ClusterState {
                 snapshots: Vec::new(),
                 reverts_to: None,
                 resumes_from: None,
+                retained_events: Vec::new(),
                 pending: None,
                 started: Default::default(),
                 defined: Default::default(),

@@ -14,6 +14,18 @@ pub struct Levels {
 /// The first level there was.
 pub const FIRST: u32 = 1;
 
+/// Snapshots of backups and clones are marked as temporary.
+pub const TEMPORARY_SNAPSHOTS: u32 = 3;
+
+/// The file names of moved disks and of snapshots contain the disk's id.
+pub const UNIQUE_FILE_NAMES: u32 = 3;
+
+/// A VM keeps its latest events when the event history overflows.
+pub const RETAINED_EVENTS: u32 = 3;
+
+/// Nodes report which optional migration features they support.
+pub const MIGRATION_SUPPORT: u32 = 3;
+
 /// From here on the log knows of machines whose disks may be another's since a recovery ([`crate::recovery::Unheard`]).
 pub const ASKS_FOR_DISKS: u32 = 2;
 

@@ -167,7 +167,7 @@ pub fn own_file(name: &Name, disk: DiskId) -> String {
 }
 
 /// What makes it the only one: the entry that asked for the disk, and which of that entry's it is.
-pub(super) fn own_ending(disk: DiskId) -> String {
+pub(crate) fn own_ending(disk: DiskId) -> String {
     format!("-{}-{}.raw", disk.0 / DiskId::EACH, disk.0 % DiskId::EACH)
 }
 

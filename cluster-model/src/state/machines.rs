@@ -1,6 +1,7 @@
 //! What a machine is to be, and whose it is.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +10,7 @@ use super::pc::{NicModel, Pc, is_default};
 use super::wishes::Wishes;
 use super::{Leftover, Snapshot};
 use crate::cpu::{CpuFeatures, CpuModel};
+use crate::event::Event;
 use crate::fencing::Unfenced;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, SnapshotId, Token, VmId, VolumeId};
 use crate::recovery::Unheard;
@@ -366,6 +368,9 @@ pub struct Vm {
     /// Its next start goes on with the memory of that snapshot, and boots nothing.
     #[serde(default, skip_serializing_if = "is_default")]
     pub resumes_from: Option<SnapshotId>,
+    /// Of its events that left the cluster's history, the latest and the latest decision, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retained_events: Vec<Arc<Event>>,
     /// What it is to be from its next start on, where that is otherwise.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pending: Option<Box<Definition>>,

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::pc::QemuFacts;
 use crate::cpu::CpuFeatures;
 use crate::ids::{Incarnation, LogIndex, Name, NodeId, NodeRole};
-use crate::level::{CPU_FEATURES, DISK_BOOTS, Levels, TRANSPORTS};
+use crate::level::{CPU_FEATURES, DISK_BOOTS, Levels, MIGRATION_SUPPORT, TRANSPORTS};
 use crate::settings::Transport;
 use crate::trust::Sha256;
 
@@ -64,12 +64,24 @@ pub struct NodeFacts {
     /// How memory leaves it in migrations, where neither they nor their machines say it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration_transport: Option<Transport>,
+    /// Optional migration features of the node; `None`: not reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub migration_support: Option<MigrationSupport>,
     /// How much the fastest link carries that its memory may move over, Mbit/s; 0: not known.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub link_mbit_s: u32,
     /// What it has for machines that boot from their disks; `None`: no QEMU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub qemu: Option<Box<QemuFacts>>,
+}
+
+/// Migration features that depend on the host or on the build.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MigrationSupport {
+    /// Monitors may use userfaultfd, which a post-copy destination needs.
+    pub post_copy: bool,
+    /// The build supports RDMA and the host has a device.
+    pub rdma: bool,
 }
 
 fn is_zero(number: &u32) -> bool {
@@ -85,6 +97,9 @@ impl NodeFacts {
         }
         if level < DISK_BOOTS {
             self.qemu = None;
+        }
+        if level < MIGRATION_SUPPORT {
+            self.migration_support = None;
         }
         if level < TRANSPORTS {
             self.migration_transport = None;

@@ -27,6 +27,9 @@ pub struct Snapshot {
     pub name: Name,
     /// What it keeps.
     pub keeps: Keeps,
+    /// Whether it was created for one backup or clone. Only such snapshots are ever deleted automatically.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub temporary: bool,
     /// When it was taken; until it is, when it was asked for. Ms since the Unix epoch.
     pub at_ms: u64,
     /// A file for each of the machine's disks, in their order; then one for its memory, where that was asked for.
@@ -78,6 +81,11 @@ pub enum SnapshotChange {
         name: Name,
         /// What it keeps.
         keeps: Keeps,
+    },
+    /// Takes a snapshot for one backup or clone.
+    TakeTemporary {
+        /// The snapshot's name.
+        name: Name,
     },
     /// One is to be taken of a machine that runs, with its memory.
     TakeWithMemory {
@@ -141,6 +149,7 @@ impl SnapshotChange {
             | SnapshotChange::Reverted { .. } => true,
             SnapshotChange::Take { .. }
             | SnapshotChange::Delete { .. }
+            | SnapshotChange::TakeTemporary { .. }
             | SnapshotChange::TakeWithMemory { .. }
             | SnapshotChange::Resume { .. }
             | SnapshotChange::Revert { .. }

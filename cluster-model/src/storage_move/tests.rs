@@ -414,3 +414,67 @@ fn disks_move_to_another_volume_while_their_machine_stays_where_it_is() {
     assert_eq!(vm.ownership.owner, Some(S));
     assert!(vm.disks.iter().all(|disk| disk.volume == world.volume()));
 }
+
+#[test]
+fn disks_with_similar_names_never_share_a_file_after_a_move_or_in_a_snapshot() {
+    use crate::file_names::shared_file;
+    use crate::state::{Keeps, SnapshotChange};
+
+    let long = "x".repeat(120);
+    for (other_volume, first, second) in [
+        ("local-1", "db.raw", "db.raw"),
+        ("shared", "a", "a.raw"),
+        ("shared", "a.raw", "a.m7.raw"),
+        ("shared", &format!("{long}1.raw"), &format!("{long}2.raw")),
+    ] {
+        let mut world = world();
+        let on = |volume, path: &str| DiskSpec {
+            volume: name(volume),
+            path: path.into(),
+            ..disk("db")
+        };
+        let Outcome::Vm(vm) = world.done(Command::CreateVm {
+            name: name("db"),
+            spec: spec(64),
+            disks: vec![on("shared", first), on(other_volume, second)],
+            desired: Desired::Running,
+        }) else {
+            panic!("no VM");
+        };
+        let token = world.start(vm, S);
+        world.done(Command::DisksMade { vm, token });
+        world.activate(vm);
+        let to = |label| StorageMove {
+            volume: Some(volume(&world, label)),
+        };
+        let moves = [to("local-2"), to("local-3")];
+        let change = SnapshotChange::Take {
+            name: name("s"),
+            keeps: Keeps::Contents,
+        };
+        let snapshot = Command::Snapshot { vm, change };
+
+        world.state.level = 2;
+        assert!(
+            world
+                .state
+                .may_write(&queue(vm, D, Some(moves[0].clone())))
+                .is_err()
+        );
+        assert!(first != "a" || world.state.may_write(&snapshot).is_err());
+
+        world.state.level = 3;
+        let mut moved = world.vm(vm).clone();
+        for (number, storage) in (0..100).zip(moves.iter().cycle()) {
+            let node = &world.state.nodes[&D];
+            moved = world
+                .state
+                .along(&moved, node, Some(storage), MigrationId(number))
+                .into_owned();
+            assert_eq!(shared_file(&moved.disks), None);
+            assert_eq!(moved.disks[0].path.matches(".d").count(), 1);
+        }
+        world.done(snapshot);
+        assert_eq!(shared_file(&world.vm(vm).snapshots[0].files), None);
+    }
+}

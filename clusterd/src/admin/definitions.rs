@@ -1,14 +1,14 @@
 //! A machine that is to be otherwise, or to do something while it runs.
 
 use cluster_model::level::DAILY_VERBS;
-use cluster_model::{ClusterState, Command, DiskSpec, LogIndex, Vm, VmChange, VmSpec, Wish};
+use cluster_model::{Boot, ClusterState, Command, DiskSpec, LogIndex, Vm, VmChange, VmSpec, Wish};
 use proto::admin::{self as wire, VmReply, VmSetRequest, VmWishRequest};
 use tonic::Status;
 
 use super::asker::Asker;
 use super::error::{invalid, rejected};
 use super::service::{AdminService, asked, name, vm_named};
-use super::{spec, views};
+use super::{mac_addresses, spec, test_guest, views};
 
 impl AdminService {
     pub(super) async fn vm_set(
@@ -72,7 +72,9 @@ impl AdminService {
         change: &VmChange,
     ) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         let before = vm.wanted();
-        let written = written.unwrap_or_else(|| spec::of(state, &before.spec, &before.disks));
+        let mut written = written.unwrap_or_else(|| spec::of(state, &before.spec, &before.disks));
+        mac_addresses::assign(state, &mut written);
+        let needs_blank_disks = test_guest::needs_blank_disks(&written);
         let (spec, mut disks) = spec::parse(written)?;
         let spec = change.of(&spec);
         for disk in &mut disks {
@@ -83,6 +85,10 @@ impl AdminService {
         // Those that it has were not looked at. Should one be gone when this is applied, it must not be made anew from what it names.
         for disk in disks.iter_mut().filter(|disk| !new.contains(disk)) {
             disk.source = cluster_model::DiskSource::Existing;
+        }
+        if needs_blank_disks {
+            let was_test_guest = matches!(before.spec.boot, Boot::SelfCheck { .. });
+            test_guest::require_blank(state, if was_test_guest { &new } else { &disks })?;
         }
         let is_new = |nic: &&cluster_model::NicSpec| {
             before.spec.nics.iter().all(|had| had.bridge != nic.bridge)

@@ -164,9 +164,14 @@ impl AdminService {
             object: views::object_label(&state, object),
             ..WhyReply::default()
         };
-        let mut chain: Vec<EventView> = state
-            .events
-            .iter()
+        let vm = match object {
+            Object::Vm(id) => state.vms.get(&id),
+            _ => None,
+        };
+        let mut chain: Vec<EventView> = vm
+            .into_iter()
+            .flat_map(|vm| &vm.retained_events)
+            .chain(&state.events)
             .rev()
             .filter(|event| event.objects.contains(&object))
             .take(CHAIN_MAX)

@@ -1,5 +1,6 @@
 //! Snapshots of machines, and what their disks held at one, for backups.
 
+use cluster_model::level::TEMPORARY_SNAPSHOTS;
 use cluster_model::{Command, Keeps, Snapshot, SnapshotChange, Vm};
 use proto::admin::{
     SnapshotAction, VmBackupPart, VmBackupRequest, VmReply, VmResizeRequest, VmSnapshotRequest,
@@ -39,7 +40,23 @@ impl AdminService {
         let vm = vm_named(asker, &state, &request.name)?;
         if self.answered(&change)?.is_none() {
             let snapshot = || snapshot_named(vm, &request.snapshot).map(|known| known.id);
+            // A backup's first snapshot tracks changes. Cleaning up before it frees room for both.
+            if request.temporary || request.changes_only {
+                for snapshot in vm.abandoned_snapshots(self.backend.wall_ms()) {
+                    let command = Command::Snapshot {
+                        vm: vm.id,
+                        change: SnapshotChange::Delete { snapshot },
+                    };
+                    self.propose_part(&change, &snapshot.to_string(), command)
+                        .await?;
+                }
+            }
+            let temporary =
+                request.temporary && !request.changes_only && state.level >= TEMPORARY_SNAPSHOTS;
             let wanted = match request.action() {
+                SnapshotAction::Take if temporary => SnapshotChange::TakeTemporary {
+                    name: name(&request.snapshot)?,
+                },
                 SnapshotAction::Take => SnapshotChange::Take {
                     name: name(&request.snapshot)?,
                     keeps: match request.changes_only {

@@ -225,6 +225,7 @@ pub fn of(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> wire::VmSpec {
         } => wire::vm_spec::Boot::SelfCheck(wire::SelfCheckBoot {
             working_set_mib,
             dirty_mib_s,
+            overwrite_disks: false,
         }),
         Boot::Disk(pc) => wire::vm_spec::Boot::Disk(pc_of(*pc)),
         Boot::Linux {
@@ -252,6 +253,7 @@ pub fn of(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> wire::VmSpec {
     let nics = spec.nics.iter().map(|nic| wire::NicSpec {
         bridge: nic.bridge.clone(),
         mac: nic.mac.clone(),
+        mac_generated: false,
         vlan: nic.vlan.map(u32::from),
         model: wire::NicModel::from(nic.model).into(),
     });

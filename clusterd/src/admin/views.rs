@@ -307,6 +307,7 @@ pub fn snapshots(vm: &Vm) -> Vec<SnapshotView> {
     let views = wanted.map(|known| SnapshotView {
         id: known.id.0,
         name: known.name.to_string(),
+        temporary: known.temporary,
         at_ms: known.at_ms,
         taken: known.taken,
         memory: known.memory.is_some(),

@@ -1,5 +1,6 @@
 //! Machines: create, run, stop, forget, move, talk to.
 
+use cluster_model::migration_support::ignored_options;
 use cluster_model::placement::on_networks;
 use cluster_model::storage_move::{StorageMove, bytes_moved};
 use cluster_model::{
@@ -20,7 +21,7 @@ use super::predict::Basis;
 use super::service::{
     AdminService, Answers, Asked, asked, name, node_named, vm_named, volume_named,
 };
-use super::{page, spec, views};
+use super::{mac_addresses, page, spec, test_guest, views};
 
 /// Typed input that waits for a console at most.
 const CONSOLE_QUEUE: usize = 256;
@@ -44,15 +45,20 @@ impl AdminService {
             return self.vm_reply(id).await;
         }
         let vm_name = name(&request.name)?;
-        self.cluster_state()?;
-        let spec = request
+        let state = self.cluster_state()?;
+        let mut spec = request
             .spec
             .ok_or_else(|| invalid("`spec` is missing: what the machine is"))?;
+        mac_addresses::assign(&state, &mut spec);
+        let needs_blank_disks = test_guest::needs_blank_disks(&spec);
         let (spec, mut disks) = spec::parse(spec)?;
         for disk in &mut disks {
             self.measure(disk)?;
         }
         self.may_have(asker, (&spec, &disks), None)?;
+        if needs_blank_disks {
+            test_guest::require_blank(&state, &disks)?;
+        }
         if request.start {
             self.could_start(&spec)?;
         }
@@ -392,7 +398,22 @@ impl AdminService {
                 .predicted_ms(vm.spec.memory_mib + disks_mib(&state, &vm, to, storage)),
             predicted_blackout_ms: u64::from(options.in_force(&vm, &state).blackout_max_ms()),
             predicted_from: basis.words(),
+            warnings: ignored_options(&state, &vm, to, &options),
         };
+        for (option, asked, used) in [
+            ("channels", request.channels, options.channels),
+            (
+                "downtime-max-ms",
+                request.downtime_max_ms,
+                options.downtime_max_ms,
+            ),
+        ] {
+            if asked != used {
+                reply.warnings.push(format!(
+                    "{option} {asked} is above the limit of {used}, which applies instead"
+                ));
+            }
+        }
         if request.dry_run {
             return Ok(reply);
         }

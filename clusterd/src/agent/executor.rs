@@ -57,6 +57,10 @@ pub(super) enum StepError {
         "the destination listens on none of the migration networks ({networks}) to which this node has a way: give both an address of one kind, IPv4 or IPv6"
     )]
     NoWay { networks: String },
+    #[error(
+        "two disks would be copied into one file, {path}; finish the upgrade first: clusterctl cluster upgrade finalize"
+    )]
+    SharedFile { path: String },
     #[error("the migration's ticket is missing or malformed")]
     BadTicket,
     #[error(transparent)]
@@ -84,6 +88,7 @@ impl StepError {
             | StepError::NoPort { .. }
             | StepError::OffNetworks { .. }
             | StepError::NoWay { .. }
+            | StepError::SharedFile { .. }
             | StepError::NotArmed(_)
             | StepError::BadTicket => FailureKind::Host,
         };

@@ -181,6 +181,13 @@ impl Executor {
             let networks = self.state.settings.migration_networks.clone();
             return Err(StepError::NoWay { networks });
         }
+        if let Some(disk) =
+            known.and_then(|known| cluster_model::file_names::shared_file(&known.disks))
+        {
+            return Err(StepError::SharedFile {
+                path: disk.path.clone(),
+            });
+        }
         let vm = known.and_then(|known| self.state.as_received(known.vm, Some(migration)));
         let disks = vm.iter().flat_map(|vm| super::executor::along(vm));
         let disks = disks

@@ -56,6 +56,7 @@ pub async fn register(me: Identity, log: Log, lease: Lease) {
     let mut found = None;
     let mut all = NodeFacts {
         cpu_features: monitors::cpu_features(&config.vmm).await,
+        migration_support: monitors::migration_support(&config.vmm).await,
         link_mbit_s: link_mbit_s(&state.borrow().migration_networks(), me.config.listen.ip()),
         ..me.config.facts()
     };

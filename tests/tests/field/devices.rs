@@ -53,7 +53,16 @@ async fn a_device_moves_with_its_machine_between_nodes_that_reach_it_and_outlive
 
     let witness = cluster.witness_path("db").display().to_string();
     let create = |name| {
-        let machine = ["vm", "create", name, "--memory", "64", "--disk", "lun-7"];
+        let machine = [
+            "vm",
+            "create",
+            name,
+            "--memory",
+            "64",
+            "--self-check",
+            "--disk",
+            "lun-7",
+        ];
         [&machine[..], &["--witness", &witness]].concat()
     };
     cluster.ctl(&create("db")).await?.ended(0)?;

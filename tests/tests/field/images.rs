@@ -81,7 +81,13 @@ async fn disks_are_made_from_an_image_that_is_checked_and_one_that_breaks_off_le
     let again = cluster.ctl(&["image", "import", &file]).await?;
     ensure!(again.refuses_with(&["debian-12"]), "{again:?}");
 
-    let disks = ["--disk", "vol-a:16MiB", "--disk", "vol-a:8MiB:debian-12"];
+    let disks = [
+        "--self-check",
+        "--disk",
+        "vol-a:16MiB",
+        "--disk",
+        "vol-a:8MiB:debian-12",
+    ];
     let create = [&["vm", "create", "web", "--memory", "64"], &disks[..]].concat();
     cluster.ctl(&create).await?.ended(0)?;
     let vm = cluster.wait_progress("web").await?;

@@ -5,6 +5,8 @@
 
 mod clocks;
 mod cloud_image;
+mod contexts;
+mod data_safety;
 mod devices;
 mod exports;
 mod fences;

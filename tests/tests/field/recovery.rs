@@ -201,7 +201,14 @@ async fn a_cluster_of_which_nothing_is_left_but_storage_and_a_backup_runs_again(
         .await?
         .ended(0)?;
     whole(&cluster, "late.raw", late, "late")?;
-    let again = ["vm", "create", "late", "--disk", "vol-a:existing:late.raw"];
+    let again = [
+        "vm",
+        "create",
+        "late",
+        "--self-check",
+        "--disk",
+        "vol-a:existing:late.raw",
+    ];
     cluster.ctl(&again).await?.ended(0)?;
     cluster.wait_running("late").await?;
     Ok(())

@@ -49,7 +49,7 @@ async fn a_machine_deleted_while_its_storage_is_away_leaves_nothing_and_a_kept_d
     whole(&cluster, file, number, "kept")?;
     let disk = format!("vol-a:existing:{file}");
     cluster
-        .ctl(&["vm", "create", "heir", "--disk", &disk])
+        .ctl(&["vm", "create", "heir", "--self-check", "--disk", &disk])
         .await?
         .ended(0)?;
     cluster.wait_running("heir").await?;

@@ -1,17 +1,17 @@
 //! `clusterctl cluster recover`: machines made again for the disks that lie on a volume and belong to nobody.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
-    DiskSpec, FileState, LinuxBoot, SelfCheckBoot, VmCreateRequest, VmSpec, VolumeFile,
-    VolumeFileLeaveRequest,
+    Bus, DiskBoot, DiskSpec, Firmware, LinuxBoot, SelfCheckBoot, VmCreateRequest, VmSpec,
+    VolumeFile, VolumeFileLeaveRequest,
 };
 use serde_json::json;
 
 use crate::Context;
 use crate::client::{CliError, exit};
+use crate::commands::vm::disk_files::{self, FormerVm};
 use crate::commands::vm::parse_mib;
 use crate::commands::volume;
 use crate::output::{self, Format};
@@ -25,11 +25,20 @@ pub struct Args {
     /// Virtual processors of each machine: the disks do not say.
     #[arg(long, default_value_t = 1)]
     cpu: u32,
-    /// Memory of each machine.
-    #[arg(long, default_value = "256MiB", value_parser = parse_mib)]
-    memory: u64,
-    /// The Linux kernel that they boot, at this path on every node.
-    #[arg(long, required_unless_present = "self_check")]
+    /// Memory of each VM [1GiB; with --kernel or --self-check 256MiB].
+    #[arg(long, value_parser = parse_mib)]
+    memory: Option<u64>,
+    /// Recover only this VM, by the name that the scan shows. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    only: Vec<String>,
+    /// Boot from disk with this firmware: bios, uefi or uefi-secure [uefi for a VM with an NVRAM file, else bios].
+    #[arg(long, conflicts_with_all = ["kernel", "self_check"], value_parser = |word: &str| Firmware::of_word(word).ok_or("write bios, uefi or uefi-secure"))]
+    firmware: Option<Firmware>,
+    /// Give each VM a TPM, with the state from its NVRAM file.
+    #[arg(long, conflicts_with_all = ["kernel", "self_check"])]
+    tpm: bool,
+    /// Boot this Linux kernel instead, from this path on every node.
+    #[arg(long)]
     kernel: Option<String>,
     /// Its initramfs.
     #[arg(long, requires = "kernel")]
@@ -43,61 +52,88 @@ pub struct Args {
 }
 
 impl Args {
-    fn boot(&self) -> Boot {
+    fn boot(&self, vm: &FormerVm) -> Boot {
         match &self.kernel {
             Some(kernel) => Boot::Linux(LinuxBoot {
                 kernel: kernel.clone(),
                 initrd: self.initrd.clone(),
                 cmdline: self.cmdline.clone(),
             }),
-            None => Boot::SelfCheck(SelfCheckBoot {
+            None if self.self_check => Boot::SelfCheck(SelfCheckBoot {
                 working_set_mib: 64,
                 dirty_mib_s: 20,
+                overwrite_disks: true,
             }),
+            None => {
+                let likely = if vm.nvram.is_some() {
+                    Firmware::Uefi
+                } else {
+                    Firmware::Bios
+                };
+                Boot::Disk(DiskBoot {
+                    firmware: self.firmware.unwrap_or(likely).into(),
+                    tpm: self.tpm,
+                    ..DiskBoot::default()
+                })
+            }
+        }
+    }
+
+    fn spec(&self, vm: &FormerVm) -> VmSpec {
+        let boot = self.boot(vm);
+        let (memory_mib, has_nvram) = match &boot {
+            Boot::Disk(pc) => (1_024, pc.tpm || pc.firmware() != Firmware::Bios),
+            Boot::Linux(_) | Boot::SelfCheck(_) => (256, false),
+        };
+        let disk = |file: &VolumeFile, is_nvram: bool| DiskSpec {
+            volume: self.scan.clone(),
+            path: file.path.clone(),
+            size_bytes: file.size_bytes,
+            existing: true,
+            bus: if is_nvram { Bus::Nvram } else { Bus::Virtio }.into(),
+            ..DiskSpec::default()
+        };
+        let disks = vm.disks.iter().map(|file| disk(file, false));
+        VmSpec {
+            vcpus: self.cpu,
+            memory_mib: self.memory.unwrap_or(memory_mib),
+            boot: Some(boot),
+            disks: disks
+                .chain(vm.nvram.iter().map(|file| disk(file, has_nvram)))
+                .collect(),
+            ..VmSpec::default()
         }
     }
 }
 
-/// Whose disk a file is by its name, and which one: the cluster calls them `NAME-NUMBER-DISK.raw`.
-fn owner(path: &str) -> (String, u32) {
-    let whole = path.strip_suffix(".raw").unwrap_or(path);
-    let mut parts = whole.rsplitn(3, '-');
-    let (disk, number, name) = (parts.next(), parts.next(), parts.next());
-    let disk = disk.and_then(|disk| disk.parse().ok());
-    let numbered = number.is_some_and(|number| number.parse::<u64>().is_ok());
-    match (name, disk) {
-        (Some(name), Some(disk)) if numbered => (name.to_owned(), disk),
-        _ => (whole.to_owned(), 0),
-    }
-}
-
-/// The machines that files make, each with its disks in order.
-fn machines(files: Vec<VolumeFile>) -> BTreeMap<String, Vec<VolumeFile>> {
-    let mut machines: BTreeMap<String, BTreeMap<u32, VolumeFile>> = BTreeMap::new();
-    for file in files {
-        if matches!(file.state(), FileState::Disk | FileState::Deleting) {
-            continue;
-        }
-        let (name, disk) = owner(&file.path);
-        machines.entry(name).or_default().insert(disk, file);
-    }
-    let sorted = machines.into_iter();
-    sorted
-        .map(|(name, disks)| (name, disks.into_values().collect()))
-        .collect()
-}
-
-/// Does it.
+/// Creates stopped VMs for the volume's unowned files.
 ///
 /// # Errors
 /// What the node refused.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
-    let found = machines(volume::files(&mut connection, &args.scan).await?);
-    let row = |(name, disks): (&String, &Vec<VolumeFile>)| {
-        let paths: Vec<&str> = disks.iter().map(|disk| disk.path.as_str()).collect();
+    let mut found = disk_files::group(volume::files(&mut connection, &args.scan).await?);
+    if let Some(name) = args.only.iter().find(|name| !found.contains_key(*name)) {
+        return Err(CliError::Refused {
+            code: "E-NOTFOUND".into(),
+            message: format!("the scan found no VM {name}; run it without --only to see the names"),
+        });
+    }
+    found.retain(|name, _| args.only.is_empty() || args.only.contains(name));
+    let row = |(name, vm): (&String, &FormerVm)| {
+        let disks = args.spec(vm).disks;
+        let boot = match args.boot(vm) {
+            Boot::Disk(pc) => pc.firmware().to_string(),
+            Boot::Linux(_) => "kernel".into(),
+            Boot::SelfCheck(_) => "test guest".into(),
+        };
+        let label = |disk: &DiskSpec| match disk.bus() {
+            Bus::Nvram => format!("{} (as NVRAM)", disk.path),
+            _ => disk.path.clone(),
+        };
+        let paths: Vec<String> = disks.iter().map(label).collect();
         let bytes = disks.iter().map(|disk| disk.size_bytes).sum();
-        vec![name.clone(), paths.join(", "), output::bytes(bytes)]
+        vec![name.clone(), paths.join(", "), output::bytes(bytes), boot]
     };
     if c.output == Format::Table {
         if found.is_empty() {
@@ -105,7 +141,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             return Ok(ExitCode::SUCCESS);
         }
         output::table(
-            &["MACHINE", "DISKS", "SIZE"],
+            &["MACHINE", "DISKS", "SIZE", "BOOT"],
             found.iter().map(row).collect(),
         )?;
     }
@@ -113,9 +149,10 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         return Ok(ExitCode::FAILURE);
     }
     let (mut made, mut refused) = (Vec::new(), Vec::new());
-    for (name, disks) in found {
+    for (name, vm) in found {
+        let spec = args.spec(&vm);
         let adopted = async {
-            for disk in &disks {
+            for disk in &spec.disks {
                 let request = VolumeFileLeaveRequest {
                     change: c.change(),
                     volume: args.scan.clone(),
@@ -124,23 +161,10 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
                 };
                 connection.api.volume_file_leave(request).await?;
             }
-            let specs = disks.iter().map(|disk| DiskSpec {
-                volume: args.scan.clone(),
-                path: disk.path.clone(),
-                size_bytes: disk.size_bytes,
-                existing: true,
-                ..DiskSpec::default()
-            });
             let request = VmCreateRequest {
                 change: c.change(),
                 name: name.clone(),
-                spec: Some(VmSpec {
-                    vcpus: args.cpu,
-                    memory_mib: args.memory,
-                    boot: Some(args.boot()),
-                    disks: specs.collect(),
-                    ..VmSpec::default()
-                }),
+                spec: Some(spec),
                 start: false,
             };
             connection.api.vm_create(request).await
@@ -165,28 +189,4 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         true => ExitCode::SUCCESS,
         false => ExitCode::from(exit::IN_PART),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn files_are_put_together_by_the_machine_that_they_are_called_after() {
-        let file = |path: &str, state: FileState| VolumeFile {
-            path: path.into(),
-            state: state.into(),
-            ..VolumeFile::default()
-        };
-        let found = machines(vec![
-            file("db-1-17-1.raw", FileState::Unknown),
-            file("db-1-17-0.raw", FileState::Unknown),
-            file("web-9-0.raw", FileState::Kept),
-            file("old.raw", FileState::Unknown),
-            file("live-3-0.raw", FileState::Disk),
-        ]);
-        let names: Vec<&str> = found.keys().map(String::as_str).collect();
-        assert_eq!(names, ["db-1", "old", "web"]);
-        assert_eq!(found["db-1"][0].path, "db-1-17-0.raw");
-    }
 }

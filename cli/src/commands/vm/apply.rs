@@ -102,9 +102,9 @@ fn recognise(spec: &mut VmSpec, has: &VmSpec) -> Result<(), CliError> {
         .iter()
         .filter(|nic| written.nics.iter().all(|it| it.mac != nic.mac));
     for nic in spec.nics.iter_mut().filter(|nic| nic.mac.is_empty()) {
-        nic.mac = nics
-            .next()
-            .map_or_else(random_mac, |known| known.mac.clone());
+        let known = nics.next();
+        nic.mac_generated = known.is_none();
+        nic.mac = known.map_or_else(random_mac, |known| known.mac.clone());
     }
     let mut free: Vec<_> = has
         .disks
@@ -177,6 +177,7 @@ pub(super) async fn run(c: &Context, args: ApplyArgs) -> Result<ExitCode, CliErr
             args.file.display()
         ))
     })?;
+    super::require_name(&name, "set `name` in the file")?;
     let mut connection = c.connect().await?;
     match find(&mut connection, &name).await {
         Ok(before) => change(c, &mut connection, &before, spec, args.diff).await,

@@ -58,9 +58,6 @@ pub struct RestoreArgs {
     no_start: bool,
 }
 
-/// A backup takes less.
-const ABANDONED_AFTER: Duration = Duration::from_secs(2 * 86_400);
-
 /// A disk of which nothing more comes is asked for again so often...
 const TRIES_MAX: u32 = 60;
 /// ...with this pause.
@@ -196,12 +193,11 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
     let digits: String = taken_at.chars().filter(char::is_ascii_digit).collect();
     // Two at once are two.
     let stamp = format!("{digits}{:03}", rand::random_range(0..1_000));
-    forget_abandoned(c, &mut connection, &vm).await?;
     let (changes, moment) = (format!("changes-{stamp}"), format!("backup-{stamp}"));
     let copying = async {
         // The notes begin first: what is written between the two is copied once more, and nothing is missed.
         snapshot::take(c, &mut connection, &vm.name, &changes, true).await?;
-        snapshot::take(c, &mut connection, &vm.name, &moment, false).await?;
+        snapshot::take_temporary(c, &mut connection, &vm.name, &moment).await?;
         let copy = Copy {
             folder: &args.to,
             vm: &vm,
@@ -241,7 +237,10 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
     let known = find(&mut connection, &vm.name).await.map(|vm| vm.snapshots);
     let known = known.unwrap_or_default();
     for name in notes.into_iter().chain([moment.as_str()]) {
-        if known.iter().any(|known| known.name == name) {
+        if known
+            .iter()
+            .any(|known| known.name == name && (known.changes_only || name == moment))
+        {
             let action = SnapshotAction::Delete;
             snapshot::ask(c, &mut connection, &vm.name, action, name).await?;
         }
@@ -265,26 +264,6 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Snapshots of backups whose program died go on keeping what is written over.
-async fn forget_abandoned(
-    c: &Context,
-    connection: &mut Connection,
-    vm: &VmView,
-) -> Result<(), CliError> {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    let now_ms = now.map_or(0, |now| now.as_millis() as u64);
-    let is_old = |at_ms: u64| now_ms.saturating_sub(at_ms) > ABANDONED_AFTER.as_millis() as u64;
-    let old = vm.snapshots.iter().filter(|known| {
-        known.name.starts_with("backup-") && !known.changes_only && is_old(known.at_ms)
-    });
-    for known in old {
-        eprintln!("snapshot {} of an earlier backup is deleted", known.name);
-        let action = SnapshotAction::Delete;
-        snapshot::ask(c, connection, &vm.name, action, &known.name).await?;
-    }
-    Ok(())
 }
 
 /// Writes a file that is there whole or not at all.
@@ -476,6 +455,7 @@ pub async fn restore(c: &Context, args: RestoreArgs) -> Result<ExitCode, CliErro
     let manifest = Manifest::read(&path)?;
     let folder = path.parent().unwrap_or(Path::new("/"));
     let name = args.name.unwrap_or_else(|| manifest.vm.clone());
+    super::require_name(&name, "give one with --name")?;
     let mut spec = manifest.spec.clone();
     if name != manifest.vm {
         // The machine that it was may still be there.

@@ -30,6 +30,7 @@ pub struct CloneArgs {
 /// # Errors
 /// What the node refused.
 pub async fn run(c: &Context, args: CloneArgs) -> Result<ExitCode, CliError> {
+    super::require_name(&args.name, "give one for the clone")?;
     let mut connection = c.connect().await?;
     let vm = find(&mut connection, &args.vm).await?;
     let mut spec = vm.spec.clone().unwrap_or_default();
@@ -44,7 +45,7 @@ pub async fn run(c: &Context, args: CloneArgs) -> Result<ExitCode, CliError> {
     if !vm.disks.is_empty() {
         let moment = format!("backup-clone-{:08x}", rand::random::<u32>());
         let copying = async {
-            snapshot::take(c, &mut connection, &vm.name, &moment, false).await?;
+            snapshot::take_temporary(c, &mut connection, &vm.name, &moment).await?;
             for (number, disk) in vm.disks.iter().enumerate() {
                 let volume = args.volume.as_ref().unwrap_or(&disk.volume);
                 let to = To::disk(&args.name, number, volume);
@@ -88,6 +89,10 @@ pub async fn run(c: &Context, args: CloneArgs) -> Result<ExitCode, CliError> {
 
 /// Has a machine's disks be those that were brought in.
 pub fn take_disks(spec: &mut proto::admin::VmSpec, disks: &[ImageView]) {
+    // These are copies of the test guest's own disks.
+    if let Some(proto::admin::vm_spec::Boot::SelfCheck(guest)) = &mut spec.boot {
+        guest.overwrite_disks = true;
+    }
     for (disk, brought) in spec.disks.iter_mut().zip(disks) {
         disk.volume.clone_from(&brought.volume);
         disk.path.clone_from(&brought.path);

@@ -4,17 +4,17 @@ use std::process::ExitCode;
 
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
-    DiskBoot, DiskSpec, HotGuest, ImageKind, LinuxBoot, NicSpec, OnEnd, OnIsolation, SelfCheckBoot,
-    Transport, VmCreateRequest, VmSpec, VmState,
+    Bus, DiskBoot, DiskSpec, Firmware, HotGuest, ImageKind, LinuxBoot, NicSpec, OnEnd, OnIsolation,
+    SelfCheckBoot, Transport, VmCreateRequest, VmSpec, VmState, VolumeListRequest,
 };
 
 use super::cloud_init::CloudInitArgs;
 use super::devices::{self, Disk, Nic, PcArgs, Profile, random_mac};
-use super::settle;
 use super::sizes::parse_mib;
+use super::{disk_files, settle};
 use crate::Context;
 use crate::client::{CliError, Connection};
-use crate::commands::image;
+use crate::commands::{image, volume};
 use crate::output::{self, Format};
 
 /// `vm create`.
@@ -44,8 +44,7 @@ pub struct CreateArgs {
     pc: PcArgs,
     #[command(flatten)]
     cloud_init: CloudInitArgs,
-    /// A Linux kernel (ELF vmlinux or bzImage) at this path on every node; without it, and without a firmware, the machine runs
-    /// Baton's self-checking guest.
+    /// A Linux kernel (ELF vmlinux or bzImage) at this path on every node.
     #[arg(long)]
     kernel: Option<String>,
     /// Its initramfs.
@@ -54,6 +53,10 @@ pub struct CreateArgs {
     /// Its command line.
     #[arg(long, requires = "kernel", default_value = "console=ttyS0")]
     cmdline: String,
+    /// Run Baton's self-checking test guest, which OVERWRITES its disks. This is the default only for a VM with blank disks and no
+    /// boot option; a VM with an existing file, an image or a device boots from that disk.
+    #[arg(long, conflicts_with = "kernel")]
+    self_check: bool,
     /// Self-checking guest: memory that it dirties and checks, MiB [half of its memory, and no more than 64].
     #[arg(long, conflicts_with = "kernel")]
     working_set: Option<u32>,
@@ -104,7 +107,7 @@ pub struct CreateArgs {
 /// Has a machine's description be another machine's: what tells it from others is new.
 pub fn for_another(spec: &mut VmSpec) {
     for nic in &mut spec.nics {
-        nic.mac = random_mac();
+        (nic.mac, nic.mac_generated) = (random_mac(), true);
     }
     // Its address is the other one's.
     if let Some(Boot::Disk(disk)) = &mut spec.boot
@@ -116,12 +119,25 @@ pub fn for_another(spec: &mut VmSpec) {
 }
 
 /// What the machine is to be, before the cluster is asked for its images.
-fn spec(args: &CreateArgs) -> Result<VmSpec, CliError> {
+fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
     let profile = Profile::of(args.pc.os.unwrap_or_default());
     let (bus, model) = profile.devices;
     let nics: Vec<NicSpec> = args.nic.iter().map(|nic| nic.like(model)).collect();
     let cloud_init = args.cloud_init.told(&nics)?;
-    let is_pc = args.pc.are_given() || args.image.is_some() || cloud_init.is_some();
+    let disks: Vec<DiskSpec> = args.disk.iter().map(|disk| disk.on(bus)).collect();
+    let asks_for_pc = args.pc.are_given() || args.image.is_some() || cloud_init.is_some();
+    if asks_for_pc && args.self_check {
+        return Err(CliError::Local(
+            "--self-check cannot be combined with --image, firmware or cloud-init options".into(),
+        ));
+    }
+    let asks_for_test_guest =
+        args.self_check || args.working_set.is_some() || args.witness.is_some();
+    let has_contents = on_device
+        || disks
+            .iter()
+            .any(|disk| disk.existing || !disk.image.is_empty());
+    let is_pc = asks_for_pc || (has_contents && args.kernel.is_none() && !asks_for_test_guest);
     let (vcpus, memory_mib) = if is_pc { profile.size } else { (1, 256) };
     let memory_mib = args.memory.unwrap_or(memory_mib);
     let boot =
@@ -147,9 +163,9 @@ fn spec(args: &CreateArgs) -> Result<VmSpec, CliError> {
                     .working_set
                     .unwrap_or((memory_mib / 2).clamp(1, 64) as u32),
                 dirty_mib_s: args.dirty_rate,
+                overwrite_disks: asks_for_test_guest,
             }),
         };
-    let disks = args.disk.iter().map(|disk| disk.on(bus));
     let on_isolation = match args.run_until_fenced {
         true => OnIsolation::RunUntilFenced,
         false => OnIsolation::Freeze,
@@ -158,7 +174,7 @@ fn spec(args: &CreateArgs) -> Result<VmSpec, CliError> {
         vcpus: args.cpu.unwrap_or(vcpus),
         memory_mib,
         boot: Some(boot),
-        disks: disks.collect(),
+        disks,
         nics,
         priority: Some(args.priority.into()),
         failover: Some(!args.no_failover),
@@ -174,6 +190,68 @@ fn spec(args: &CreateArgs) -> Result<VmSpec, CliError> {
     };
     devices::set_cpu_model(&mut spec, &args.cpu_model)?;
     Ok(spec)
+}
+
+/// Whether one of the disks is a whole block device.
+async fn has_device(connection: &mut Connection, args: &CreateArgs) -> Result<bool, CliError> {
+    // A token that may not list volumes still creates VMs; the server then protects devices alone.
+    let volumes = match connection.api.volume_list(VolumeListRequest {}).await {
+        Err(status) if status.code() == tonic::Code::PermissionDenied => return Ok(false),
+        reply => reply?.into_inner().volumes,
+    };
+    let mut devices = volumes
+        .iter()
+        .filter(|volume| volume.url.starts_with("dev:"));
+    Ok(devices.any(|device| {
+        args.disk
+            .iter()
+            .any(|disk| disk.on(Bus::Virtio).volume == device.name)
+    }))
+}
+
+/// Picks the firmware for an existing file or a device when no option implies one: UEFI if the file's former VM
+/// left an NVRAM file, else BIOS.
+async fn choose_firmware(
+    c: &Context,
+    connection: &mut Connection,
+    args: &CreateArgs,
+    on_device: bool,
+    spec: &mut VmSpec,
+) -> Result<(), CliError> {
+    let Some(Boot::Disk(pc)) = &mut spec.boot else {
+        return Ok(());
+    };
+    let implied = args.pc.are_given()
+        || args.image.is_some()
+        || pc.cloud_init.is_some()
+        || spec.disks.iter().any(|disk| disk.bus() == Bus::Nvram);
+    let Some(first) = spec
+        .disks
+        .first()
+        .filter(|first| !implied && first.image.is_empty() && (first.existing || on_device))
+    else {
+        return Ok(());
+    };
+    let files = match first.existing && !on_device {
+        true => volume::files(connection, &first.volume).await?,
+        false => Vec::new(),
+    };
+    let mut former = disk_files::group(files).into_values();
+    let former = former.find(|vm| vm.disks.iter().any(|file| file.path == first.path));
+    let note = match former.and_then(|vm| vm.nvram) {
+        Some(nvram) => format!(
+            "using UEFI with new NVRAM; to keep the old boot entries and TPM state, create the VM with --disk {}:existing:{},bus=nvram as well",
+            first.volume, nvram.path
+        ),
+        None => {
+            pc.set_firmware(Firmware::Bios);
+            "using BIOS; for a system that was installed under UEFI, use --firmware uefi".into()
+        }
+    };
+    if c.output == Format::Table {
+        eprintln!("note: {note}");
+    }
+    Ok(())
 }
 
 /// Gives a PC what its options say, and the images that they name.
@@ -237,7 +315,9 @@ pub(super) fn on_end(word: &str) -> Result<OnEnd, String> {
 /// What the node refused.
 pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
-    let mut spec = spec(args)?;
+    let on_device = has_device(&mut connection, args).await?;
+    let mut spec = spec(args, on_device)?;
+    choose_firmware(c, &mut connection, args, on_device, &mut spec).await?;
     equip(c, &mut connection, args, &mut spec).await?;
     if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
         super::is_understood(&mut connection).await?;
@@ -265,7 +345,7 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
 #[cfg(test)]
 mod tests {
     use clap::Parser;
-    use proto::admin::{Bus, Firmware, NicModel};
+    use proto::admin::NicModel;
 
     use super::*;
 
@@ -275,7 +355,10 @@ mod tests {
             #[command(flatten)]
             args: CreateArgs,
         }
-        spec(&Line::try_parse_from(line.split(' ')).expect("a line").args)
+        spec(
+            &Line::try_parse_from(line.split(' ')).expect("a line").args,
+            false,
+        )
     }
 
     #[test]

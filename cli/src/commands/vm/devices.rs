@@ -247,13 +247,14 @@ pub(super) fn nic(text: &str) -> Result<Nic, String> {
         NicSpec {
             bridge,
             mac: random_mac(),
+            mac_generated: true,
             ..NicSpec::default()
         },
         None,
     );
     for part in parts {
         match part.split_once('=').unwrap_or(("mac", part)) {
-            ("mac", mac) => mac.clone_into(&mut spec.mac),
+            ("mac", mac) => (spec.mac, spec.mac_generated) = (mac.to_owned(), false),
             ("vlan", number) => {
                 spec.vlan = Some(
                     number

@@ -144,6 +144,7 @@ fn spec(found: &Found, volume: &str, brought: &[ImageView]) -> VmSpec {
     let nic = |nic: &Nic| NicSpec {
         bridge: nic.bridge.clone(),
         mac: nic.mac.clone().unwrap_or_else(devices::random_mac),
+        mac_generated: nic.mac.is_none(),
         vlan: nic.vlan.map(u32::from),
         model: nic.model.into(),
     };
@@ -190,6 +191,7 @@ pub async fn run(c: &Context, args: ImportArgs) -> Result<ExitCode, CliError> {
     let refused =
         |why: String| CliError::Local(format!("{}: {}", args.file.display(), printable(&why)));
     let (found, mut package) = read(&args).map_err(refused)?;
+    super::require_name(&found.name, "give one with --name")?;
     if args.dry_run {
         match c.output {
             Format::Json => output::json(&found)?,

@@ -50,6 +50,9 @@ pub struct SetArgs {
     /// One more disk, as `vm create --disk` takes it.
     #[arg(long, value_name = "DISK", value_parser = devices::disk)]
     add_disk: Vec<Disk>,
+    /// Allow the self-checking test guest to overwrite added disks that have contents.
+    #[arg(long, requires = "add_disk")]
+    self_check: bool,
     /// One disk less, by its number in `vm show` or its file. The file is kept.
     #[arg(long, value_name = "NUMBER|FILE")]
     remove_disk: Vec<String>,
@@ -126,6 +129,9 @@ impl SetArgs {
             self.pc
                 .apply(c, connection, pc_of(spec)?, volume.as_deref())
                 .await?;
+        }
+        if let Some(proto::admin::vm_spec::Boot::SelfCheck(guest)) = &mut spec.boot {
+            guest.overwrite_disks = self.self_check;
         }
         if self.eject {
             pc_of(spec)?.cdroms.clear();

@@ -142,6 +142,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
 fn row(snapshot: &SnapshotView) -> Vec<String> {
     let keeps = match snapshot.changes_only {
         true => "where something is written, for the next backup",
+        false if snapshot.temporary => "contents (temporary, for a backup or clone)",
         false if snapshot.memory => "contents and memory",
         false => "contents",
     };
@@ -177,6 +178,7 @@ pub async fn ask(
         action: action.into(),
         snapshot: name.to_owned(),
         changes_only: false,
+        temporary: false,
     };
     let reply = connection.api.vm_snapshot(request).await?.into_inner();
     Ok(reply.vm.unwrap_or_default())
@@ -193,12 +195,40 @@ pub async fn take(
     name: &str,
     changes_only: bool,
 ) -> Result<SnapshotView, CliError> {
+    let kind = VmSnapshotRequest {
+        changes_only,
+        ..VmSnapshotRequest::default()
+    };
+    take_as(c, connection, vm, name, kind).await
+}
+
+/// Takes a snapshot that the cluster may delete if this process dies before it has.
+pub(super) async fn take_temporary(
+    c: &Context,
+    connection: &mut Connection,
+    vm: &str,
+    name: &str,
+) -> Result<SnapshotView, CliError> {
+    let kind = VmSnapshotRequest {
+        temporary: true,
+        ..VmSnapshotRequest::default()
+    };
+    take_as(c, connection, vm, name, kind).await
+}
+
+async fn take_as(
+    c: &Context,
+    connection: &mut Connection,
+    vm: &str,
+    name: &str,
+    kind: VmSnapshotRequest,
+) -> Result<SnapshotView, CliError> {
     let request = VmSnapshotRequest {
         change: change(c, SnapshotAction::Take, name),
         name: vm.to_owned(),
         action: SnapshotAction::Take.into(),
         snapshot: name.to_owned(),
-        changes_only,
+        ..kind
     };
     let reply = connection.api.vm_snapshot(request).await?.into_inner();
     taken(c, connection, reply.vm.unwrap_or_default(), name).await

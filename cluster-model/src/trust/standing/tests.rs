@@ -106,6 +106,7 @@ fn rule(command: &Command) -> Rule {
             | SnapshotChange::Reverted { .. } => Rule::Own,
             SnapshotChange::Take { .. }
             | SnapshotChange::Delete { .. }
+            | SnapshotChange::TakeTemporary { .. }
             | SnapshotChange::TakeWithMemory { .. }
             | SnapshotChange::Resume { .. }
             | SnapshotChange::Revert { .. }

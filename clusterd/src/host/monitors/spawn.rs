@@ -44,6 +44,12 @@ pub async fn cpu_features(program: &Path) -> CpuFeatures {
     })
 }
 
+/// Asks the monitor program which optional migration features work on this host.
+pub async fn migration_support(program: &Path) -> Option<cluster_model::state::MigrationSupport> {
+    let answer = ask(program, &["--migration-support".as_ref()]).await;
+    serde_json::from_str(&answer.ok()?).ok()
+}
+
 /// What this host has for machines on `qemu`, as their monitor's `program` says.
 ///
 /// # Errors

@@ -180,6 +180,7 @@ fn seeds() -> Vec<Vec<u8>> {
         vcpus: 1,
         memory_mib: 64,
         boot: Some(admin::vm_spec::Boot::SelfCheck(admin::SelfCheckBoot {
+            overwrite_disks: true,
             working_set_mib: 4,
             dirty_mib_s: 0,
         })),

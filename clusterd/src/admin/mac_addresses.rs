@@ -1,0 +1,77 @@
+//! Gives NICs a MAC address that no VM uses, unless the user chose one.
+
+use std::collections::BTreeSet;
+
+use cluster_model::ClusterState;
+use proto::admin::VmSpec;
+use proto::admin::vm_spec::Boot;
+
+/// Fills in missing addresses and replaces generated ones that are in use.
+pub(super) fn assign(state: &ClusterState, spec: &mut VmSpec) {
+    if spec
+        .nics
+        .iter()
+        .any(|nic| nic.mac_generated || nic.mac.is_empty())
+    {
+        let nics = state
+            .vms
+            .values()
+            .flat_map(|vm| vm.pending.iter().map(|next| &next.spec).chain([&vm.spec]))
+            .flat_map(|spec| &spec.nics);
+        assign_unused(
+            nics.map(|nic| nic.mac.to_ascii_lowercase()).collect(),
+            spec,
+            rand::random,
+        );
+    }
+}
+
+fn assign_unused(
+    mut used: BTreeSet<String>,
+    spec: &mut VmSpec,
+    mut random: impl FnMut() -> [u8; 3],
+) {
+    let (open, chosen): (Vec<_>, Vec<_>) = spec
+        .nics
+        .iter_mut()
+        .partition(|nic| nic.mac_generated || nic.mac.is_empty());
+    used.extend(chosen.iter().map(|nic| nic.mac.to_ascii_lowercase()));
+    for nic in open {
+        let proposed = nic.mac.clone();
+        // The range has 16 million addresses, far more than a cluster has NICs.
+        while nic.mac.is_empty() || !used.insert(nic.mac.to_ascii_lowercase()) {
+            let [a, b, c] = random();
+            nic.mac = format!("52:54:00:{a:02x}:{b:02x}:{c:02x}");
+        }
+        if let Some(Boot::Disk(boot)) = &mut spec.boot
+            && let Some(cloud_init) = &mut boot.cloud_init
+            && !proposed.is_empty()
+        {
+            cloud_init.network_config = cloud_init.network_config.replace(&proposed, &nic.mac);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_generated_address_in_use_is_replaced_and_a_chosen_one_is_not() {
+        let mac = |last: u8| format!("52:54:00:00:00:{last:02x}");
+        let spec = |generated: String, missing: String| -> VmSpec {
+            serde_json::from_value(json!({
+                "boot": {"disk": {"cloud_init": {"network_config": format!("macaddress: {generated}")}}},
+                "nics": [{"mac": generated, "mac_generated": true}, {"mac": mac(2)}, {"mac": missing}],
+            }))
+            .unwrap()
+        };
+        let (mut asked, mut next) = (spec(mac(1), String::new()), 1..);
+        assign_unused([mac(1), mac(2)].into(), &mut asked, || {
+            [0, 0, next.next().unwrap()]
+        });
+        assert_eq!(asked, spec(mac(3), mac(4)));
+    }
+}
