@@ -140,6 +140,9 @@ struct Given {
     /// Where Prometheus metrics are served [nowhere].
     #[arg(long, value_name = "IP:PORT")]
     metrics_listen: Option<SocketAddr>,
+    /// Source address for connections to NFS servers [chosen by the kernel from the routing table].
+    #[arg(long, value_name = "IP")]
+    storage_address: Option<IpAddr>,
     /// Memory offered to machines, MiB [the host's].
     #[arg(long, value_name = "MIB")]
     memory_mib: Option<u64>,
@@ -315,6 +318,8 @@ pub struct Config {
     pub advertise: String,
     /// Where metrics are served.
     pub metrics_listen: Option<SocketAddr>,
+    /// The configured source address for connections to NFS servers.
+    pub storage_address: Option<IpAddr>,
     /// Memory offered, MiB.
     pub memory_mib: u64,
     /// Logical processors offered.
@@ -416,6 +421,7 @@ impl Given {
             listen: self.listen.or(file.listen),
             advertise: self.advertise.or(file.advertise),
             metrics_listen: self.metrics_listen.or(file.metrics_listen),
+            storage_address: self.storage_address.or(file.storage_address),
             memory_mib: self.memory_mib.or(file.memory_mib),
             cpus: self.cpus.or(file.cpus),
             migration_listen: self.migration_listen.or(file.migration_listen),
@@ -521,6 +527,7 @@ impl Given {
             listen,
             advertise,
             metrics_listen: self.metrics_listen,
+            storage_address: self.storage_address,
             memory_mib,
             cpus,
             migration_listen,
@@ -653,6 +660,16 @@ impl Config {
     /// The address this node's connections come from: it is known by one.
     pub fn source_address(&self) -> IpAddr {
         self.listen.ip()
+    }
+
+    /// The source address for connections to NFS servers; unspecified if the kernel chooses it.
+    ///
+    /// A node that listens on loopback (`clusterctl dev`) defaults to that address, which tells it from other nodes on its host.
+    pub fn storage_source(&self) -> IpAddr {
+        let loopback = Some(self.listen.ip()).filter(IpAddr::is_loopback);
+        self.storage_address
+            .or(loopback)
+            .unwrap_or(std::net::Ipv4Addr::UNSPECIFIED.into())
     }
 }
 

@@ -7,6 +7,7 @@
 //!  networks            its addresses on the migration networks
 //!  process             a process found by its folder
 //!  broker, volumes     the storage broker, and which volumes this host reaches
+//!  reserved_ports      connects monitors to NFS servers from ports below 1024
 //!  ways                through whom it reaches volumes when it has lost its own way, and who goes through it
 //!  images              which images come through this node, and what becomes of the others
 //!  leftovers           deletes files that belong to no machine any more
@@ -35,6 +36,7 @@ pub mod networks;
 pub mod process;
 pub mod qemu;
 pub mod relays;
+pub mod reserved_ports;
 pub mod volumes;
 pub mod watchdog;
 pub mod ways;

@@ -39,7 +39,7 @@ pub struct ServeArgs {
     /// The address of this host from which connections to storage servers are made.
     #[arg(long, value_name = "IP")]
     pub source_address: Option<IpAddr>,
-    /// Connect from ports below 1024, which exports with `secure` ask for (needs the privilege).
+    /// Require a source port below 1024. By default an ordinary port is used if none is available.
     #[arg(long)]
     pub privileged_port: bool,
 }
@@ -112,6 +112,12 @@ impl Broker for BrokerService {
         Ok(Response::new(wire::DescribeReply {
             version: env!("CARGO_PKG_VERSION").into(),
             pid: std::process::id(),
+            source_address: Some(
+                self.dialer
+                    .source
+                    .map(|ip| ip.to_string())
+                    .unwrap_or_default(),
+            ),
         }))
     }
 

@@ -25,6 +25,7 @@ pub mod no_memory;
 pub mod nvram;
 pub mod platform;
 pub mod qemu;
+pub mod reserved_ports;
 pub mod run_log;
 pub mod served;
 pub mod spec;

@@ -21,6 +21,7 @@ use vmm::handed;
 use vmm::handles::{Handles, folder_of};
 use vmm::monitor::Monitor;
 use vmm::qemu;
+use vmm::reserved_ports;
 use vmm::spec::{Measure, ValidatedSpec};
 use vmm::telemetry;
 
@@ -135,6 +136,8 @@ struct Begun {
     socket: UnixListener,
     /// Where files are handed over.
     files: UnixListener,
+    /// Where a `clusterd` that runs as root provides storage connections.
+    ports: Option<UnixListener>,
     handles: Handles,
     measures: Vec<Measure>,
     /// Who started it.
@@ -153,6 +156,14 @@ fn begin(arguments: &Arguments) -> anyhow::Result<Begun> {
         .with_context(|| format!("cannot listen on {}", control.display()))?;
     let files = proto::unix::bind(&handed::socket(control))
         .with_context(|| format!("cannot listen beside {}", control.display()))?;
+    let ports = spec
+        .file()
+        .confinement
+        .uid
+        .map(|_| reserved_ports::bind(control));
+    let ports = ports
+        .transpose()
+        .context("cannot create the socket for storage connections")?;
     let mut handles = Handles::open(&spec, control)?;
     let cards = Cards::look();
     let folder = folder_of(control);
@@ -163,6 +174,7 @@ fn begin(arguments: &Arguments) -> anyhow::Result<Begun> {
         spec,
         socket,
         files,
+        ports,
         handles,
         measures,
         user,
@@ -180,6 +192,9 @@ async fn run(begun: Begun) -> anyhow::Result<()> {
     let socket = proto::unix::accept_on(begun.socket)?;
     let users = vec![0, begun.user];
     begun.handles.handed.receive(begun.files, users.clone())?;
+    if let Some(ports) = begun.ports {
+        reserved_ports::install(ports)?;
+    }
     let callers = proto::unix::only_from(socket, users);
     let Begun {
         spec, mut handles, ..

@@ -105,14 +105,15 @@ const CONFINED: [Confined; 5] = [
         does: "allows itself `unsafe`",
         marks: &["allow(unsafe_code"],
         places: &[
-            "clusterd/src/check/kvm.rs",         // one ioctl of /dev/kvm
-            "migration-core/rdma/src/verbs.rs",  // libibverbs, and all below it
-            "vmm/src/confine/privileges.rs",     // capabilities, descriptors
-            "vmm/src/devices/virtio/net/tap.rs", // a tap's ioctls
-            "vmm/src/devices/virtio/ready.rs",   // descriptors that the runtime watches
-            "vmm/src/kvm.rs",                    // KVM's ioctls, and all below it
-            "vmm/src/memory.rs",                 // `madvise` on the guest's memory
-            "vmm/src/userfault.rs",              // userfaultfd's system calls
+            "clusterd/src/check/kvm.rs",                     // one ioctl of /dev/kvm
+            "clusterd/src/host/reserved_ports/peer_lock.rs", // SO_LOCK_FILTER
+            "migration-core/rdma/src/verbs.rs",              // libibverbs, and all below it
+            "vmm/src/confine/privileges.rs",                 // capabilities, descriptors
+            "vmm/src/devices/virtio/net/tap.rs",             // a tap's ioctls
+            "vmm/src/devices/virtio/ready.rs",               // descriptors that the runtime watches
+            "vmm/src/kvm.rs",                                // KVM's ioctls, and all below it
+            "vmm/src/memory.rs",                             // `madvise` on the guest's memory
+            "vmm/src/userfault.rs",                          // userfaultfd's system calls
             "vmm/src/usermode.rs", // a guest's code on threads of this process, and all below it
         ],
     },
@@ -128,6 +129,7 @@ const CONFINED: [Confined; 5] = [
         ],
         places: &[
             "clusterd/src/host/monitors/snapshots.rs", // hands a monitor its files
+            "clusterd/src/host/reserved_ports.rs",     // hands a monitor its storage connections
             "clusterd/src/own_daemon.rs",              // the daemon of this host
             "clusterd/src/net.rs",                     // between nodes
             "migration-core/src/net.rs",               // memory channels

@@ -46,6 +46,8 @@ pub enum Command {
     },
     /// Every volume.
     List,
+    /// Print the uid that must own the root directory of an NFS export.
+    Uid,
     /// The disk files on a volume, and whose they are.
     Files {
         /// Its name.
@@ -190,6 +192,18 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                     &["SETTLE", "TLS", "NODES", "LEASES"],
                     volumes.iter().map(row).collect(),
                 )?,
+            }
+        }
+        Command::Uid => {
+            let reply = connection.api.volume_list(VolumeListRequest {}).await?;
+            match (reply.into_inner().owner_uid, c.output) {
+                (0, _) => {
+                    return Err(CliError::Local(
+                        "this node's release does not report the uid; upgrade the node".into(),
+                    ));
+                }
+                (uid, Format::Json) => output::json(&serde_json::json!({ "uid": uid }))?,
+                (uid, Format::Table) => output::text(uid.to_string())?,
             }
         }
         Command::Files { name, orphans } => {

@@ -11,6 +11,7 @@ use proto::admin::{
 use proto::broker::{
     AdoptVolumeRequest, ListDisksRequest, ListedDisk, ProbeVolumeRequest, VolumeProbe,
 };
+use storage_disk::volume::VolumeUrl;
 use tonic::{Code, Status};
 
 use super::asker::Asker;
@@ -81,7 +82,7 @@ impl AdminService {
             })
             .await
             .map_err(|error| broker_failed(&error))?;
-        check_probe(&security.url, &cluster.id, &probe)?;
+        check_probe(&security.url, &cluster.id, cluster.broker_uid, &probe)?;
         let url = if request.mount_in_clear || security.is_device {
             probe.url.clone()
         } else {
@@ -235,6 +236,7 @@ impl AdminService {
         });
         Ok(VolumeListReply {
             volumes: futures::future::join_all(views).await,
+            owner_uid: cluster.broker_uid,
         })
     }
 
@@ -353,7 +355,7 @@ fn broker_failed(error: &crate::host::broker::BrokerError) -> Status {
 }
 
 /// Refuses a volume that cannot be this cluster's.
-fn check_probe(url: &str, cluster_id: &str, probe: &VolumeProbe) -> Result<(), Status> {
+fn check_probe(url: &str, cluster_id: &str, uid: u32, probe: &VolumeProbe) -> Result<(), Status> {
     if !probe.reachable {
         return Err(status(
             Code::FailedPrecondition,
@@ -376,6 +378,12 @@ fn check_probe(url: &str, cluster_id: &str, probe: &VolumeProbe) -> Result<(), S
         ));
     }
     if !probe.writable {
+        if let (Ok(VolumeUrl::Nfs(nfs)), true) = (url.parse(), probe.error.is_empty()) {
+            return Err(invalid(format!(
+                "{url} cannot be written by uid {uid}: run `chown {uid} {}` on the server, and export it read-write to every node",
+                nfs.export
+            )));
+        }
         let why = if probe.error.is_empty() {
             "it is read-only, or its root belongs to somebody else"
         } else {

@@ -409,7 +409,7 @@ impl Executor {
         };
         let place = Place {
             node: self.means.me.node,
-            address: self.means.me.config.source_address(),
+            address: self.means.me.config.storage_source(),
             relays: self.means.host.broker.relays(),
             qemu: &self.means.me.config.qemu,
         };

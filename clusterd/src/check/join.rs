@@ -93,7 +93,7 @@ async fn compared(config: &Config, host: &HostFacts, answer: &Answer) -> Vec<Fin
     ];
     if reply.role != NodeRole::Witness.as_str() {
         findings.push(super::cpu(&host.cpu, &others));
-        findings.extend(volumes(config.source_address(), reply).await);
+        findings.extend(volumes(config.storage_source(), reply).await);
     }
     findings
 }

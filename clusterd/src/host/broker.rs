@@ -241,6 +241,18 @@ impl Broker {
         }
     }
 
+    /// Ends a broker that was started with a different source address. The next request starts a new one.
+    pub async fn end_if_reconfigured(&self) {
+        let wanted = (!self.source.is_unspecified()).then_some(self.source);
+        let running = self
+            .describe()
+            .await
+            .and_then(|broker| broker.source_address);
+        if running.is_some_and(|address| address.parse().ok() != wanted) {
+            self.end().await;
+        }
+    }
+
     async fn answers(&self) -> bool {
         self.describe().await.is_some()
     }

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 
 use crate::host::confine::Confiner;
 use crate::host::process;
+use crate::host::reserved_ports::ReservedPorts;
 
 mod folder;
 mod monitor;
@@ -56,6 +57,7 @@ struct Inner {
     confiner: Confiner,
     table: watch::Sender<Table>,
     watches: Mutex<JoinSet<()>>,
+    reserved_ports: OnceLock<ReservedPorts>,
 }
 
 impl Monitors {
@@ -78,6 +80,7 @@ impl Monitors {
                 confiner,
                 table: watch::channel(Table::default()).0,
                 watches: Mutex::default(),
+                reserved_ports: OnceLock::new(),
             }),
         };
         let mut found = Vec::new();
@@ -107,6 +110,22 @@ impl Monitors {
                 process::kill(pid, &folder);
                 process::wait_gone(pid, &folder, KILL_TIMEOUT).await;
             }
+        }
+    }
+
+    /// Provides storage connections to the running monitors and to all that start later. Does nothing without root.
+    pub fn provide(&self, ports: ReservedPorts) {
+        if nix::unistd::geteuid().is_root() && self.inner.reserved_ports.set(ports).is_ok() {
+            for monitor in self.inner.table.borrow().values() {
+                self.serve_reserved_ports(&monitor.folder, Duration::ZERO);
+            }
+        }
+    }
+
+    fn serve_reserved_ports(&self, folder: &Path, startup: Duration) {
+        if let Some(ports) = self.inner.reserved_ports.get() {
+            // The task ends when the monitor exits.
+            tokio::spawn(ports.clone().serve(folder::socket(folder), startup));
         }
     }
 

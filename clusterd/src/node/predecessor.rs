@@ -109,7 +109,7 @@ impl NodeHandle {
         let broker = Broker::new(
             config.broker.clone(),
             &config.data_dir,
-            config.source_address(),
+            config.storage_source(),
         );
         let request = ProbeVolumeRequest {
             url: old.url.clone(),

@@ -22,6 +22,7 @@ use crate::host::broker::Broker;
 use crate::host::confine::Confiner;
 use crate::host::images::{self, Carried};
 use crate::host::monitors::Monitors;
+use crate::host::reserved_ports::ReservedPorts;
 use crate::host::watchdog::{self, Watchdog};
 use crate::host::{Host, leftovers, logs, volumes, ways};
 use crate::identity::Identity;
@@ -158,7 +159,8 @@ impl NodeHandle {
         write_identity(data_dir, &kept).map_err(failed)?;
         let mut options = raft::Options::new(kept.node, data_dir.join("raft"));
         options.create = !kept.has_log;
-        let broker = Broker::new(config.broker.clone(), data_dir, config.source_address());
+        let broker = Broker::new(config.broker.clone(), data_dir, config.storage_source());
+        broker.end_if_reconfigured().await;
         let confiner = Confiner::of_host(config.monitor_uids, data_dir);
         if kept.has_log {
             age::check(data_dir)?;
@@ -169,6 +171,7 @@ impl NodeHandle {
         );
         let raft = raft?;
         let monitors = monitors.map_err(failed)?;
+        monitors.provide(ReservedPorts::new(config.storage_source(), raft.state()));
         if !kept.has_log {
             kept.has_log = true;
             write_identity(data_dir, &kept).map_err(failed)?;

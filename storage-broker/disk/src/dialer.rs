@@ -1,9 +1,10 @@
 //! The one place where connections to storage servers are made.
 //!
-//! Every connection of a node binds to the node's own address, so that whoever watches or cuts
-//! links (a firewall rule, a test's relay) can tell whose connection it is. Where a volume's record
-//! has an authority for its server, what comes out of here is under TLS, or nothing does. A node that has lost its way to a
-//! server connects through another one ([`Relay`]).
+//! The kernel chooses the source address unless one is configured, and the source port is a [`reserved`] one where possible.
+//! A volume with a certificate authority is only ever reached over TLS. A node that has lost its path to a server connects
+//! through another node ([`Relay`]).
+
+pub mod reserved;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -19,18 +20,12 @@ use crate::tls::{ClientTls, Stream, TlsError, handshake};
 /// How long resolving and connecting may take together, unless told otherwise.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Ports below 1024 that servers with the `secure` option ask for; the lowest are left to services.
-const PRIVILEGED_PORTS: std::ops::Range<u16> = 600..1023;
-
-/// How many privileged ports are tried before giving up.
-const PRIVILEGED_TRIES: usize = 64;
-
 /// From where, and how, connections to storage servers are made.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dialer {
-    /// The address to bind to; `None` leaves it to the kernel.
+    /// The address to bind to; `None` leaves it to the kernel. A loopback address applies only to loopback destinations.
     pub source: Option<IpAddr>,
-    /// Whether to connect from a port below 1024 (needs the privilege to bind one).
+    /// Whether to fail if no reserved source port is available, instead of using an ordinary one.
     pub privileged_port: bool,
     /// The bound on resolving and connecting, and again on the TLS handshake.
     pub connect_timeout: Duration,
@@ -194,8 +189,11 @@ impl Dialer {
     ) -> Result<Stream, DialError> {
         let address = relay.address;
         let connecting = async {
+            // A relay is not on the storage network. Only nodes that share a host need a source address, to be told apart.
+            let source = self.source.filter(IpAddr::is_loopback);
             let ip = address.ip().to_string();
-            let stream = self.connect_plain(&ip, address.port()).await;
+            let stream = attempt(source, &ip, address.port(), None);
+            let stream = self.with_timeout(&ip, address.port(), stream).await;
             let stream = stream.map_err(|error| RelayError::Unreachable {
                 relay: address,
                 problem: error.to_string(),
@@ -218,7 +216,49 @@ impl Dialer {
     /// # Errors
     /// As [`Dialer::connect`].
     pub async fn connect_plain(&self, host: &str, port: u16) -> Result<TcpStream, DialError> {
-        let attempt = tokio::time::timeout(self.connect_timeout, self.attempt(host, port)).await;
+        self.with_timeout(host, port, self.prefer_reserved(host, port))
+            .await
+    }
+
+    /// Connects directly and without TLS, from one of the source `ports`.
+    ///
+    /// # Errors
+    /// As [`Dialer::connect`], or if none of the ports can be bound.
+    pub async fn connect_from(
+        &self,
+        ports: &[u16],
+        host: &str,
+        port: u16,
+    ) -> Result<TcpStream, DialError> {
+        self.with_timeout(host, port, attempt(self.source, host, port, Some(ports)))
+            .await
+    }
+
+    async fn prefer_reserved(&self, host: &str, port: u16) -> io::Result<TcpStream> {
+        use io::ErrorKind::{AddrInUse, PermissionDenied};
+        if reserved::applies_to(port) {
+            if let Some(provider) = reserved::PROVIDER.get()
+                && let Some(stream) = provider.connect(host, port).await
+            {
+                return Ok(stream);
+            }
+            match attempt(self.source, host, port, Some(&reserved::ports())).await {
+                Err(error)
+                    if !self.privileged_port
+                        && matches!(error.kind(), AddrInUse | PermissionDenied) => {}
+                result => return result,
+            }
+        }
+        attempt(self.source, host, port, None).await
+    }
+
+    async fn with_timeout(
+        &self,
+        host: &str,
+        port: u16,
+        connecting: impl Future<Output = io::Result<TcpStream>>,
+    ) -> Result<TcpStream, DialError> {
+        let attempt = tokio::time::timeout(self.connect_timeout, connecting).await;
         let result = attempt.unwrap_or_else(|_| {
             let text = format!("no answer within {:?}", self.connect_timeout);
             Err(io::Error::new(io::ErrorKind::TimedOut, text))
@@ -230,71 +270,66 @@ impl Dialer {
             source,
         })
     }
-
-    async fn attempt(&self, host: &str, port: u16) -> io::Result<TcpStream> {
-        let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-        for address in tokio::net::lookup_host((host, port)).await? {
-            match self.connect_address(address).await {
-                Ok(stream) => {
-                    stream.set_nodelay(true)?;
-                    return Ok(stream);
-                }
-                Err(error) => last = error,
-            }
-        }
-        Err(last)
-    }
-
-    async fn connect_address(&self, address: SocketAddr) -> io::Result<TcpStream> {
-        let unspecified: IpAddr = match address {
-            SocketAddr::V4(_) => std::net::Ipv4Addr::UNSPECIFIED.into(),
-            SocketAddr::V6(_) => std::net::Ipv6Addr::UNSPECIFIED.into(),
-        };
-        let source = self.source.unwrap_or(unspecified);
-        if source.is_ipv4() != address.is_ipv4() {
-            return Err(io::Error::new(
-                io::ErrorKind::AddrNotAvailable,
-                format!("{address} is of another address family than the source address {source}"),
-            ));
-        }
-        if !self.privileged_port {
-            return socket(address, SocketAddr::new(source, 0))?
-                .connect(address)
-                .await;
-        }
-        let first = rand::random_range(PRIVILEGED_PORTS);
-        let ports = (first..PRIVILEGED_PORTS.end).chain(PRIVILEGED_PORTS.start..first);
-        for port in ports.take(PRIVILEGED_TRIES) {
-            let attempt = match socket(address, SocketAddr::new(source, port)) {
-                Ok(socket) => socket.connect(address).await,
-                Err(error) => Err(error),
-            };
-            match attempt {
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        io::ErrorKind::AddrInUse | io::ErrorKind::AddrNotAvailable
-                    ) => {}
-                other => return other,
-            }
-        }
-        Err(io::Error::new(
-            io::ErrorKind::AddrInUse,
-            "no free port below 1024 was found",
-        ))
-    }
 }
 
-fn socket(to: SocketAddr, from: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = if to.is_ipv4() {
-        TcpSocket::new_v4()?
-    } else {
-        TcpSocket::new_v6()?
-    };
-    if from.port() != 0 || !from.ip().is_unspecified() {
-        socket.bind(from)?;
+/// Tries each address of `host`, from one of `source_ports` or else from an ephemeral port.
+async fn attempt(
+    source: Option<IpAddr>,
+    host: &str,
+    port: u16,
+    source_ports: Option<&[u16]>,
+) -> io::Result<TcpStream> {
+    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    for address in tokio::net::lookup_host((host, port)).await? {
+        match connect_address(source, address, source_ports).await {
+            Ok(stream) => {
+                stream.set_nodelay(true)?;
+                return Ok(stream);
+            }
+            // The caller falls back to an ordinary port on these errors, so another address must not hide them.
+            Err(_)
+                if matches!(
+                    last.kind(),
+                    io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied
+                ) => {}
+            Err(error) => last = error,
+        }
     }
-    Ok(socket)
+    Err(last)
+}
+
+async fn connect_address(
+    source: Option<IpAddr>,
+    address: SocketAddr,
+    source_ports: Option<&[u16]>,
+) -> io::Result<TcpStream> {
+    let unspecified: IpAddr = match address {
+        SocketAddr::V4(_) => std::net::Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => std::net::Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let source = source.filter(|source| !source.is_loopback() || address.ip().is_loopback());
+    let source = source.unwrap_or(unspecified);
+    if source.is_ipv4() != address.is_ipv4() {
+        return Err(io::Error::new(
+            io::ErrorKind::AddrNotAvailable,
+            format!("{address} is of another address family than the source address {source}"),
+        ));
+    }
+    if let Some(ports) = source_ports {
+        return reserved::connect(source, address, ports).await;
+    }
+    let socket = socket(address)?;
+    if !source.is_unspecified() {
+        socket.bind(SocketAddr::new(source, 0))?;
+    }
+    socket.connect(address).await
+}
+
+fn socket(to: SocketAddr) -> io::Result<TcpSocket> {
+    match to {
+        SocketAddr::V4(_) => TcpSocket::new_v4(),
+        SocketAddr::V6(_) => TcpSocket::new_v6(),
+    }
 }
 
 fn advice(error: &io::Error) -> &'static str {
@@ -306,11 +341,12 @@ fn advice(error: &io::Error) -> &'static str {
             "check the network path and firewalls between this node and the server"
         }
         io::ErrorKind::AddrNotAvailable => {
-            "check that this node's source address is configured on this host"
+            "check that `storage-address` in clusterd.toml is an address of this host"
         }
         io::ErrorKind::PermissionDenied => {
             "ports below 1024 need the privilege; or export with `insecure`"
         }
+        io::ErrorKind::AddrInUse => "add `insecure` to the export's options",
         _ => "check the server's name and the network",
     }
 }

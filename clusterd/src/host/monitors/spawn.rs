@@ -110,6 +110,7 @@ impl Monitors {
         let pid = child
             .id()
             .ok_or_else(|| failed("it ended at once".to_owned()))?;
+        self.serve_reserved_ports(&folder, within);
         let client = client(&folder);
         // Asked of the child itself: a process has no command line for a moment after it began.
         let is_alive = || matches!(child.try_wait(), Ok(None));

@@ -105,7 +105,14 @@ pub(crate) async fn open_file(
             source,
         },
     };
-    let file = find(&client, credential, path).await.map_err(refused)?;
+    let file = find(&client, credential, path).await;
+    let file = file.map_err(|error| match MountError::of_lookup(url, &error) {
+        Some(source) => OpenError::Mount {
+            path: path.clone(),
+            source: Box::new(source),
+        },
+        None => refused(error),
+    })?;
     let attributes = client.getattr(credential, &file).await.map_err(refused)?;
     if !attributes.is_file {
         return Err(OpenError::NotAFile {

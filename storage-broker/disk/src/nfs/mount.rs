@@ -84,6 +84,16 @@ pub enum MountError {
     },
 }
 
+impl MountError {
+    /// Recognizes a LOOKUP that Linux refused because of the connection's source port. File permissions give ACCES instead.
+    pub(crate) fn of_lookup(url: &NfsUrl, error: &NfsError) -> Option<MountError> {
+        (error.status() == Some(nfs3::nfsstat3::NFS3ERR_PERM)).then(|| MountError::Refused {
+            url: url.clone(),
+            status: mountstat3::MNT3ERR_PERM,
+        })
+    }
+}
+
 fn mount_in_clear_advice(service: &str) -> &'static str {
     if service == MOUNT {
         "; if the server's MOUNT service has no TLS and its NFS service does (Linux), add the volume with \
@@ -103,7 +113,9 @@ fn mount_advice(status: mountstat3) -> &'static str {
             "it has no such directory: check the export's path (`showmount -e` on the server lists them)"
         }
         mountstat3::MNT3ERR_ACCES | mountstat3::MNT3ERR_PERM => {
-            "it does not export this path to this node: check the path, the export's client list, and `insecure`"
+            "check the path, and that the export's client list has this node's address on the storage network \
+             (`exportfs -v` on the server); the export also needs `insecure` if clusterd does not run as root \
+             or has run out of source ports below 1024"
         }
         _ => "see the server's log",
     }

@@ -51,8 +51,9 @@ pub(super) fn reply_header(decoder: &mut Decoder) -> Result<Result<(), String>, 
             0 => Ok(Err("it speaks another version of RPC (RPC_MISMATCH)".into())),
             1 => match decoder.u32()? {
                 AUTH_TOOWEAK => Ok(Err(
-                    "it wants more than AUTH_SYS over plain TCP (AUTH_TOOWEAK): if it demands TLS, give the \
-                     volume its certificate authority (`--tls-ca`)"
+                    "the export's security requirements are not met (AUTH_TOOWEAK): usually it requires a source port \
+                     below 1024, so run clusterd as root or allow other ports (`insecure`; nfs-ganesha: \
+                     `PrivilegedPort = false`); `--tls-ca` helps only if the export is restricted to TLS"
                         .into(),
                 )),
                 status => Ok(Err(format!(

@@ -12,7 +12,9 @@ use super::{DiskStat, Doomed, LISTED_MAX, Probe, Sides, VolumeError, VolumeRef, 
 use crate::dialer::Dialer;
 use crate::fence::{Claimed, data_credential, write_all};
 use crate::nfs::client::{Place, SetAttributes};
-use crate::nfs::{Attributes, Credential, FileHandle, NfsClient, NfsError, Stable, Status, mount};
+use crate::nfs::{
+    Attributes, Credential, FileHandle, MountError, NfsClient, NfsError, Stable, Status, mount,
+};
 use crate::volume::{DiskPath, IDENTITY_BYTES_MAX, IDENTITY_FILE, Identity, NfsUrl};
 
 /// How long a metadata call may take.
@@ -133,7 +135,17 @@ impl NfsVolume {
         let file = match client.lookup(broker, client.root(), IDENTITY_FILE).await {
             Ok(file) => file,
             Err(error) if error.status() == Some(Status::NFS3ERR_NOENT) => return Ok(None),
-            Err(error) => return Err(self.failed("looking for its identity", error)),
+            Err(error) => {
+                let refused = MountError::of_lookup(&self.url, &error);
+                if refused.is_some() || matches!(error, NfsError::Call { .. }) {
+                    // The next connection may get a reserved port.
+                    client.connection().close(&error.to_string());
+                }
+                return Err(refused.map_or_else(
+                    || self.failed("look for its identity", error),
+                    VolumeError::Mount,
+                ));
+            }
         };
         let attributes = client
             .getattr(broker, &file)
