@@ -9,7 +9,7 @@ use cluster_model::settings::{SETTLE_MS_MAX, SETTLE_MS_MIN};
 use cluster_model::settle::certified_ms;
 use futures::stream::{FuturesUnordered, StreamExt};
 
-use storage_disk::fence::{DISK_MODE, claimant, data_credential};
+use storage_disk::fence::{DISK_MODE, claimant, create_file, data_credential};
 use storage_disk::nfs::client::SetAttributes;
 use storage_disk::nfs::{Credential, FileHandle, NfsClient, NfsError, Stable, Status};
 use storage_disk::store::{Sides, VolumeError};
@@ -115,14 +115,7 @@ pub async fn certify(
 ) -> Result<Certificate, NfsError> {
     let name = format!(".baton-certify-{:016x}", rand::random::<u64>());
     let directory = owner_side.root();
-    let attributes = SetAttributes {
-        mode: Some(DISK_MODE),
-        gid: Some(OLD.gid()),
-        size_bytes: None,
-    };
-    let file = owner_side
-        .create(claimant(broker_uid, OLD), directory, &name, attributes)
-        .await?;
+    let file = create_file(owner_side, directory, &name, broker_uid, OLD).await?;
     let mut trial = Trial {
         owner_side,
         holder_side,

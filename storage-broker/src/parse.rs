@@ -48,6 +48,7 @@ pub(crate) fn files(wire: Vec<wire::File>) -> Result<Vec<(VolumeRef, DiskPath)>,
 
 pub(crate) fn to_status(error: VolumeError) -> Status {
     let code = match &error {
+        _ if error.is_unsupported() => Code::InvalidArgument,
         VolumeError::Url(_)
         | VolumeError::Tls(_)
         | VolumeError::Path(_)
@@ -81,4 +82,30 @@ pub(crate) fn to_status(error: VolumeError) -> Status {
         }
     };
     Status::new(code, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use storage_disk::nfs::{NfsError, Status as NfsStatus};
+
+    use super::*;
+
+    #[test]
+    fn a_file_that_is_too_large_is_not_a_temporary_error() {
+        let answer = |status| {
+            to_status(VolumeError::Nfs {
+                volume: "nfs://nas/a".into(),
+                what: "create a disk".into(),
+                source: NfsError::Status {
+                    procedure: "SETATTR",
+                    status,
+                },
+            })
+        };
+        assert_eq!(
+            answer(NfsStatus::NFS3ERR_FBIG).code(),
+            Code::InvalidArgument
+        );
+        assert_eq!(answer(NfsStatus::NFS3ERR_JUKEBOX).code(), Code::Unavailable);
+    }
 }

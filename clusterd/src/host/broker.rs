@@ -32,7 +32,7 @@ const LOOK_TIMEOUT: Duration = Duration::from_secs(4);
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Making a disk may copy an image, which goes on as long as that takes at this rate, bytes a second.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(600);
-const COPY_BYTES_S: u64 = 8 << 20;
+const COPY_BYTES_S: u64 = 1 << 20;
 /// Certifying a volume floods it with writes for a while.
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Listing a volume asks for page after page.

@@ -42,6 +42,35 @@ pub const fn data_credential(broker_uid: u32, token: Token) -> Credential {
     }
 }
 
+/// Creates an empty file that only the holder of `token` can access.
+///
+/// # Errors
+/// If the name exists, or the server refuses or does not answer.
+pub async fn create_file(
+    client: &NfsClient,
+    directory: &FileHandle,
+    name: &str,
+    broker_uid: u32,
+    token: Token,
+) -> Result<FileHandle, NfsError> {
+    let owner = claimant(broker_uid, token);
+    let attributes = SetAttributes {
+        mode: Some(DISK_MODE),
+        gid: Some(token.gid()),
+        size_bytes: None,
+    };
+    let file = client.create(owner, directory, name, attributes).await?;
+    // Linux ignores the group in CREATE, so a file in a setgid directory gets the directory's group.
+    if client.getattr(owner, &file).await?.gid != token.gid() {
+        match client.setattr(owner, &file, attributes).await {
+            // A server that maps ids refuses. Callers check the attributes, and explain that case.
+            Err(NfsError::Status { .. }) => {}
+            result => result?,
+        }
+    }
+    Ok(file)
+}
+
 /// Why a claim is not acknowledged. Whatever the reason, the token is burnt: ask the log for the next.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimError {

@@ -4,6 +4,7 @@
 //! connections and file handles kept between calls only save time: nothing is lost with them.
 
 mod backups;
+mod copy;
 mod create;
 mod device;
 pub(crate) mod dir;

@@ -122,7 +122,7 @@ impl NfsVolume {
     async fn add_backup(&self, name: &str, image: &Image) -> Result<()> {
         let what = format!("write the backup `{name}`");
         let failed = |error| self.failed(&what, error);
-        let (client, broker) = (self.client().await?, self.broker());
+        let (client, broker) = (self.copy_client().await?, self.broker());
         let folder = self
             .directory(&client, client.root(), FOLDER)
             .await

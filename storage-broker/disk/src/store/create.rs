@@ -18,19 +18,14 @@
 use std::collections::HashSet;
 use std::sync::Mutex;
 
-use futures::stream::{FuturesUnordered, StreamExt};
-
-use super::image::{BLOCK_BYTES, Image};
+use super::image::Image;
 use super::nfs::NfsVolume;
 use super::{NewDisk, VolumeError, beside, judge_existing};
-use crate::fence::{DISK_MODE, claimant, data_credential};
+use crate::fence::{DISK_MODE, create_file, data_credential};
 use crate::nfs::client::SetAttributes;
-use crate::nfs::{Credential, FileHandle, NfsClient, NfsError, Stable, Status};
+use crate::nfs::{FileHandle, NfsClient, NfsError, Status};
 use crate::volume::DiskPath;
 use cluster_model::ids::Token;
-
-/// Blocks of an image on their way at once.
-const COPY_IN_FLIGHT: usize = 8;
 
 /// The mode of directories made for disks: who looks for a disk must be able to pass.
 const DIRECTORY_MODE: u32 = 0o755;
@@ -66,7 +61,10 @@ impl NfsVolume {
             None => None,
         };
         let what = format!("create disk `{}`", disk.path);
-        let client = self.client().await?;
+        let client = match image {
+            Some(_) => self.copy_client().await?,
+            None => self.client().await?,
+        };
         let (directories, name) = disk.path.parts();
         let mut place = client.root().clone();
         for directory in directories {
@@ -80,14 +78,7 @@ impl NfsVolume {
         }
         let new = beside(name, "new");
         self.remove(&client, &place, &new, &what).await?;
-        let owner = claimant(self.reference.broker_uid, disk.token);
-        let attributes = SetAttributes {
-            mode: Some(DISK_MODE),
-            gid: Some(disk.token.gid()),
-            size_bytes: None,
-        };
-        let file = client
-            .create(owner, &place, &new, attributes)
+        let file = create_file(&client, &place, &new, self.reference.broker_uid, disk.token)
             .await
             .map_err(|error| self.failed(&what, error))?;
         let data = data_credential(self.reference.broker_uid, disk.token);
@@ -183,62 +174,5 @@ impl NfsVolume {
             path: disk.path.clone(),
             why,
         })
-    }
-
-    /// Copies an image in, some blocks at a time, and commits it.
-    pub(super) async fn copy(
-        &self,
-        client: &NfsClient,
-        data: Credential,
-        file: &FileHandle,
-        image: &Image,
-        what: &str,
-    ) -> Result<(), VolumeError> {
-        let restarted = || VolumeError::Restarted {
-            volume: self.name.clone(),
-            what: what.to_owned(),
-        };
-        let mut verifier = None;
-        let mut on_their_way = FuturesUnordered::new();
-        let mut offsets = (0..image.size_bytes).step_by(BLOCK_BYTES);
-        loop {
-            while on_their_way.len() < COPY_IN_FLIGHT
-                && let Some(offset) = offsets.next()
-            {
-                on_their_way.push(async move {
-                    let mut verifiers = Vec::new();
-                    let Some(mut block) = image.block(offset).await? else {
-                        return Ok(verifiers);
-                    };
-                    let mut at = offset;
-                    while !block.is_empty() {
-                        let reply = client
-                            .write(data, file, at, &block, Stable::UNSTABLE)
-                            .await
-                            .map_err(|error| self.failed(what, error))?;
-                        verifiers.push(reply.verifier);
-                        at += u64::from(reply.count);
-                        block = block.slice(reply.count as usize..);
-                    }
-                    Ok::<_, VolumeError>(verifiers)
-                });
-            }
-            let Some(written) = on_their_way.next().await else {
-                break;
-            };
-            for seen in written? {
-                if *verifier.get_or_insert(seen) != seen {
-                    return Err(restarted());
-                }
-            }
-        }
-        let committed = client
-            .commit(data, file)
-            .await
-            .map_err(|error| self.failed(what, error))?;
-        match verifier {
-            Some(verifier) if verifier != committed.verifier => Err(restarted()),
-            _ => Ok(()),
-        }
     }
 }

@@ -176,7 +176,7 @@ pub enum VolumeError {
     #[error(transparent)]
     Verify(#[from] VerifyError),
     /// The server answered otherwise.
-    #[error("volume {volume}: {what} failed: {source}")]
+    #[error("volume {volume}: {what} failed: {source}{}", nfs_advice(.source))]
     Nfs {
         /// The volume.
         volume: String,
@@ -190,7 +190,7 @@ pub enum VolumeError {
     Device(DeviceError),
     /// This host's file system answered otherwise.
     #[error(
-        "volume {volume}: {what} failed: {source}; does the directory exist on this host, and may this user use it?"
+        "volume {volume}: {what} failed: {source}{}", io_advice(.source)
     )]
     Io {
         /// The volume.
@@ -202,7 +202,57 @@ pub enum VolumeError {
     },
 }
 
+const TOO_LARGE: &str = "; the volume's file system does not support a file this large (ext4: less than 16 TiB), so use a smaller disk or another volume";
+
+fn nfs_advice(error: &NfsError) -> &'static str {
+    match error.status() {
+        Some(Status::NFS3ERR_FBIG) => TOO_LARGE,
+        _ => "",
+    }
+}
+
+fn io_advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::FileTooLarge => TOO_LARGE,
+        _ => "; does the directory exist on this host, and may this user use it?",
+    }
+}
+
 impl VolumeError {
+    /// Whether the file system rejects the request itself, such as its size or name, so that a retry cannot succeed.
+    pub fn is_unsupported(&self) -> bool {
+        use io::ErrorKind::{
+            FileTooLarge, InvalidFilename, InvalidInput, IsADirectory, NotADirectory, Unsupported,
+        };
+        use nfs3_types::nfs3::nfsstat3::{
+            NFS3ERR_FBIG, NFS3ERR_INVAL, NFS3ERR_ISDIR, NFS3ERR_NAMETOOLONG, NFS3ERR_NOTDIR,
+            NFS3ERR_NOTSUPP,
+        };
+        match self {
+            VolumeError::Nfs { source, .. } => matches!(
+                source.status(),
+                Some(
+                    NFS3ERR_FBIG
+                        | NFS3ERR_INVAL
+                        | NFS3ERR_ISDIR
+                        | NFS3ERR_NAMETOOLONG
+                        | NFS3ERR_NOTDIR
+                        | NFS3ERR_NOTSUPP
+                )
+            ),
+            VolumeError::Io { source, .. } => matches!(
+                source.kind(),
+                FileTooLarge
+                    | InvalidFilename
+                    | InvalidInput
+                    | IsADirectory
+                    | NotADirectory
+                    | Unsupported
+            ),
+            _ => false,
+        }
+    }
+
     /// Whether a claim that failed so would fail under any other token too, until a person acts on that disk. What
     /// ails the volume is not held against the machine: one that is full or read-only is asked again until it is not.
     pub fn is_for_good(&self) -> bool {

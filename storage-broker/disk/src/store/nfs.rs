@@ -20,6 +20,9 @@ use crate::volume::{DiskPath, IDENTITY_BYTES_MAX, IDENTITY_FILE, Identity, NfsUr
 /// How long a metadata call may take.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The timeout for each call of a copy. A COMMIT waits for the server's disk, which many copies may share.
+const COPY_CALL_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// File handles remembered at most; they only save a LOOKUP.
 const HANDLES_MAX: usize = 10_000;
 
@@ -112,6 +115,12 @@ impl NfsVolume {
 
     pub(super) async fn client(&self) -> Result<NfsClient> {
         Ok(self.ours().await?.client)
+    }
+
+    /// Opens a separate connection for a copy, which must not delay or break the claims on the shared one.
+    pub(super) async fn copy_client(&self) -> Result<NfsClient> {
+        self.ours().await?;
+        Ok(mount(&self.url, &self.dialer, COPY_CALL_TIMEOUT).await?)
     }
 
     fn check_owner(&self, identity: &Identity) -> Result<()> {

@@ -71,6 +71,8 @@ impl Engine {
         let Some(slot) = client.connection().try_slot() else {
             return false;
         };
+        // The server may have restarted with a smaller limit. The rest follows as after a short write.
+        let data = data.slice(..data.len().min(self.limits.write_bytes_max as usize));
         let sent = Instant::now();
         let call = client.start_write(
             slot,
