@@ -8,6 +8,7 @@
 //!  process             a process found by its folder
 //!  broker, volumes     the storage broker, and which volumes this host reaches
 //!  reserved_ports      connects monitors to NFS servers from ports below 1024
+//!  connection_limits   whether the cluster fits an NFS server's default limits
 //!  ways                through whom it reaches volumes when it has lost its own way, and who goes through it
 //!  images              which images come through this node, and what becomes of the others
 //!  leftovers           deletes files that belong to no machine any more
@@ -27,6 +28,7 @@ pub mod broker;
 pub mod certify;
 pub mod cgroups;
 pub mod confine;
+pub mod connection_limits;
 pub mod images;
 pub mod leftovers;
 pub mod logs;

@@ -19,8 +19,8 @@ use super::error::{invalid, status};
 use super::service::{AdminService, asked, name, node_named, vm_named, volume_named};
 use super::volume_security::Security;
 use super::{page, views};
-use crate::host::broker;
 use crate::host::certify::{THOROUGH, USUAL, certify};
+use crate::host::{broker, connection_limits};
 
 /// Files of a volume on a page at most. Each page asks the server for all of them, and a file takes little.
 const FILES_MAX: usize = 10_000;
@@ -148,9 +148,10 @@ impl AdminService {
                 ..recorded
             };
         }
+        let report = adopted.report + &connection_limits::report(&self.state(), &view.url);
         view.report = match notices.as_str() {
-            "" => adopted.report,
-            notices => format!("{}\n{notices}", adopted.report.trim_end()),
+            "" => report,
+            notices => format!("{}\n{notices}", report.trim_end()),
         };
         Ok(view)
     }
@@ -174,7 +175,7 @@ impl AdminService {
         let state = self.state();
         let volume = volume_named(&state, &request.name)?;
         Ok(VolumeView {
-            report: tried.report,
+            report: tried.report + &connection_limits::report(&state, &volume.url),
             ..views::volume(&state, volume)
         })
     }

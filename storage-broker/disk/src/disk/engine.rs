@@ -115,6 +115,9 @@ enum Link {
         until: Instant,
         error: String,
     },
+    /// Closed while no I/O was pending. A server at its connection limit evicts one connection for each new one, so reconnecting
+    /// before the next request would keep all idle files evicting each other.
+    Idle,
     /// Given up until a re-key.
     Down,
 }
@@ -171,6 +174,8 @@ pub(crate) struct Engine {
     /// The connection is to be left for another way: nothing new is sent on it, and what has no answer by then is lost.
     leaves_by: Option<Instant>,
     pause: Duration,
+    /// Why a server that answers keeps refusing to reopen the file.
+    refusal: Option<String>,
     file: FileHandle,
     limits: Limits,
     token: Token,
@@ -216,6 +221,7 @@ impl Engine {
             },
             leaves_by: None,
             pause: RECONNECT_PAUSE.0,
+            refusal: None,
             file: opened.file,
             limits: opened.limits,
             calls: FuturesUnordered::new(),
@@ -244,6 +250,9 @@ impl Engine {
         loop {
             self.take_way();
             self.pump();
+            if matches!(self.link, Link::Idle) && self.has_pending_io() {
+                self.dial();
+            }
             self.publish();
             let room = self.writes.bytes() < UNCOMMITTED_BYTES_MAX
                 && self.reads.waiting() < READS_MAX
@@ -265,6 +274,11 @@ impl Engine {
                 () = self.shared.released.notified() => {}
             }
         }
+    }
+
+    fn has_pending_io(&self) -> bool {
+        !(self.reads.is_empty() && self.writes.is_empty() && self.zeroes.is_empty())
+            || self.replay.is_some()
     }
 
     fn credential(&self) -> Credential {
@@ -293,8 +307,8 @@ impl Engine {
                     self.pause = RECONNECT_PAUSE.0;
                     self.dial();
                 }
-                // The re-key dials.
-                Link::Down => {}
+                // The re-key or the next request dials.
+                Link::Down | Link::Idle => {}
             }
         }
         if self.leaves_by.is_some() && self.calls.is_empty() {
@@ -416,6 +430,11 @@ impl Engine {
 
     /// All calls of the lost connection have been accounted for.
     fn link_lost(&mut self, why: &str) {
+        if self.rekey_wanted.is_none() && !self.in_doubt && !self.has_pending_io() {
+            tracing::debug!(disk = %self.spec.path, why, "idle connection closed");
+            self.link = Link::Idle;
+            return;
+        }
         tracing::warn!(disk = %self.spec.path, why, in_doubt = self.in_doubt, "connection lost");
         if self.rekey_wanted.is_some() {
             self.link = Link::Down;
@@ -434,6 +453,13 @@ impl Engine {
     }
 
     fn dialed(&mut self, opened: Result<Opened, OpenError>) {
+        // A server that is starting refuses briefly, so only a refusal that outlasts the backoff is reported.
+        self.refusal = match &opened {
+            Err(error) if error.is_refusal() && self.pause == RECONNECT_PAUSE.1 => {
+                Some(error.to_string())
+            }
+            _ => None,
+        };
         match opened {
             Ok(opened) => {
                 self.pause = RECONNECT_PAUSE.0;
@@ -507,6 +533,10 @@ impl Engine {
                 reason: reason.clone(),
                 writes_unanswered,
             },
+            (None, _, _) if self.refusal.is_some() => DiskState::Stalled {
+                reason: self.refusal.clone().unwrap_or_default(),
+                unpromised: false,
+            },
             (None, Link::Pausing { error, .. }, _) => DiskState::Reconnecting {
                 error: error.clone(),
             },
@@ -554,6 +584,6 @@ async fn link_change(link: &mut Link) -> LinkChange {
     match link {
         Link::Up { client } => LinkChange::Lost(client.connection().closed().await),
         Link::Dialing(dialing) => LinkChange::Dialed(Box::new(dialing.await)),
-        Link::Pausing { .. } | Link::Down => std::future::pending().await,
+        Link::Pausing { .. } | Link::Down | Link::Idle => std::future::pending().await,
     }
 }

@@ -71,6 +71,23 @@ pub enum OpenError {
     },
 }
 
+impl OpenError {
+    /// Whether the storage answered with an error, as opposed to being unreachable.
+    pub(crate) fn is_refusal(&self) -> bool {
+        match self {
+            OpenError::Mount { source, .. } => matches!(
+                **source,
+                MountError::Refused { .. } | MountError::NotRegistered { .. }
+            ),
+            OpenError::Nfs { source, .. } => !source.is_unknown(),
+            OpenError::NotFound { .. }
+            | OpenError::NotAFile { .. }
+            | OpenError::Device(_)
+            | OpenError::Io { .. } => true,
+        }
+    }
+}
+
 /// A disk's file on an NFS volume, found.
 #[derive(Debug)]
 pub(crate) struct Opened {
