@@ -10,6 +10,7 @@
 //!  reserved_ports      connects monitors to NFS servers from ports below 1024
 //!  connection_limits   whether the cluster fits an NFS server's default limits
 //!  ways                through whom it reaches volumes when it has lost its own way, and who goes through it
+//!  retries             operations that keep failing, and why
 //!  images              which images come through this node, and what becomes of the others
 //!  leftovers           deletes files that belong to no machine any more
 //!  logs                keeps its children's logs short
@@ -39,6 +40,7 @@ pub mod process;
 pub mod qemu;
 pub mod relays;
 pub mod reserved_ports;
+pub mod retries;
 pub mod volumes;
 pub mod watchdog;
 pub mod ways;
@@ -47,6 +49,7 @@ use broker::Broker;
 use images::Carried;
 use monitors::Monitors;
 use networks::OffNetworks;
+use retries::Retries;
 use watchdog::Watchdog;
 
 /// A member's means on its host. Clones are the same.
@@ -58,6 +61,8 @@ pub struct Host {
     pub broker: Broker,
     /// Its monitors.
     pub monitors: Monitors,
+    /// Operations that keep failing.
+    pub retries: Retries,
     /// Volumes that it does not reach at the moment.
     pub volumes_down: Arc<watch::Sender<BTreeSet<VolumeId>>>,
     /// Whether it is on the migration networks.

@@ -175,6 +175,12 @@ impl AdminService {
             text: shown.says,
             since_at_ms: shown.since_ms,
         }));
+        for node in state.nodes.values().filter(is_up) {
+            alerts.extend(
+                soft.retry_alert(&state, node.id)
+                    .map(|text| say("operation-failing", text)),
+            );
+        }
         alerts.truncate(ALERTS_MAX);
         Ok(ClusterStatusReply {
             cluster_id: cluster.id,

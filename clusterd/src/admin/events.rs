@@ -186,7 +186,11 @@ impl AdminService {
                     .get(&id)
                     .ok_or_else(|| invalid("the machine is gone"))?;
                 reply.summary = vm_summary(&state, vm);
-                if let Some(says) = self.backend.soft().await.storage_says(&state, vm) {
+                let soft = self.backend.soft().await;
+                if let Some(error) = soft.retrying(vm) {
+                    reply.summary += &format!("; its node is retrying after an error: {error}");
+                }
+                if let Some(says) = soft.storage_says(&state, vm) {
                     reply.summary += &format!("; its guest waits for its storage: {says}");
                 }
                 let nodes: Vec<_> = match request.not_on.as_str() {

@@ -92,6 +92,7 @@ fn soft_node(report: &NodeReport, heartbeat_ms: u64) -> SoftNode {
     let left = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
     SoftNode {
         monitors: report.monitors.clone(),
+        retries: report.retries.clone(),
         lease_left_ms: Some(left(report.lease_left_ms) - left(age_ms)),
         lease_slack_ms: report.lease_slack_ms.map(left),
         cpu_load: f64::from(report.cpu_permille) / 1_000.0,

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use cluster_model::{ClusterState, NodeId, Vm, VmId};
 use proto::monitor::{MonitorStatus, Phase};
 
+use crate::host::retries::Retry;
+
 /// The soft state of every node that has spoken lately.
 #[derive(Clone, Debug, Default)]
 pub struct Soft {
@@ -27,6 +29,8 @@ pub struct SoftNode {
     pub cpu_load: f64,
     /// It has missed renewals but is not counted as lost yet.
     pub suspect: bool,
+    /// Operations that keep failing.
+    pub retries: Vec<Retry>,
 }
 
 impl Soft {
@@ -42,6 +46,27 @@ impl Soft {
                 let arrives = matches!(monitor.phase(), Phase::Incoming | Phase::Complete);
                 (!arrives, monitor.token)
             })
+    }
+
+    /// The last error of an operation that the VM's node keeps retrying.
+    pub fn retrying(&self, vm: &Vm) -> Option<&str> {
+        let retries = &self.nodes.get(&vm.ownership.owner?)?.retries;
+        let retry = retries.iter().find(|retry| retry.vm == Some(vm.id))?;
+        Some(&retry.error)
+    }
+
+    /// The alert text for a node that keeps retrying operations.
+    pub fn retry_alert(&self, state: &ClusterState, node: NodeId) -> Option<String> {
+        let retries = &self.nodes.get(&node)?.retries;
+        let first = retries.first()?;
+        let vm = first.vm.and_then(|vm| state.vms.get(&vm));
+        Some(format!(
+            "{} keeps retrying {}; {}{}",
+            state.node_label(node),
+            cluster_model::counted(retries.len(), "operation"),
+            vm.map(|vm| format!("VM {}: ", vm.name)).unwrap_or_default(),
+            first.error
+        ))
     }
 
     /// Why a machine's guest waits for its storage, with the volume's name in place of its address.

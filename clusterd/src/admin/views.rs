@@ -166,6 +166,7 @@ pub fn vm(state: &ClusterState, soft: &Soft, vm: &Vm) -> VmView {
         balloon_mib: vm.wishes.balloon_mib.unwrap_or(0),
         monitor_pid: monitor.map_or(0, |monitor| monitor.pid),
         cpu_load: 0.0,
+        retrying: soft.retrying(vm).unwrap_or_default().to_owned(),
         storage_says: soft.storage_says(state, vm).unwrap_or_default(),
         snapshots: snapshots(vm),
         reverts_to: vm

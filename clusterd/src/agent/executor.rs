@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster_model::agent::{Act, Ended};
 use cluster_model::flow::{Answer, Failure, FailureKind, Flow, Next, Remark, Seen, Step, Waits};
@@ -20,6 +20,7 @@ use crate::agent::permit;
 use crate::host::broker::BrokerError;
 use crate::host::machine_file::{self, Incoming, Place};
 use crate::host::monitors::{self, Monitor, MonitorError};
+use crate::host::retries::Subject;
 use crate::host::watchdog::NotArmed;
 use crate::log::CommandError;
 use crate::raft::ReadError;
@@ -98,6 +99,9 @@ impl StepError {
 
 /// Carries out one flow to its end. What the agent takes in comes after the flow's pause.
 pub(super) async fn run(means: Means, mut flow: Flow) -> Ended {
+    // Success does not clear a failure, because a re-key succeeds between two failed starts. It expires when the flows stop.
+    let (retries, subject) = (means.host.retries.clone(), Subject::Vm(flow.vm()));
+    retries.set_next_attempt(&subject, None);
     let mut executor = Executor {
         state: flow.state().clone(),
         means,
@@ -108,6 +112,7 @@ pub(super) async fn run(means: Means, mut flow: Flow) -> Ended {
     loop {
         let next = flow.next(answer, &executor.seen(flow.vm()));
         for (act, failure) in flow.take_failures() {
+            retries.failed(subject.clone(), &failure.why, Instant::now());
             let (vm, act, why) = (act.vm(), name(&act), failure.why);
             tracing::warn!(%vm, act, error = why, "an act of the agent failed");
         }
@@ -122,6 +127,7 @@ pub(super) async fn run(means: Means, mut flow: Flow) -> Ended {
                 if pause_ns > 0 {
                     tokio::time::sleep(Duration::from_nanos(pause_ns)).await;
                 }
+                retries.set_next_attempt(&subject, Some(Instant::now()));
                 return ended;
             }
         };

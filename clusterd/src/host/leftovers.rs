@@ -6,6 +6,7 @@ use std::time::Duration;
 use cluster_model::{Command, Leftover, NodeId};
 
 use super::Host;
+use super::retries::Subject;
 use crate::log::Log;
 
 /// How often it is looked what is to be deleted.
@@ -38,38 +39,40 @@ pub async fn delete(me: NodeId, log: Log, host: Host) {
                 due: now + PAUSE_MAX.min(turn * 15 * LOOK),
                 pause: PAUSE,
             });
-            if wait.due <= now && !delete_one(&log, &host, file).await {
+            if wait.due <= now
+                && let Err(error) = delete_one(&log, &host, file).await
+            {
+                tracing::info!(path = file.path, %error, "a file waits to be deleted");
+                let error = format!("cannot delete {}: {error}", file.path);
+                host.retries
+                    .failed(Subject::File(key.clone()), &error, now.into_std());
                 wait.due = tokio::time::Instant::now() + wait.pause;
                 wait.pause = PAUSE_MAX.min(wait.pause * 2);
             }
             waiting.insert(key.clone(), wait);
         }
+        for key in known.into_keys() {
+            host.retries.clear(&Subject::File(key));
+        }
     }
 }
 
-async fn delete_one(log: &Log, host: &Host, file: &Leftover) -> bool {
-    let waits = |error: &dyn std::fmt::Display| {
-        tracing::info!(path = file.path, %error, "a file waits to be deleted");
-    };
-    let found = match host.broker.find_file(&log.state(), file).await {
-        Ok(found) => found,
-        Err(error) => {
-            waits(&error);
-            return false;
-        }
-    };
+#[derive(Debug, thiserror::Error)]
+enum DeleteError {
+    #[error(transparent)]
+    Broker(#[from] super::broker::BrokerError),
+    #[error(transparent)]
+    Read(#[from] crate::raft::ReadError),
+}
+
+async fn delete_one(log: &Log, host: &Host, file: &Leftover) -> Result<(), DeleteError> {
+    let found = host.broker.find_file(&log.state(), file).await?;
     // This node may know an older log, and the file may be the next machine's by now.
-    if let Err(error) = log.raft.read_index().await {
-        waits(&error);
-        return false;
-    }
+    log.raft.read_index().await?;
     if !log.state().is_to_delete(file) {
-        return true;
+        return Ok(());
     }
-    if let Err(error) = host.broker.delete_file(&log.state(), file, found).await {
-        waits(&error);
-        return false;
-    }
+    host.broker.delete_file(&log.state(), file, found).await?;
     let gone = Command::FileGone {
         volume: file.volume,
         path: file.path.clone(),
@@ -79,5 +82,5 @@ async fn delete_one(log: &Log, host: &Host, file: &Leftover) -> bool {
         Ok(_) => tracing::info!(path = file.path, of = file.of, "a file was deleted"),
         Err(error) => tracing::info!(path = file.path, %error, "its end is not in the log yet"),
     }
-    true
+    Ok(())
 }

@@ -11,6 +11,7 @@ use proto::monitor::{MonitorStatus, Phase};
 use serde::{Deserialize, Serialize};
 
 use super::LeaseView;
+use crate::host::retries::Retry;
 
 /// Processor use is averaged over at least this long.
 const CPU_WINDOW_NS: u64 = 1_000_000_000;
@@ -43,6 +44,8 @@ pub struct NodeReport {
     pub monitors: Vec<MonitorStatus>,
     /// How far its trust is.
     pub trust: TrustReport,
+    /// Operations that keep failing.
+    pub retries: Vec<Retry>,
 }
 
 /// How far a node has followed a rotation of the certificate authority.
@@ -112,6 +115,8 @@ pub struct Seen {
     pub monitors: Vec<Arc<MonitorStatus>>,
     /// How far its trust is.
     pub trust: TrustReport,
+    /// Operations that keep failing.
+    pub retries: Vec<Retry>,
 }
 
 impl Reporter {
@@ -147,6 +152,7 @@ impl Reporter {
                 })
                 .collect(),
             trust: seen.trust,
+            retries: seen.retries,
         }
     }
 

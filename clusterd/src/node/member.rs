@@ -70,6 +70,7 @@ impl Member {
                 .values()
                 .map(|monitor| monitor.status.clone())
                 .collect(),
+            retries: self.host.retries.report(std::time::Instant::now()),
             trust: trust::report(&self.keeper),
         }
     }

@@ -190,6 +190,7 @@ impl NodeHandle {
                 clock,
                 broker,
                 monitors,
+                retries: Default::default(),
                 volumes_down: Arc::new(watch::channel(Default::default()).0),
                 off_networks: Arc::default(),
                 images: Carried::default(),

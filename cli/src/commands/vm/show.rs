@@ -68,6 +68,9 @@ pub(super) fn describe(vm: &VmView) -> String {
     if !vm.storage_says.is_empty() {
         lines.push(format!("waits        {}", vm.storage_says));
     }
+    if !vm.retrying.is_empty() {
+        lines.push(format!("retrying     {}", vm.retrying));
+    }
     if !vm.could_not.is_empty() {
         lines.push(format!("not done     {}", vm.could_not));
     }
