@@ -200,6 +200,15 @@ const SUITES: &[Suite] = &[
         figures: " run: ",
     },
     Suite {
+        name: "knfsd",
+        tries: "Debian's kernel NFS server: a default export on a storage network, slow disks, size and connection limits",
+        chores: &[
+            "guest knfsd",
+            "test --all --run-ignored only -E test(knfsd::)",
+        ],
+        figures: " run: ",
+    },
+    Suite {
         name: "redfish",
         tries: "a lost node's host is switched off by Debian's `fence_redfish` (apt-get install fence-agents)",
         chores: &["test --all --run-ignored only -E test(by_redfish)"],

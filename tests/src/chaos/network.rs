@@ -93,7 +93,7 @@ impl Namespace {
             .context("cannot run unshare; install util-linux")?;
         let pid = holder.id();
         let path = PathBuf::from(format!("/proc/{pid}/ns/net"));
-        let own = std::fs::read_link("/proc/self/ns/net")?;
+        let own = std::fs::read_link("/proc/thread-self/ns/net")?;
         let deadline = Instant::now() + PATIENCE;
         while std::fs::read_link(&path)? == own {
             ensure!(Instant::now() < deadline, "{name} got no namespace");
