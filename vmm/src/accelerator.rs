@@ -23,7 +23,7 @@ use crate::usermode;
 pub enum Accelerator {
     /// KVM, open.
     Kvm(Kvm),
-    /// Nothing: it was asked for a guest without KVM.
+    /// Nothing: the guest runs in user mode, or this process executes no guest.
     UserMode,
 }
 

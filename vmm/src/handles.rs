@@ -118,7 +118,11 @@ impl Handles {
             (Boot::SelfCheck { .. }, Some(path)) => Some(Witness::open(path.clone())?),
             _ => None,
         };
-        let accelerator = Accelerator::open()?;
+        // QEMU opens its own accelerator, and an export runs no guest: neither needs /dev/kvm in this process.
+        let accelerator = match qemu.is_some() || file.exported {
+            true => Accelerator::UserMode,
+            false => Accelerator::open()?,
+        };
         let may_come_late = file
             .incoming
             .as_ref()
