@@ -100,6 +100,22 @@ fn an_announcement_moves_the_bridges_entry() {
 }
 
 #[test]
+fn a_bridge_keeps_its_address_and_mtu() {
+    in_namespace("a_bridge_keeps_its_address_and_mtu", || {
+        run("ip link add br0 type bridge");
+        run("ip tuntap add uplink mode tap");
+        run("ip link set uplink address fe:ff:00:00:00:01 mtu 9000");
+        run("ip link set uplink master br0");
+        let tap = PluggedTap::open("tap-x", "br0", None).unwrap();
+        assert_eq!(tap.mtu(), 9000);
+        let bridge = run("ip link show br0");
+        for kept in ["mtu 9000", "ether fe:ff:00:00:00:01"] {
+            assert!(bridge.contains(kept), "{bridge}");
+        }
+    });
+}
+
+#[test]
 fn a_tap_without_its_bridge_or_with_an_impossible_name_is_refused() {
     in_namespace(
         "a_tap_without_its_bridge_or_with_an_impossible_name_is_refused",

@@ -27,11 +27,18 @@ const NAME_BYTES_MAX: usize = libc::IFNAMSIZ - 1;
 /// Adds a port to a bridge (linux/sockios.h).
 const SIOCBRADDIF: libc::c_ulong = 0x89a2;
 
+/// The host-side address of every tap. A bridge adopts the lowest address among its ports, and no unicast address is higher.
+const TAP_ADDRESS: [u8; 6] = [0xfe, 0xff, 0xff, 0xff, 0xff, 0xff];
+
+/// The largest MTU that the tun driver accepts for a tap.
+const MTU_MAX: libc::c_int = 65_521;
+
 /// A tap that is plugged in, its link down.
 #[derive(Debug)]
 pub struct PluggedTap {
     name: String,
     file: File,
+    mtu: u16,
 }
 
 /// An open tap, for whole Ethernet frames.
@@ -105,11 +112,16 @@ impl PluggedTap {
         let control = socket().map_err(|source| refused("open a control socket for", source))?;
         // A new port is in the bridge's default VLAN at first; without a carrier no frame passes meanwhile.
         set_carrier(&file, false).map_err(|source| refused("take the carrier from", source))?;
-        plug(&control, interface, bridge).map_err(|source| TapError::Bridge {
+        let bridge_error = |source| TapError::Bridge {
             name: name.into(),
             bridge: bridge.into(),
             source,
-        })?;
+        };
+        // A bridge derives its address and MTU from its ports, so both are set before the tap becomes one.
+        let mtu = mtu_of(&control, bridge).map_err(bridge_error)?;
+        set_mtu(&control, interface, mtu).map_err(|source| refused("set the MTU of", source))?;
+        set_address(&control, interface).map_err(|source| refused("set the address of", source))?;
+        plug(&control, interface, bridge).map_err(bridge_error)?;
         if let Some(vlan) = vlan {
             vlan::make_access_port(name, bridge, vlan).map_err(|source| TapError::Vlan {
                 name: name.into(),
@@ -123,11 +135,15 @@ impl PluggedTap {
         Ok(PluggedTap {
             name: name.into(),
             file,
+            mtu,
         })
     }
-}
 
-impl PluggedTap {
+    /// The MTU of the tap, which it took from its bridge.
+    pub fn mtu(&self) -> u16 {
+        self.mtu
+    }
+
     /// It, for a process that is to have it too.
     pub fn file(&self) -> &File {
         &self.file
@@ -263,6 +279,29 @@ fn socket() -> io::Result<OwnedFd> {
         SockFlag::SOCK_CLOEXEC,
         None,
     )?)
+}
+
+fn mtu_of(control: &OwnedFd, name: &str) -> io::Result<u16> {
+    let mut interface = request(name).map_err(io::Error::other)?;
+    ioctl(control, libc::SIOCGIFMTU as libc::c_ulong, &mut interface)?;
+    // SAFETY: SIOCGIFMTU has filled this member.
+    let mtu = unsafe { interface.ifr_ifru.ifru_mtu };
+    u16::try_from(mtu.min(MTU_MAX)).map_err(io::Error::other)
+}
+
+fn set_mtu(control: &OwnedFd, mut tap: libc::ifreq, mtu: u16) -> io::Result<()> {
+    tap.ifr_ifru.ifru_mtu = mtu.into();
+    ioctl(control, libc::SIOCSIFMTU as libc::c_ulong, &mut tap)
+}
+
+fn set_address(control: &OwnedFd, mut tap: libc::ifreq) -> io::Result<()> {
+    let mut sa_data = [0; 14];
+    sa_data[..TAP_ADDRESS.len()].copy_from_slice(&TAP_ADDRESS.map(|byte| byte as libc::c_char));
+    tap.ifr_ifru.ifru_hwaddr = libc::sockaddr {
+        sa_family: libc::ARPHRD_ETHER,
+        sa_data,
+    };
+    ioctl(control, libc::SIOCSIFHWADDR as libc::c_ulong, &mut tap)
 }
 
 fn plug(control: &OwnedFd, mut port: libc::ifreq, bridge: &str) -> io::Result<()> {
