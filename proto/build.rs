@@ -40,6 +40,15 @@ const WRITTEN: [&str; 9] = [
     "Rule",
 ];
 
+/// Fields of those messages that JSON omits when unset, so that older releases can read the file.
+const OMITTED_IF_UNSET: [&str; 5] = [
+    "DiskBoot.hardware_revision",
+    "DiskBoot.flash_kib",
+    "DiskBoot.shutdown_timeout_s",
+    "DiskBoot.freeze_timeout_s",
+    "NicSpec.mtu",
+];
+
 /// The API's fields that hold an instant, each with its name in JSON: there the text says what it is, not the name.
 fn instants(descriptors: &prost_types::FileDescriptorSet) -> Vec<(String, String)> {
     let admin = descriptors
@@ -92,6 +101,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         config = config.field_attribute(
             format!(".baton.admin.v1.{field}"),
             format!("#[serde(with = \"crate::words::{words}\")]"),
+        );
+    }
+    for field in OMITTED_IF_UNSET {
+        config = config.field_attribute(
+            format!(".baton.admin.v1.{field}"),
+            "#[serde(skip_serializing_if = \"Option::is_none\")]",
         );
     }
     for (field, name) in instants {

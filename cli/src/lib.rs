@@ -19,7 +19,8 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::parser::ValueSource;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use client::{CliError, Connection, Endpoint, exit};
 use commands::{
@@ -115,6 +116,8 @@ pub struct Args {
     /// How long to wait for the work: 90, 10m, 2h; a bare number is seconds.
     #[arg(long, global = true, default_value = "10m", value_parser = span::patience_s, help_heading = GLOBAL)]
     timeout: u64,
+    #[arg(skip)]
+    timeout_given: bool,
     #[command(subcommand)]
     command: Command,
 }
@@ -218,6 +221,8 @@ pub struct Context {
     pub no_wait: bool,
     /// `--timeout`.
     pub timeout: std::time::Duration,
+    /// Whether `--timeout` was given on the command line.
+    pub timeout_given: bool,
 }
 
 impl Context {
@@ -273,7 +278,9 @@ impl Context {
 
 /// Parses the command line, does it, and says how it went: see [`exit`].
 pub fn main() -> ExitCode {
-    let mut args = Args::parse();
+    let matches = Args::command().get_matches();
+    let mut args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    args.timeout_given = matches.value_source("timeout") == Some(ValueSource::CommandLine);
     if args.json {
         args.output = output::Asked::Json;
     }
@@ -364,6 +371,7 @@ async fn run(args: Args, output: Format) -> Result<ExitCode, CliError> {
         yes: args.yes,
         no_wait: args.no_wait,
         timeout: std::time::Duration::from_secs(args.timeout),
+        timeout_given: args.timeout_given,
     };
     let c = &context;
     match args.command {

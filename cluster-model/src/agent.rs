@@ -58,6 +58,7 @@ use serde::{Deserialize, Serialize};
 use crate::RENEWALS_MAX;
 use crate::command::ReleaseReason;
 use crate::ids::{LogIndex, MigrationId, NodeId, Token, VmId};
+use crate::level::GUEST_TIMEOUTS;
 use crate::safeguards::{Safeguard, Safeguards};
 use crate::state::{
     ClusterState, Desired, Liveness, Migration, MigrationState, Ownership, OwnershipCause, Vm,
@@ -639,6 +640,11 @@ impl Owned<'_> {
                         .unwrap_or_else(|| "it gave no reason".to_owned()),
                 )),
             ],
+            MonitorPhase::Stopped
+                if monitor.attends.shutdown_timed_out && self.state.level >= GUEST_TIMEOUTS =>
+            {
+                vec![self.release(ReleaseReason::ShutdownTimedOut)]
+            }
             // What was left behind is for the monitor to say, not for what the record says by then: it may have been
             // asked to run, and to stop gently, since it was stopped by force (seed 20,759).
             MonitorPhase::Stopped if monitor.undrained => {
@@ -782,6 +788,10 @@ impl Owned<'_> {
                 token: record.token,
                 reboots: monitor.reboots,
             }];
+        }
+        let waiting = monitor.attends.shutdown_timeout_s;
+        if waiting.is_some() && waiting == self.vm.shutdown_timeout_s() && !self.vm.stop_forced {
+            return Vec::new();
         }
         // A stop that has begun is finished, whatever was asked since: its vCPUs may stand still already.
         if self.vm.desired == Desired::Stopped || monitor.stop_asked {

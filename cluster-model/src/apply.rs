@@ -305,6 +305,7 @@ impl ClusterState {
                 forced,
                 on,
             } => self.set_desired(entry, *vm, *desired, *forced, *on),
+            Command::StopVm { vm, timeout_s } => self.stop_vm(entry, *vm, *timeout_s),
             Command::ExportDisks { vm, ends: true, .. } => self.end_export(entry, *vm),
             Command::ExportDisks { vm, on, .. } => self.export_disks(entry, *vm, *on),
             Command::StartVm {

@@ -45,6 +45,8 @@ pub enum ReleaseReason {
     /// It was told to stop, and did without waiting for its disks: by force, or because it was frozen. Writes may be
     /// outstanding. What is asked for now stands.
     StoppedUndrained,
+    /// The guest did not shut down in time and was powered off.
+    ShutdownTimedOut,
     /// The guest switched itself off; disks flushed, nothing outstanding. It should not run any more.
     GuestShutDown,
     /// The guest asked for a reset, and what it boots was not to be had any more where it ran; disks flushed, nothing
@@ -338,6 +340,13 @@ pub enum Command {
         /// With `running`: where, if that node can take it.
         #[serde(default)]
         on: Option<NodeId>,
+    },
+    /// Stops a VM with a shutdown timeout other than its own.
+    StopVm {
+        /// The VM.
+        vm: VmId,
+        /// How long the guest may take, counted from the first shutdown request.
+        timeout_s: u32,
     },
     /// Has a machine's disks served to programs in place of its guest, until it is stopped.
     ExportDisks {

@@ -79,7 +79,7 @@ const fn word(leaf: (u32, u32), register: Register, names: &'static [(u32, &'sta
     }
 }
 
-/// The words, in the order in which records have them. New ones come last, and with a new level.
+/// The words, in the order in which records have them. From level 3 on `IA32_ARCH_CAPABILITIES` follows them.
 pub const WORDS: &[Word] = &[
     word(
         (1, 0),
@@ -223,6 +223,15 @@ pub const WORDS: &[Word] = &[
 /// The leaf that says which registers XSAVE saves.
 pub const STATES: (u32, u32) = (0xd, 0);
 
+/// Leaf 1, ECX: Intel VT-x.
+pub const VMX: u32 = 1 << 5;
+/// Leaf 0x80000001, ECX: AMD-V.
+const SVM: u32 = 1 << 2;
+
+/// RSBA and RRSBA in `IA32_ARCH_CAPABILITIES` report a weakness, where the other bits report an immunity or a control. They
+/// are stored inverted, so that the baseline of several hosts is still a bitwise AND.
+const ARCH_WEAKNESSES: u32 = 1 << 2 | 1 << 19;
+
 /// More words than any level has: a record with more is none.
 const WORDS_MAX: usize = 64;
 /// Hexadecimal digits of a word.
@@ -255,6 +264,34 @@ impl CpuFeatures {
         WORDS.iter().zip(bits)
     }
 
+    /// The low half of the MSR `IA32_ARCH_CAPABILITIES`, if it is recorded.
+    pub fn arch_capabilities(&self) -> Option<u32> {
+        self.0.get(WORDS.len()).map(|bits| bits ^ ARCH_WEAKNESSES)
+    }
+
+    /// Records or removes that MSR.
+    #[must_use]
+    pub fn with_arch_capabilities(mut self, value: Option<u32>) -> CpuFeatures {
+        if self.0.len() >= WORDS.len() {
+            self.0.truncate(WORDS.len());
+            self.0.extend(value.map(|bits| bits ^ ARCH_WEAKNESSES));
+        }
+        self
+    }
+
+    /// Removes VMX and SVM: the built-in VMM does not migrate the state of nested guests.
+    #[must_use]
+    pub fn without_nesting(mut self) -> CpuFeatures {
+        for (word, bits) in WORDS.iter().zip(&mut self.0) {
+            match (word.leaf, word.register) {
+                ((1, 0), Register::Ecx) => *bits &= !VMX,
+                ((0x8000_0001, 0), Register::Ecx) => *bits &= !SVM,
+                _ => {}
+            }
+        }
+        self
+    }
+
     /// What both can do. Who has said nothing is not asked.
     #[must_use]
     pub fn common(self, other: &CpuFeatures) -> CpuFeatures {
@@ -278,7 +315,15 @@ impl CpuFeatures {
             let bits = (0..u32::BITS).filter(move |bit| missing & 1 << bit != 0);
             bits.map(|bit| word.name(bit))
         };
-        self.words().zip(host.words()).flat_map(of_word).collect()
+        let capabilities = self.0.get(WORDS.len()).zip(host.0.get(WORDS.len()));
+        let capabilities = capabilities.map_or(0, |(told, there)| told & !there);
+        let capabilities =
+            (capabilities != 0).then(|| format!("ARCH_CAPABILITIES bits {capabilities:#x}"));
+        self.words()
+            .zip(host.words())
+            .flat_map(of_word)
+            .chain(capabilities)
+            .collect()
     }
 }
 

@@ -736,7 +736,8 @@ impl Flow {
         let Some(monitor) = seen.under(token) else {
             return Begun::Done;
         };
-        if monitor.phase != MonitorPhase::Running {
+        // The monitor times a guest's shutdown itself. The flow ends, so that a thaw, a re-key or a forced stop can follow.
+        if monitor.phase != MonitorPhase::Running || monitor.attends.shutdown_timeout_s.is_some() {
             return Begun::Done;
         }
         let since = *self.proofs.waits_since_ns.get_or_insert(seen.now_ns);

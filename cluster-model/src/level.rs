@@ -11,6 +11,7 @@
 //!                                level 2: a node of 1–1 is not let in any more
 //! ```
 
+mod guests;
 mod range;
 
 pub use self::range::*;
@@ -23,6 +24,9 @@ impl Command {
     /// The level that brought this command, or a field that it uses: nodes of an older one cannot read it.
     pub fn level(&self) -> u32 {
         // The first match wins, so newer levels come first.
+        if let Some(level) = guests::level_of(self) {
+            return level;
+        }
         match self {
             Command::Snapshot {
                 change: SnapshotChange::TakeTemporary { .. },

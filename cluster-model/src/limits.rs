@@ -13,7 +13,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use crate::rejection::Rejection;
-use crate::state::{Boot, Pc, VmSpec};
+use crate::state::{Boot, HardwareRevision, NicModel, Pc, VmSpec};
 
 /// Memory of a machine, MiB: from what a loader needs to 1 TiB, where the monitor's tables of pages end.
 pub const MEMORY_MIB: RangeInclusive<u64> = 16..=1 << 20;
@@ -23,6 +23,27 @@ pub const VCPUS: RangeInclusive<u32> = 1..=32;
 
 /// Disks of a machine.
 pub const DISKS_MAX: usize = 8;
+
+/// vCPUs of a QEMU guest from hardware revision 2 on.
+pub const QEMU_VCPUS: RangeInclusive<u32> = 1..=256;
+
+/// Disks of a QEMU guest from hardware revision 2 on, not counting its NVRAM.
+pub const QEMU_DISKS_MAX: usize = 32;
+
+/// The most vCPUs that 8-bit APIC IDs can address; more need x2APIC.
+pub const XAPIC_VCPUS_MAX: u32 = 255;
+
+/// The MTU of a NIC: from the minimum IPv4 datagram size to the maximum of a tap.
+pub const MTU: RangeInclusive<u16> = 576..=65_521;
+
+/// The shutdown timeout of a VM, seconds. A host that reboots waits this long.
+pub const SHUTDOWN_TIMEOUT_S: RangeInclusive<u32> = 1..=3_600;
+
+/// The shutdown timeout of a single stop, seconds.
+pub const STOP_TIMEOUT_S: RangeInclusive<u32> = 1..=86_400;
+
+/// The freeze timeout of a VM, seconds. Other operations on the VM wait during a freeze.
+pub const FREEZE_TIMEOUT_S: RangeInclusive<u32> = 1..=300;
 
 /// Network interfaces of a machine.
 pub const NICS_MAX: usize = 8;
@@ -66,6 +87,29 @@ pub const SELF_CHECK_WORKING_SET_MIB_MAX: u64 = 64 * 1024;
 /// be on the way to the disk.
 pub const SELF_CHECK_DISK_BYTES_MIN: u64 = 65 * 4096;
 
+impl HardwareRevision {
+    /// The vCPU counts that this revision supports.
+    pub fn vcpus(self) -> RangeInclusive<u32> {
+        match self {
+            HardwareRevision::V1 => VCPUS,
+            HardwareRevision::V2 => QEMU_VCPUS,
+        }
+    }
+
+    /// The most disks that this revision supports.
+    pub fn disks_max(self) -> usize {
+        match self {
+            HardwareRevision::V1 => DISKS_MAX,
+            HardwareRevision::V2 => QEMU_DISKS_MAX,
+        }
+    }
+}
+
+fn has_revision_2(boot: &Boot) -> bool {
+    boot.pc()
+        .is_some_and(|pc| pc.hardware_revision >= HardwareRevision::V2)
+}
+
 /// A machine's measures, wherever they were read from.
 #[derive(Clone, Debug)]
 pub struct Measures<'a, D> {
@@ -105,6 +149,17 @@ pub fn check_spec(
     spec: &VmSpec,
     disk_bytes: impl ExactSizeIterator<Item = u64> + Clone,
 ) -> Result<(), OutOfLimits> {
+    for (number, nic) in spec.nics.iter().enumerate() {
+        let Some(mtu) = nic.mtu else { continue };
+        let field = format!("nics[{number}].mtu");
+        if nic.model != NicModel::Virtio || !has_revision_2(&spec.boot) {
+            return out(
+                field,
+                "needs a virtio NIC on a QEMU guest with hardware revision 2",
+            );
+        }
+        within(&field, mtu, &MTU, "bytes")?;
+    }
     check(&Measures {
         memory_mib: spec.memory_mib,
         vcpus: spec.vcpus,
@@ -123,14 +178,24 @@ where
     D: ExactSizeIterator<Item = u64> + Clone,
 {
     within("memory_mib", machine.memory_mib, &MEMORY_MIB, "MiB")?;
-    within("vcpus", machine.vcpus, &VCPUS, "virtual processors")?;
+    let vcpus = machine
+        .boot
+        .pc()
+        .map_or(VCPUS, |pc| pc.hardware_revision.vcpus());
+    within("vcpus", machine.vcpus, &vcpus, "virtual processors")?;
     let (disks, nics) = (machine.disk_bytes.len(), machine.nics);
     let too_many = match machine.boot.pc() {
         // Its NVRAM is among them, and each has a place on the PCI bus.
-        Some(_) => disks > DISKS_MAX + 1,
+        Some(pc) => disks > pc.hardware_revision.disks_max() + 1,
         None => disks > DISKS_MAX || disks + nics > SLOTS_MAX,
     };
     if too_many || nics > NICS_MAX {
+        if has_revision_2(machine.boot) {
+            return out(
+                "disks",
+                format!("use at most {QEMU_DISKS_MAX} disks and {NICS_MAX} network interfaces"),
+            );
+        }
         return out(
             "disks",
             format!(
@@ -168,6 +233,17 @@ fn check_pc(pc: &Pc, disks: usize) -> Result<(), OutOfLimits> {
     }
     if pc.cdroms.len() > CDROMS {
         return out("cdroms", format!("it has {CDROMS} CD drives"));
+    }
+    if let Some(timeout) = pc.shutdown_timeout_s {
+        within(
+            "shutdown_timeout_s",
+            timeout,
+            &SHUTDOWN_TIMEOUT_S,
+            "seconds",
+        )?;
+    }
+    if let Some(timeout) = pc.freeze_timeout_s {
+        within("freeze_timeout_s", timeout, &FREEZE_TIMEOUT_S, "seconds")?;
     }
     // They become parts of QEMU's command line, where a comma begins another option.
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
@@ -234,7 +310,7 @@ fn check_linux(kernel: &str, initrd: Option<&str>, cmdline: &str) -> Result<(), 
     Ok(())
 }
 
-fn within<T: PartialOrd + fmt::Display>(
+pub(crate) fn within<T: PartialOrd + fmt::Display>(
     field: &str,
     value: T,
     limits: &RangeInclusive<T>,

@@ -14,6 +14,7 @@ use crate::cpu::{CpuFeatures, CpuModel};
 use crate::event::{Why, counted};
 use crate::fleet::{Fleet, permille};
 use crate::ids::{MigrationId, Name, NodeId, VmId, VolumeId};
+use crate::level::HARDWARE_REVISIONS;
 use crate::limits;
 use crate::qemu;
 use crate::rejection::Rejection;
@@ -218,7 +219,10 @@ pub fn told_of_cpu(state: &ClusterState, vm: &Vm, node: &Node) -> (CpuFeatures, 
             common.common(&other.facts.cpu_features)
         }),
     };
-    (told, None)
+    match state.level >= HARDWARE_REVISIONS {
+        true => (told.without_nesting(), None),
+        false => (told, None),
+    }
 }
 
 /// What is left on a node.
@@ -283,7 +287,13 @@ fn constraints<'s>(
         })
     };
     let hypervisor = move |_| ("qemu", qemu::starts(node, vm).map_err(cannot_run(vm, node)));
+    let needs_kvm = state.level >= HARDWARE_REVISIONS && vm.pc().is_none() && !vm.exported;
+    let no_kvm = (needs_kvm && !node.facts.kvm).then(|| {
+        let why = "it has no /dev/kvm, which the built-in VMM needs".to_owned();
+        ("kvm", Err(cannot_run(vm, node)(why)))
+    });
     once_with(move || ("size", size()))
+        .chain(no_kvm)
         .chain(vm.pc().into_iter().map(hypervisor))
         .chain(once_with(move || ("volumes", volumes())))
         .chain(once_with(move || ("rules", rules())))

@@ -7,10 +7,16 @@
 mod tests;
 
 use crate::cpu::CpuModel;
-use crate::state::{Firmware, Node, Pc, Qemu, QemuFacts, QemuVersion, Vm};
+use crate::limits::XAPIC_VCPUS_MAX;
+use crate::state::{
+    CpuExtras, Firmware, HardwareRevision, Node, Pc, Qemu, QemuFacts, QemuVersion, Vm,
+};
 
 /// Before it, a QEMU that emulates the processor loses pages of a guest that it sends (QEMU's commit 03bfc2188f).
 const EMULATED_MOVES_FROM: QemuVersion = QemuVersion(9, 0);
+
+/// The first QEMU that emulates x2APIC.
+const EMULATED_X2APIC_FROM: QemuVersion = QemuVersion(9, 0);
 
 impl Qemu {
     /// Whether a machine can leave it while it runs.
@@ -69,6 +75,19 @@ pub fn offers<'n>(node: &'n Node, pc: &Pc) -> Result<&'n QemuFacts, String> {
             Firmware::UefiSecure => lacks("firmware with Secure Boot", "apt-get install ovmf"),
         };
     }
+    let sizes = facts.flash_kib(pc.firmware);
+    if let Some(kib) = pc.flash_kib
+        && pc.firmware_image.is_none()
+        && !sizes.is_empty()
+        && !sizes.contains(&kib)
+    {
+        return Err(format!(
+            "it has no UEFI build with a {kib} KiB flash, which the VM's NVRAM needs: install one, or discard the NVRAM with `clusterctl vm set NAME --new-nvram`"
+        ));
+    }
+    if pc.has_hpet() && facts.hardware.lacks_hpet {
+        return Err("its QEMU has no HPET, which hardware revision 1 needs: clusterctl vm set NAME --hardware-revision 2".into());
+    }
     if pc.tpm && !facts.tpm {
         return lacks("TPM for guests", "apt-get install swtpm");
     }
@@ -110,10 +129,22 @@ fn has(
 pub(crate) fn starts(node: &Node, vm: &Vm) -> Result<(), String> {
     let Some(pc) = vm.pc() else { return Ok(()) };
     let facts = offers(node, pc)?;
+    if vm.spec.vcpus > XAPIC_VCPUS_MAX
+        && !facts.qemu.kvm
+        && facts.qemu.version < EMULATED_X2APIC_FROM
+    {
+        return Err(format!(
+            "more than {XAPIC_VCPUS_MAX} vCPUs need KVM or QEMU {EMULATED_X2APIC_FROM}"
+        ));
+    }
     let Some(saved) = vm.resumed().and_then(|known| known.memory.as_ref()) else {
         return Ok(());
     };
     if facts.qemu.follows(saved.qemu).is_err()
+        || !saved
+            .qemu_cpu_extras
+            .missing_on(&facts.hardware.cpu)
+            .is_empty()
         || !saved.cpu.missing_on(&node.facts.cpu_features).is_empty()
     {
         return Err("its QEMU or its processor is less than what saved the snapshot's memory; revert with --disks-only".into());
@@ -139,6 +170,13 @@ pub(crate) fn passes(vm: &Vm, source: &Node, destination: &Node) -> Result<(), S
     if let Some(here) = &source.facts.qemu {
         here.qemu.lets_go()?;
         there.qemu.follows(here.qemu)?;
+    }
+    let missing = vm.qemu_cpu_extras.missing_on(&there.hardware.cpu);
+    if !missing.is_empty() {
+        return Err(format!(
+            "its CPU lacks {}, which the guest uses: update the microcode there, or stop the VM and start it there",
+            missing.join(", ")
+        ));
     }
     has(there, "processor model", &there.cpus, vm.qemu_cpu.as_ref())
 }
@@ -172,4 +210,41 @@ pub(crate) fn cpu_of<'n>(
     let by_kvm = |node: &'n Node| node.facts.qemu.as_ref().filter(|facts| facts.qemu.kvm);
     let all = std::iter::once(by_kvm(node)?).chain(others.filter_map(by_kvm));
     best_common(all.map(|facts| &facts.cpus))
+}
+
+/// What is added to the CPU model of a VM that starts on `node` and may migrate to `others`.
+pub(crate) fn cpu_extras_of<'n>(
+    vm: &Vm,
+    node: &Node,
+    others: impl Iterator<Item = &'n Node>,
+) -> CpuExtras {
+    if let Some(saved) = vm.resumed().and_then(|known| known.memory.as_ref()) {
+        return saved.qemu_cpu_extras.clone();
+    }
+    let pc = vm
+        .pc()
+        .filter(|pc| pc.hardware_revision >= HardwareRevision::V2);
+    let (Some(_), Some(facts)) = (pc, &node.facts.qemu) else {
+        return CpuExtras::default();
+    };
+    let own = facts.hardware.cpu.clone();
+    match vm.spec.cpu_model {
+        CpuModel::Host => own,
+        CpuModel::Common => others
+            .filter(|other| other.facts.cpu_vendor == node.facts.cpu_vendor)
+            .filter_map(|other| other.facts.qemu.as_ref())
+            .fold(own, |common, other| common.common(&other.hardware.cpu)),
+    }
+}
+
+/// The flash size for a blank NVRAM: the one that the VM names if any node has it, else the one that most nodes have.
+pub(crate) fn flash_of<'n>(pc: &Pc, nodes: impl Iterator<Item = &'n Node>) -> Option<u32> {
+    if pc.firmware_image.is_some() {
+        return None;
+    }
+    let facts = nodes.filter_map(|node| node.facts.qemu.as_ref());
+    let each: Vec<&[u32]> = facts.map(|facts| facts.flash_kib(pc.firmware)).collect();
+    let lacking = |kib: &u32| each.iter().filter(|sizes| !sizes.contains(kib)).count();
+    let named = pc.flash_kib.filter(|kib| lacking(kib) < each.len());
+    named.or_else(|| each.concat().into_iter().min_by_key(lacking))
 }

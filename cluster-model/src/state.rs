@@ -4,6 +4,7 @@
 //! a command carried, milliseconds since the Unix epoch; no decision of safety reads them.
 
 mod disks;
+mod hardware;
 mod images;
 mod machines;
 mod moves;
@@ -25,6 +26,7 @@ pub use self::disks::{
     DEVICE_DISK, Disk, DiskSource, DiskSpec, FenceClass, Redirect, Volume, first_path, moved_file,
     own_file,
 };
+pub use self::hardware::{CpuExtras, HardwareFacts, HardwareRevision, UnknownRevision};
 pub use self::images::{Image, ImageChange, ImageKind};
 pub use self::machines::{
     Boot, Definition, Desired, Lease, NicSpec, OnEnd, OnIsolation, Ownership, OwnershipCause,
@@ -36,7 +38,7 @@ pub use self::moves::{
 pub use self::networks::Network;
 pub use self::nodes::{Absence, Duty, Liveness, MigrationSupport, Node, NodeFacts};
 pub use self::pc::{Bus, CloudInit, Firmware, NicModel, Os, Pc, Qemu, QemuFacts, QemuVersion};
-pub use self::snapshots::{Keeps, SavedMemory, Snapshot, SnapshotChange};
+pub use self::snapshots::{Keeps, Quiesce, SavedMemory, Snapshot, SnapshotChange};
 pub use self::vms::Vms;
 pub use self::wishes::{Pressed, Wish, Wishes};
 use crate::Reply;

@@ -93,6 +93,7 @@ pub(crate) fn qemu(major: u32) -> QemuFacts {
         firmwares: vec![Firmware::Bios, Firmware::Uefi],
         tpm: true,
         vsock: false,
+        hardware: Default::default(),
     }
 }
 

@@ -57,6 +57,7 @@ fn cluster(nodes: u64) -> ClusterState {
         address: "x:1".into(),
         facts: NodeFacts {
             cpus: 128,
+            kvm: true,
             memory_mib: 512 * 1_024,
             stream_versions: (1, 1),
             levels: cluster_model::LEVELS,

@@ -208,6 +208,7 @@ async fn shut_down(
             change: own_daemon::change(STOPS),
             name: name.clone(),
             force: false,
+            timeout_s: None,
         };
         api.vm_stop(request).await?;
     }

@@ -176,6 +176,9 @@ impl monitor_server::Monitor for Control {
         if request.snapshots.len() > SNAPSHOTS_MAX {
             return Err(Status::invalid_argument("too many snapshots"));
         }
+        if let Some(timeout_s) = request.freeze_timeout_s {
+            monitor.set_freeze_timeout(Duration::from_secs(timeout_s.into()));
+        }
         let snapshots = request.snapshots.into_iter().map(|snapshot| KeptSnapshot {
             id: SnapshotId(snapshot.id),
             keeps: match snapshot.changes_only {
@@ -255,8 +258,18 @@ impl monitor_server::Monitor for Control {
         request: Request<wire::StopRequest>,
     ) -> Result<Response<wire::StopReply>, Status> {
         let monitor = self.monitor.clone();
-        let wire::StopRequest { token, force } = *request.get_ref();
-        finish(async move { monitor.stop(Some(Token(token)), force).await }).await??;
+        let wire::StopRequest {
+            token,
+            force,
+            shutdown_timeout_s,
+        } = *request.get_ref();
+        finish(async move {
+            match shutdown_timeout_s.filter(|_| !force) {
+                Some(timeout_s) => monitor.begin_stop(Token(token), timeout_s).await,
+                None => monitor.stop(Some(Token(token)), force).await,
+            }
+        })
+        .await??;
         Ok(Response::new(wire::StopReply {}))
     }
 

@@ -84,6 +84,12 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     /// Has the guest write out its file systems and keep them still, where it can be asked; within seconds, or not at all.
     async fn freeze_file_systems(&self) {}
 
+    /// Freezes the guest's file systems within `timeout`. Returns whether they are known to be frozen.
+    async fn quiesce(&self, _timeout: Duration) -> bool {
+        self.freeze_file_systems().await;
+        false
+    }
+
     /// Sees to it that the guest goes on with its file systems, however long that takes and wherever it runs by then.
     fn thaw_file_systems(&self) {}
 
@@ -117,7 +123,7 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     /// Its serial console.
     fn console(&self) -> &Arc<Console>;
 
-    /// Asks the guest to shut down by itself, where it can be asked, and waits until it has or has had its time.
+    /// Asks the guest to shut down by itself, where it can be asked, and waits until it has. The caller limits the wait.
     async fn power_down(&self) {}
 
     /// With the processors stopped: devices take no new work and complete what they took, the disks complete all I/O and

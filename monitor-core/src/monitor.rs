@@ -13,6 +13,7 @@
 //! *quiet* alone takes just the state's lock, because it may neither wait nor fail.
 
 mod migration;
+mod shutdown;
 mod snapshots;
 mod status;
 mod wishes;
@@ -26,7 +27,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use cluster_model::ids::{LogIndex, MigrationId, SnapshotId, Token};
-use cluster_model::state::OnEnd;
+use cluster_model::state::{OnEnd, Quiesce};
 use futures::future::try_join_all;
 use migration_core::Serving;
 use migration_core::tls::{DrawError, Identity};
@@ -36,6 +37,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use self::shutdown::Shutdown;
 use crate::clock;
 use crate::console::Console;
 use crate::gate::{EarlierLife, GateRefused, Lapsed, Standstill};
@@ -125,6 +127,10 @@ struct State {
     stop_asked: bool,
     /// It stopped without its disks drained.
     undrained: bool,
+    shutdown: Shutdown,
+    /// How long the guest may take to freeze its file systems, and the result of the latest attempt.
+    freeze_timeout: Duration,
+    quiesce: Option<Quiesce>,
     /// How often the guest has rebooted here.
     reboots: u32,
     /// When it did, of late.
@@ -331,6 +337,9 @@ impl Monitor {
             could_not: String::new(),
             stop_asked: false,
             undrained: false,
+            shutdown: Shutdown::NotAsked,
+            freeze_timeout: snapshots::FREEZE_TIMEOUT_UNSET,
+            quiesce: None,
             reboots: 0,
             rebooted_at: VecDeque::new(),
             to_restart: false,
@@ -618,39 +627,6 @@ impl Monitor {
         self.lock().disk_token = token;
         tracing::info!(%present, %token, "re-keyed");
         self.step(Event::Rekeyed)?;
-        Ok(())
-    }
-
-    /// Stops the machine: vCPUs, then, unless forced, its disks' I/O completed and committed.
-    ///
-    /// # Errors
-    /// See [`StopError`].
-    pub async fn stop(&self, token: Option<Token>, force: bool) -> Result<(), StopError> {
-        if let Some(token) = token {
-            self.check_call(token, None, false)?;
-        }
-        self.end_send("the machine is being stopped").await;
-        let runs = {
-            let mut state = self.lock();
-            state.phase.after(Event::ShutDown)?;
-            state.stop_asked = true;
-            state.phase.is_running()
-        };
-        self.tell();
-        if runs && !force {
-            // A guest that stands still would not hear of it.
-            self.set_standstill(Standstill::Paused, false).await?;
-            self.machine.power_down().await;
-        }
-        let _operation = self.operation.lock().await;
-        let phase = self.lock().phase;
-        phase.after(Event::ShutDown)?;
-        if phase == Phase::Stopped && !force {
-            // The guest has done it, and its disks were drained then.
-            return Ok(());
-        }
-        self.shut_down(phase, force).await?;
-        self.step(Event::ShutDown)?;
         Ok(())
     }
 

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 use cluster_model::cpu::CpuFeatures;
 use cluster_model::ids::{MigrationId, NodeId, SnapshotId, Token, VmId};
-use cluster_model::state::{Boot, Bus, Keeps, NicModel, OnEnd, OnIsolation, Wishes};
+use cluster_model::state::{Boot, Bus, CpuExtras, Keeps, NicModel, OnEnd, OnIsolation, Wishes};
 use serde::{Deserialize, Serialize};
 
 /// The version that is written of most machines, and the newest that is read.
@@ -118,6 +118,9 @@ pub struct MachineQemu {
     pub kvm: bool,
     /// The processor model; `None`: all that there is.
     pub cpu: Option<String>,
+    /// What is added to that model.
+    #[serde(default)]
+    pub cpu_extras: CpuExtras,
     /// Its firmware, where that is not the host's.
     pub firmware: Option<MachineImage>,
     /// The memory that it goes on with, in place of a boot.
@@ -273,6 +276,9 @@ pub struct MachineNic {
     /// What it is to the guest.
     #[serde(default)]
     pub model: NicModel,
+    /// The MTU advertised to the guest; the bridge must have at least that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mtu: Option<u16>,
     /// Where the guest has it; `None`: by its place among the interfaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot: Option<u8>,

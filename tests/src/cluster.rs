@@ -557,6 +557,7 @@ impl TestCluster {
             change: Some(change(None, "test")),
             name: name.into(),
             force: false,
+            timeout_s: None,
         };
         self.api().await?.api.vm_stop(request).await?;
         self.wait(&format!("{name} stopped"), async || {

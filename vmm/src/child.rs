@@ -6,10 +6,14 @@
 //! They inherit connections and files in memory, and open nothing else of the machine's.
 
 mod arguments;
+mod cpu_models;
+mod firmware;
 pub mod installed;
+pub mod probe;
 mod process;
 pub mod qmp;
 mod seed;
+mod slots;
 
 use std::ffi::CStr;
 use std::fs::File;
@@ -47,6 +51,18 @@ pub enum StartError {
     /// It was written by an older `clusterd`.
     #[error("the machine file names no QEMU: let `clusterd` and its monitors be of one release")]
     NotNamed,
+    /// The bridge would drop the guest's largest frames.
+    #[error(
+        "the VM's NIC has MTU {needed}, but bridge {bridge} has MTU {found}: raise it on the uplink, then run `ip link set {bridge} mtu {needed}`"
+    )]
+    Mtu {
+        /// The bridge.
+        bridge: String,
+        /// The NIC's MTU.
+        needed: u16,
+        /// The bridge's MTU.
+        found: u16,
+    },
 }
 
 /// A QEMU that waits to be let go, and our ends of its connections.
@@ -127,6 +143,15 @@ pub fn prepare(
         return Ok(None);
     };
     let qemu = file.qemu.as_ref().ok_or(StartError::NotNamed)?;
+    for (nic, tap) in file.nics.iter().zip(taps.iter()) {
+        if let Some(needed) = nic.mtu.filter(|needed| *needed > tap.mtu()) {
+            return Err(StartError::Mtu {
+                bridge: nic.bridge.clone(),
+                needed,
+                found: tap.mtu(),
+            });
+        }
+    }
     Starter {
         spec,
         pc,
@@ -150,7 +175,7 @@ impl Starter<'_> {
         let program = installed::qemu(&self.qemu.program)?;
         let is_uefi = pc.firmware != Firmware::Bios;
         let flash = (is_uefi && self.qemu.firmware.is_none())
-            .then(|| installed::uefi(pc.firmware))
+            .then(|| firmware::load(pc))
             .transpose()?;
         // Before anything is lent to QEMU: swtpm would inherit it too.
         let (tpm, far_tpm) = pc.tpm.then(|| self.start_tpm()).transpose()?.unzip();

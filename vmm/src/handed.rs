@@ -18,7 +18,7 @@ use tokio::net::UnixStream;
 use tokio_stream::StreamExt;
 
 /// Files that nobody has spoken of yet: of a few snapshots of each disk.
-const WAITING_MAX: usize = 64;
+const WAITING_MAX: usize = 256;
 
 /// The longest name, bytes.
 const NAME_BYTES_MAX: usize = 256;

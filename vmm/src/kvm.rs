@@ -18,6 +18,7 @@ pub mod cpu;
 pub mod cpuid;
 pub mod error;
 pub mod exits;
+mod feature_msrs;
 pub mod features;
 pub mod hex;
 pub mod kick;

@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 use vmm::accelerator::Accelerator;
-use vmm::child::installed;
+use vmm::child::{installed, probe};
 use vmm::confine::{self, Cards};
 use vmm::control::Control;
 use vmm::driver;
@@ -42,6 +42,9 @@ struct Cli {
     /// Print what that QEMU can be on this host with that accelerator (kvm or tcg), as JSON, and end.
     #[arg(long, exclusive = true, num_args = 2, value_names = ["PROGRAM", "ACCELERATOR"])]
     qemu_facts: Vec<String>,
+    /// Start that QEMU with the hardware of each guest profile, print the failures as JSON, and exit.
+    #[arg(long, exclusive = true, num_args = 2, value_names = ["PROGRAM", "ACCELERATOR"])]
+    qemu_probe: Vec<String>,
     #[command(flatten)]
     machine: Option<Arguments>,
 }
@@ -69,6 +72,10 @@ fn main() -> ExitCode {
     }
     confine::close_inherited();
     let cli = Cli::parse();
+    if let [program, accelerator] = &cli.qemu_probe[..] {
+        let failures = probe::failures(program.as_ref(), accelerator == "kvm");
+        return print(failures.map(|failures| serde_json::json!(failures)));
+    }
     let arguments = match (cli.machine, &cli.qemu_facts[..]) {
         (Some(arguments), _) => arguments,
         (None, _) if cli.migration_support => {

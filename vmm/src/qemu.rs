@@ -38,8 +38,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use storage_disk::disk::{DiskError, Ways};
 use tokio::io::DuplexStream;
-use tokio::sync::{OnceCell, Semaphore};
-use tokio::time::Instant;
+use tokio::sync::Semaphore;
 
 pub use self::build::start;
 use self::care::Care;
@@ -54,8 +53,8 @@ use crate::nvram::Nvram;
 use crate::spec::Measure;
 use crate::{clock, confine};
 
-/// How long a guest has to shut down when its machine is stopped. Who has more patience asks the guest itself (`vm shutdown`).
-const POWER_DOWN_MAX: Duration = Duration::from_secs(30);
+/// How often a shutdown request is repeated: a guest that is still booting misses it.
+const ASK_AGAIN: Duration = Duration::from_secs(15);
 /// How long a QEMU that was to send its machine may take until that can be let go again.
 const SETTLED_MAX: Duration = Duration::from_secs(10);
 /// Viewers of a screen at once: each costs QEMU a few MiB.
@@ -80,8 +79,6 @@ struct QemuDriver {
     regions: Vec<Region>,
     memory_mib: u64,
     measures: Vec<Measure>,
-    /// Until when its guest may take to shut down, once the machine is being stopped.
-    pressed: OnceCell<Instant>,
 }
 
 /// What goes along with a machine beside QEMU's own stream.
@@ -141,8 +138,8 @@ impl Hypervisor for QemuDriver {
         self.care.press_power_button().await
     }
 
-    async fn freeze_file_systems(&self) {
-        self.care.freeze().await;
+    async fn quiesce(&self, timeout: Duration) -> bool {
+        self.care.freeze(timeout).await
     }
 
     fn thaw_file_systems(&self) {
@@ -179,19 +176,15 @@ impl Hypervisor for QemuDriver {
     }
 
     async fn power_down(&self) {
-        let until = self.pressed.get_or_init(|| async {
-            match self.press_power_button().await {
-                Ok(()) => Instant::now() + POWER_DOWN_MAX,
-                Err(error) => {
-                    tracing::warn!(error = &*error, "the guest is not asked to shut down");
-                    Instant::now()
-                }
+        let mut fate = self.guest.wants.fate.subscribe();
+        loop {
+            if let Err(error) = self.press_power_button().await {
+                tracing::warn!(error = &*error, "cannot ask the guest to shut down");
             }
-        });
-        let (until, mut fate) = (*until.await, self.guest.wants.fate.subscribe());
-        let down = fate.wait_for(|fate| fate.event().is_some());
-        if tokio::time::timeout_at(until, down).await.is_err() {
-            tracing::warn!("the guest has not shut down: it is stopped as it is");
+            let down = fate.wait_for(|fate| fate.event().is_some());
+            if tokio::time::timeout(ASK_AGAIN, down).await.is_ok() {
+                return;
+            }
         }
     }
 

@@ -237,6 +237,7 @@ async fn a_stop_flushes_and_a_quit_with_an_old_token_is_refused() {
         .stop(StopRequest {
             token: 5,
             force: false,
+            shutdown_timeout_s: None,
         })
         .await
         .unwrap();

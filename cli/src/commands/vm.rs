@@ -17,6 +17,7 @@ mod set;
 mod show;
 mod sizes;
 mod snapshot;
+mod stop;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ use std::time::{Duration, Instant};
 use clap::Subcommand;
 use proto::admin::{
     HotGuest, NetworkListRequest, Transport, VmDeleteRequest, VmListRequest, VmMigrateRequest,
-    VmResizeRequest, VmStartRequest, VmState, VmStopRequest, VmView, Wish,
+    VmResizeRequest, VmStartRequest, VmState, VmView, Wish,
 };
 
 use crate::Context;
@@ -104,11 +105,13 @@ pub enum Command {
         /// Its name.
         name: String,
     },
-    /// Stop it; a guest with a power button has half a minute to shut down.
+    /// Shut down a VM, and power it off if the guest takes too long.
+    ///
+    /// The guest gets the VM's shutdown timeout (default 5m). A --timeout of 30s or more replaces that for this stop.
     Stop {
         /// Its name.
         name: String,
-        /// At once, without asking the guest.
+        /// Power off immediately, even if a shutdown is in progress.
         #[arg(long)]
         force: bool,
     },
@@ -329,22 +332,14 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 .await?;
             settle(c, &mut connection, &name, VmState::Running).await
         }
-        Command::Stop { name, force } => {
-            let mut connection = c.connect().await?;
-            connection
-                .api
-                .vm_stop(VmStopRequest {
-                    change: c.change(),
-                    name: name.clone(),
-                    force,
-                })
-                .await?;
-            settle(c, &mut connection, &name, VmState::Stopped).await
-        }
+        Command::Stop { name, force } => stop::run(c, &name, force).await,
         Command::Delete { name, keep_disks } => {
             let mut connection = c.connect().await?;
             // One that is not there is refused below, or was deleted by this very request before.
             let known = find(&mut connection, &name).await.ok();
+            let is_stopping = known
+                .as_ref()
+                .is_some_and(|vm| vm.state() == VmState::Stopping);
             let disks = known.map(|vm| vm.disks).unwrap_or_default();
             // Files have no `/` there.
             let (devices, files): (Vec<_>, Vec<_>) =
@@ -359,6 +354,10 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 .collect();
             if !output::confirm(c.yes, &format!("Delete {name}{what}{stays}?"))? {
                 return Ok(ExitCode::FAILURE);
+            }
+            // A clean shutdown matters only to disks that outlive the VM.
+            if is_stopping && !keep_disks && devices.is_empty() {
+                stop::power_off(c, &mut connection, &name).await?;
             }
             let request = VmDeleteRequest {
                 change: c.change(),

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::ReleaseReason;
 use crate::ids::{Incarnation, LogIndex, MigrationId, NodeId, SnapshotId, Token, VmId};
+use crate::state::Quiesce;
 
 /// One look at a node. Everything in it belongs to one life of its `clusterd`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -126,6 +127,13 @@ pub struct Attends {
     pub saving: bool,
     /// The last snapshot for which it has.
     pub saved: Option<SnapshotId>,
+    /// The latest attempt to quiesce the guest for a snapshot.
+    pub quiesce: Option<Quiesce>,
+    /// The timeout in force while the monitor waits for the guest to shut down.
+    pub shutdown_timeout_s: Option<u32>,
+    /// Whether that timeout has expired.
+    #[serde(default)]
+    pub shutdown_timed_out: bool,
 }
 
 /// The phases of `monitor.proto`.

@@ -129,7 +129,8 @@ impl ClusterState {
         if known.ownership.owner.is_some() && known.pc().is_some() {
             let less = wanted.spec.memory_mib < known.spec.memory_mib;
             changed.wishes.balloon_mib = less.then_some(wanted.spec.memory_mib);
-            if changed.wishes != known.wishes || changed.spec.boot != known.spec.boot {
+            let cdroms = |vm: &Vm| vm.pc().map(|pc| pc.cdroms.clone());
+            if changed.wishes != known.wishes || cdroms(&changed) != cdroms(known) {
                 self.takes_wishes(known)?;
                 self.reaches_images(&changed)?;
                 changed.wishes.since = index;

@@ -50,8 +50,12 @@ impl ClusterState {
                 token,
                 snapshots,
                 saved,
+                quiesce,
             } => {
-                self.under(vm, *token)?;
+                let known = self.under(vm, *token)?;
+                if let Some(quiesce) = quiesce {
+                    quiesce.record(&mut known.snapshots);
+                }
                 self.miss_memory(entry, vm, snapshots, *saved);
                 self.snapshots_kept(entry, vm, *token, snapshots)
             }
@@ -146,6 +150,7 @@ impl ClusterState {
             taken: known.ownership.owner.is_none(),
             deleted: false,
             memory: None,
+            quiesced: None,
         };
         let taken = snapshot.taken;
         self.vm_mut(vm)?.snapshots.push(snapshot);

@@ -2,11 +2,12 @@
 //! its machine type.
 
 use crate::ids::{DiskId, LogIndex, Name, Token, VmId};
-use crate::limits::{self, DISKS_MAX, NVRAM_BYTES, VLANS};
+use crate::limits::{self, NVRAM_BYTES, VLANS};
 use crate::rejection::Rejection;
 use crate::state::{
     Boot, Bus, ClusterState, DEVICE_DISK, Definition, Disk, DiskSource, DiskSpec, FenceClass,
-    ImageKind, Leftover, NicModel, NicSpec, OnIsolation, Pc, Vm, VmSpec, Volume, own_file,
+    HardwareRevision, ImageKind, Leftover, NicModel, NicSpec, OnIsolation, Pc, Vm, VmSpec, Volume,
+    own_file,
 };
 use crate::trust::TAGS_MAX;
 use crate::{placement, qemu};
@@ -104,6 +105,13 @@ impl ClusterState {
                 qemu::newest_common_type(placement::possible_owners(self, vm, &wanted.disks))
             });
         }
+        let had = before.as_ref().and_then(|it| it.spec.boot.pc()?.flash_kib);
+        pc.flash_kib = pc.flash_kib.or(had);
+        // UEFI variables fit only the flash size that they were written for, so the size is chosen while the NVRAM is blank.
+        let is_blank = |disk: &Disk| disk.bus == Bus::Nvram && !disk.made && disk.image.is_none();
+        if pc.hardware_revision >= HardwareRevision::V2 && wanted.disks.iter().any(is_blank) {
+            pc.flash_kib = qemu::flash_of(pc, placement::possible_owners(self, vm, &wanted.disks));
+        }
         for nic in &mut wanted.spec.nics {
             let had = nics.iter().zip(0..).find(|(known, _)| known.mac == nic.mac);
             nic.slot = had.map(|(known, number)| known.slot.unwrap_or(number));
@@ -143,8 +151,9 @@ impl ClusterState {
 
     fn check_pc(&self, pc: &Pc, disks: &[DiskSpec]) -> Result<(), Rejection> {
         let (nvram, seen): (Vec<_>, Vec<_>) = disks.iter().partition(|disk| disk.bus == Bus::Nvram);
-        if seen.len() > DISKS_MAX {
-            return bad("disks", format!("{}; use {DISKS_MAX} at most", seen.len()));
+        let disks_max = pc.hardware_revision.disks_max();
+        if seen.len() > disks_max {
+            return bad("disks", format!("{}; use {disks_max} at most", seen.len()));
         }
         if nvram.len() > 1 || nvram.iter().any(|disk| disk.size_bytes != NVRAM_BYTES) {
             return bad(

@@ -752,6 +752,7 @@ fn nic() -> NicSpec {
         model: Default::default(),
         slot: None,
         vlan: None,
+        mtu: None,
     }
 }
 

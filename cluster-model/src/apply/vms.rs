@@ -107,6 +107,9 @@ impl ClusterState {
                 defined: Default::default(),
                 wishes: Default::default(),
                 qemu_cpu: None,
+                qemu_cpu_extras: Default::default(),
+                stop_timeout_s: None,
+                shutdown_timed_out: false,
             },
         );
         self.note(
@@ -235,6 +238,9 @@ impl ClusterState {
         let name = known.name.clone();
         let forced = forced && desired == Desired::Stopped;
         let changed = known.desired != desired || (forced && !known.stop_forced);
+        if changed && desired == Desired::Stopped {
+            known.stop_timeout_s = None;
+        }
         known.desired = desired;
         // A later, gentler request does not take back a forced one that is under way.
         known.stop_forced = desired == Desired::Stopped && (forced || known.stop_forced);
@@ -269,6 +275,14 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
+    pub(super) fn stop_vm(&mut self, entry: &mut Entry<'_>, vm: VmId, timeout_s: u32) -> Applied {
+        limits::within("timeout_s", timeout_s, &limits::STOP_TIMEOUT_S, "seconds")?;
+        self.set_desired(entry, vm, Desired::Stopped, false, None)?;
+        let known = self.vm_mut(vm)?;
+        known.stop_timeout_s = known.ownership.owner.map(|_| timeout_s);
+        Ok(Outcome::Nothing)
+    }
+
     pub(super) fn start_vm(
         &mut self,
         entry: &mut Entry<'_>,
@@ -297,6 +311,8 @@ impl ClusterState {
         placement::may_run(self, known, host)?;
         let settle = known.ownership.settle;
         let cpu = placement::told_of_cpu(self, known, host);
+        let owners = placement::possible_owners(self, vm, &known.disks);
+        let cpu_extras = qemu::cpu_extras_of(known, host, owners);
         let unpinned = known.pc().filter(|pc| pc.machine_type.is_none());
         let pinned = unpinned.and_then(|_| {
             let owners = placement::possible_owners(self, vm, &known.disks);
@@ -305,6 +321,8 @@ impl ClusterState {
         });
         let known = self.vm_mut(vm)?;
         (known.cpu, known.qemu_cpu) = cpu;
+        known.qemu_cpu_extras = cpu_extras;
+        known.shutdown_timed_out = false;
         if let Boot::Disk(pc) = &mut known.spec.boot {
             pc.machine_type = pc.machine_type.take().or(pinned);
             known.started = entry.index;
@@ -380,6 +398,7 @@ impl ClusterState {
             let known = self.vm_mut(vm)?;
             known.is_released();
             known.wishes = Default::default();
+            known.stop_timeout_s = None;
             self.rest_snapshots(entry.at_ms, vm);
         }
         let ownership = Ownership {
@@ -558,6 +577,19 @@ impl ClusterState {
                     format!("{name} stopped on {node_name}"),
                 )
             }
+            ReleaseReason::ShutdownTimedOut => {
+                // The disks may not have been drained either.
+                settle = true;
+                known.shutdown_timed_out = true;
+                let timeout_s = known.shutdown_timeout_s().unwrap_or_default();
+                (
+                    Severity::Warn,
+                    "vm.stopped",
+                    format!(
+                        "{name} did not shut down within {timeout_s} s and was powered off on {node_name}"
+                    ),
+                )
+            }
             ReleaseReason::StoppedUndrained => {
                 settle = true;
                 (
@@ -665,7 +697,10 @@ impl ClusterState {
         // Nobody is there to see what comes of a change after a crash.
         if matches!(
             reason,
-            ReleaseReason::Stopped | ReleaseReason::StoppedUndrained | ReleaseReason::GuestShutDown
+            ReleaseReason::Stopped
+                | ReleaseReason::StoppedUndrained
+                | ReleaseReason::ShutdownTimedOut
+                | ReleaseReason::GuestShutDown
         ) {
             self.take_up_pending(entry, vm);
         }

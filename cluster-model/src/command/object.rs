@@ -55,6 +55,7 @@ impl Command {
             | Command::ChangeVm { vm, .. }
             | Command::DefineVm { vm, .. }
             | Command::Wish { vm, .. }
+            | Command::StopVm { vm, .. }
             | Command::SetDesired { vm, .. }
             | Command::ExportDisks { vm, .. }
             | Command::StartVm { vm, .. }

@@ -114,3 +114,25 @@ fn a_machine_that_was_told_of_more_stays_where_it_has_it_and_the_refusal_names_w
         Ok(())
     );
 }
+
+#[test]
+fn the_built_in_vmm_hides_nested_virtualization_from_level_3_on() {
+    for (level, expected) in [(2, SSE3 | VMX), (3, SSE3)] {
+        let mut world = world(&[SSE3 | VMX]);
+        world.state.level = level;
+        let vm = world.running("a", 64, NodeId(1));
+        assert_eq!(*told(&world, vm), cpu(expected));
+    }
+}
+
+#[test]
+fn the_baseline_has_the_immunities_of_all_hosts_and_the_weaknesses_of_any() {
+    let (rdcl_no, rsba, mds_no) = (1, 1 << 2, 1 << 5);
+    let old = cpu(SSE3).with_arch_capabilities(Some(rdcl_no | rsba));
+    let new = cpu(SSE3).with_arch_capabilities(Some(rdcl_no | mds_no));
+    let common = new.clone().common(&old);
+    assert_eq!(common.arch_capabilities(), Some(rdcl_no | rsba));
+    assert!(common.missing_on(&new).is_empty());
+    assert_eq!(new.missing_on(&old), ["ARCH_CAPABILITIES bits 0x24"]);
+    assert!(cpu(SSE3).missing_on(&old).is_empty());
+}

@@ -8,6 +8,7 @@ use crate::agent::{Act, MonitorView};
 use crate::apply::growth::Growth;
 use crate::command::Command;
 use crate::ids::{MigrationId, SnapshotId, Token, VmId};
+use crate::level::GUEST_TIMEOUTS;
 use crate::safeguards::Safeguard;
 use crate::state::{MigrationState, Pc, SnapshotChange, Vm};
 
@@ -372,10 +373,12 @@ impl Flow {
                 monitor.filter(is_done)?.attends.saved
             }
         };
+        let quiesce = monitor.and_then(|monitor| monitor.attends.quiesce);
         let change = SnapshotChange::Kept {
             token,
             snapshots: kept.to_vec(),
             saved,
+            quiesce: quiesce.filter(|_| self.state.level >= GUEST_TIMEOUTS),
         };
         Some(snapshots(machine.id, change))
     }

@@ -71,6 +71,13 @@ pub const GROWTH: u32 = 2;
 /// From here on machines boot from their disks ([`crate::Boot::Disk`]).
 pub const DISK_BOOTS: u32 = 2;
 
+/// From here on VMs have hardware revisions ([`crate::state::HardwareRevision`]), and the built-in VMM hides nested
+/// virtualization and is placed only on nodes with KVM.
+pub const HARDWARE_REVISIONS: u32 = 3;
+
+/// From here on VMs have shutdown and freeze timeouts, and the log records when they expire.
+pub const GUEST_TIMEOUTS: u32 = 3;
+
 /// From here on a machine's disks can be served in place of its guest ([`crate::Vm::exported`]).
 pub const EXPORTS: u32 = 2;
 

@@ -1,6 +1,6 @@
 use super::*;
 use crate::ids::{NodeId, VmId};
-use crate::state::MigrationCause;
+use crate::state::{MigrationCause, VmSpec};
 use crate::testing::{World, pc, qemu};
 
 fn why_not(world: &mut World, vm: VmId, to: u64) -> String {
@@ -66,4 +66,66 @@ fn what_a_node_lacks_is_one_sentence_that_says_how_it_gets_it() {
         let lacks = offers(&world.state.nodes[&NodeId(1)], spec.boot.pc().unwrap()).unwrap_err();
         assert!(lacks.contains(words), "{lacks}");
     }
+}
+
+fn host(flags: &[&str], phys_bits: u8, uefi_kib: &[u32]) -> QemuFacts {
+    let mut facts = qemu(10);
+    facts.hardware.uefi_kib = uefi_kib.to_vec();
+    facts.hardware.cpu = CpuExtras {
+        flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
+        phys_bits,
+    };
+    facts
+}
+
+fn uefi(revision: HardwareRevision) -> VmSpec {
+    pc(|pc| (pc.firmware, pc.hardware_revision) = (Firmware::Uefi, revision))
+}
+
+#[test]
+fn revision_2_records_the_common_flags_address_width_and_flash_size() {
+    let lesser = host(&["ssbd"], 46, &[2048]);
+    let better = host(&["md-clear", "ssbd"], 48, &[4096, 2048]);
+    let mut world = World::with_qemus(&[Some(better), Some(lesser.clone())]);
+    let old = world.running_with("old", uefi(HardwareRevision::V1), NodeId(1));
+    assert_eq!(world.vm(old).qemu_cpu_extras, CpuExtras::default());
+    assert_eq!(world.vm(old).pc().unwrap().flash_kib, None);
+    let vm = world.running_with("new", uefi(HardwareRevision::V2), NodeId(1));
+    assert_eq!(world.vm(vm).qemu_cpu_extras, lesser.hardware.cpu);
+    assert_eq!(world.vm(vm).pc().unwrap().flash_kib, Some(2048));
+
+    let mut no_hpet = lesser;
+    no_hpet.hardware.lacks_hpet = true;
+    for (vm, facts, words) in [
+        (vm, host(&[], 46, &[2048]), "lacks ssbd"),
+        (vm, host(&["ssbd"], 39, &[2048]), "46 physical address bits"),
+        (vm, host(&["ssbd"], 46, &[4096]), "2048 KiB flash"),
+        (old, no_hpet, "--hardware-revision 2"),
+    ] {
+        world.state.nodes.get_mut(&NodeId(2)).unwrap().facts.qemu = Some(Box::new(facts));
+        let why = why_not(&mut world, vm, 2);
+        assert!(why.contains(words), "{why}");
+    }
+}
+
+#[test]
+fn only_revision_2_has_256_vcpus_and_32_disks() {
+    let fits = |spec, vcpus, disks| {
+        let disks = std::iter::repeat_n(1 << 20, disks);
+        crate::limits::check_spec(&VmSpec { vcpus, ..spec }, disks).is_ok()
+    };
+    assert!(fits(uefi(HardwareRevision::V2), 256, 32));
+    assert!(!fits(uefi(HardwareRevision::V2), 257, 1));
+    for other in [uefi(HardwareRevision::V1), crate::testing::spec(256)] {
+        assert!(!fits(other.clone(), 33, 1) && !fits(other, 1, 32));
+    }
+}
+
+#[test]
+fn a_node_without_kvm_takes_only_qemu_guests() {
+    let mut world = World::with_qemus(&[Some(qemu(10)), Some(qemu(10))]);
+    world.state.nodes.get_mut(&NodeId(2)).unwrap().facts.kvm = false;
+    world.running_with("qemu", pc(|_| ()), NodeId(2));
+    let built_in = world.running("built-in", 64, NodeId(1));
+    assert!(why_not(&mut world, built_in, 2).contains("no /dev/kvm"));
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::disks::{Disk, first_path, own_ending};
+use super::hardware::CpuExtras;
 use super::pc::{NicModel, Pc, is_default};
 use super::wishes::Wishes;
 use super::{Leftover, Snapshot};
@@ -33,6 +34,9 @@ pub struct NicSpec {
     /// Where a PC has it, as [`Disk::slot`]; the log finds it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub slot: Option<u8>,
+    /// The MTU that a virtio NIC advertises to the guest.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub mtu: Option<u16>,
 }
 
 /// What a machine boots.
@@ -146,6 +150,8 @@ impl VmSpec {
         let mut boot = self.boot.clone();
         if let (Boot::Disk(pc), Some(wanted)) = (&mut boot, wanted.boot.pc()) {
             pc.cdroms.clone_from(&wanted.cdroms);
+            pc.shutdown_timeout_s = wanted.shutdown_timeout_s;
+            pc.freeze_timeout_s = wanted.freeze_timeout_s;
         }
         VmSpec {
             boot,
@@ -386,6 +392,15 @@ pub struct Vm {
     /// QEMU's processor model that it last started with; `None`: all that its node had.
     #[serde(default, skip_serializing_if = "is_default")]
     pub qemu_cpu: Option<String>,
+    /// What was added to that model.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub qemu_cpu_extras: CpuExtras,
+    /// Overrides the shutdown timeout for the stop in progress.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stop_timeout_s: Option<u32>,
+    /// Whether its last run ended in a power-off because the guest did not shut down in time.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub shutdown_timed_out: bool,
 }
 
 impl Vm {
@@ -428,6 +443,17 @@ impl Vm {
     pub(crate) fn specs(&self) -> impl Iterator<Item = &VmSpec> {
         let pending = self.pending.iter().map(|pending| &pending.spec);
         std::iter::once(&self.spec).chain(pending)
+    }
+
+    /// How long a stop waits for the guest; `None` if the VM has no power button.
+    pub fn shutdown_timeout_s(&self) -> Option<u32> {
+        let chosen = self.stop_timeout_s.or(self.pc()?.shutdown_timeout_s);
+        Some(chosen.unwrap_or(Pc::SHUTDOWN_TIMEOUT_S))
+    }
+
+    /// How long a snapshot waits for the guest agent; `None` if the VM cannot have one.
+    pub fn freeze_timeout_s(&self) -> Option<u32> {
+        Some(self.pc()?.freeze_timeout_s.unwrap_or(Pc::FREEZE_TIMEOUT_S))
     }
 
     /// What QEMU is to be for it; nothing where its monitor needs no QEMU.

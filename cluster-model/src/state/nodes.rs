@@ -5,7 +5,9 @@ use serde::{Deserialize, Serialize};
 use super::pc::QemuFacts;
 use crate::cpu::CpuFeatures;
 use crate::ids::{Incarnation, LogIndex, Name, NodeId, NodeRole};
-use crate::level::{CPU_FEATURES, DISK_BOOTS, Levels, MIGRATION_SUPPORT, TRANSPORTS};
+use crate::level::{
+    CPU_FEATURES, DISK_BOOTS, HARDWARE_REVISIONS, Levels, MIGRATION_SUPPORT, TRANSPORTS,
+};
 use crate::settings::Transport;
 use crate::trust::Sha256;
 
@@ -94,6 +96,12 @@ impl NodeFacts {
     pub fn at_level(mut self, level: u32) -> NodeFacts {
         if level < CPU_FEATURES {
             self.cpu_features = CpuFeatures::default();
+        }
+        if level < HARDWARE_REVISIONS {
+            self.cpu_features = self.cpu_features.with_arch_capabilities(None);
+            if let Some(qemu) = &mut self.qemu {
+                qemu.hardware = Default::default();
+            }
         }
         if level < DISK_BOOTS {
             self.qemu = None;

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::hardware::{HardwareFacts, HardwareRevision};
 use crate::ids::Name;
 
 /// Whether a field has its first value: then it is left out of the JSON, which an older node reads.
@@ -47,9 +48,36 @@ pub struct Pc {
     /// QEMU's versioned processor model, as `EPYC-Rome-v2`; `None`: as [`crate::VmSpec::cpu_model`] says.
     #[serde(skip_serializing_if = "is_default")]
     pub cpu: Option<String>,
+    /// The revision of its virtual hardware.
+    #[serde(skip_serializing_if = "is_default")]
+    pub hardware_revision: HardwareRevision,
+    /// The size of the UEFI flash that its NVRAM belongs to, KiB; `None`: the build at the distribution's traditional path.
+    #[serde(skip_serializing_if = "is_default")]
+    pub flash_kib: Option<u32>,
+    /// How long a stop waits for the guest to shut down; `None`: [`Pc::SHUTDOWN_TIMEOUT_S`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub shutdown_timeout_s: Option<u32>,
+    /// How long a snapshot waits for the guest agent to freeze file systems; `None`: [`Pc::FREEZE_TIMEOUT_S`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub freeze_timeout_s: Option<u32>,
 }
 
 impl Pc {
+    /// The default shutdown timeout: databases and Windows updates take minutes.
+    pub const SHUTDOWN_TIMEOUT_S: u32 = 300;
+    /// The default freeze timeout: the Windows agent prepares all VSS writers, then waits up to 60 s.
+    pub const FREEZE_TIMEOUT_S: u32 = 90;
+
+    /// Whether the guest is Windows.
+    pub fn is_windows(&self) -> bool {
+        matches!(self.os, Os::Windows11 | Os::Windows2025)
+    }
+
+    /// Whether the VM has a High Precision Event Timer.
+    pub fn has_hpet(&self) -> bool {
+        self.hardware_revision == HardwareRevision::V1 && !self.is_windows()
+    }
+
     /// Whether it remembers anything beside its disks: the variables of UEFI, or what its TPM has.
     pub fn has_nvram(&self) -> bool {
         self.tpm || self.firmware != Firmware::Bios
@@ -166,7 +194,7 @@ pub struct QemuFacts {
     pub qemu: Qemu,
     /// Its versioned q35 machine types, newest first.
     pub machine_types: Vec<String>,
-    /// The versioned 64-bit processor models that it can be, the one with most features first.
+    /// The versioned 64-bit processor models that it can be, best first.
     pub cpus: Vec<String>,
     /// The firmwares that the host has files for.
     pub firmwares: Vec<Firmware>,
@@ -174,4 +202,18 @@ pub struct QemuFacts {
     pub tpm: bool,
     /// Whether the host has /dev/vhost-vsock.
     pub vsock: bool,
+    /// What hardware revisions depend on; empty below level 3.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub hardware: HardwareFacts,
+}
+
+impl QemuFacts {
+    /// Flash sizes of the installed builds of `firmware` in KiB, preferred build first.
+    pub fn flash_kib(&self, firmware: Firmware) -> &[u32] {
+        match firmware {
+            Firmware::Bios => &[],
+            Firmware::Uefi => &self.hardware.uefi_kib,
+            Firmware::UefiSecure => &self.hardware.uefi_secure_kib,
+        }
+    }
 }

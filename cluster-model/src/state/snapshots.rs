@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::Disk;
-use super::pc::Qemu;
+use super::hardware::CpuExtras;
+use super::pc::{Qemu, is_default};
 use crate::cpu::CpuFeatures;
 use crate::ids::{LogIndex, Name, SnapshotId, Token};
 
@@ -44,6 +45,33 @@ pub struct Snapshot {
     /// What ran at that moment, where it is kept too; until the snapshot is taken, where it is to be.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<Box<SavedMemory>>,
+    /// Whether the guest's file systems were frozen; `None` if no freeze was attempted or recorded.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub quiesced: Option<bool>,
+}
+
+/// The result of one attempt to freeze a guest's file systems.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Quiesce {
+    /// The first snapshot that was taken after the attempt.
+    pub first: SnapshotId,
+    /// The last one: snapshots that are due together share a freeze.
+    pub last: SnapshotId,
+    /// Whether the file systems were frozen.
+    pub frozen: bool,
+}
+
+impl Quiesce {
+    pub(crate) fn record(self, snapshots: &mut [Snapshot]) {
+        for snapshot in snapshots {
+            if (self.first..=self.last).contains(&snapshot.id)
+                && !snapshot.taken
+                && snapshot.keeps == Keeps::Contents
+            {
+                snapshot.quiesced = Some(self.frozen);
+            }
+        }
+    }
 }
 
 /// What a snapshot's memory can go on in.
@@ -57,6 +85,9 @@ pub struct SavedMemory {
     pub cpu: CpuFeatures,
     /// See [`crate::Vm::qemu_cpu`].
     pub qemu_cpu: Option<String>,
+    /// See [`crate::Vm::qemu_cpu_extras`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub qemu_cpu_extras: CpuExtras,
 }
 
 impl Snapshot {
@@ -131,6 +162,9 @@ pub enum SnapshotChange {
         /// The one whose memory it has saved.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         saved: Option<SnapshotId>,
+        /// The latest attempt to quiesce the guest.
+        #[serde(default, skip_serializing_if = "is_default")]
+        quiesce: Option<Quiesce>,
     },
     /// The owner has put the disks back.
     Reverted {

@@ -293,6 +293,7 @@ impl ClusterState {
             | Command::DefineVm { .. }
             | Command::Wish { .. }
             | Command::LeaveFile { .. }
+            | Command::StopVm { .. }
             | Command::SetDesired { .. }
             | Command::ExportDisks { .. }
             | Command::StartVm { .. }
@@ -323,6 +324,7 @@ impl ClusterState {
             | Command::ChangeVm { vm, .. }
             | Command::DefineVm { vm, .. }
             | Command::Wish { vm, .. }
+            | Command::StopVm { vm, .. }
             | Command::SetDesired { vm, .. }
             | Command::ExportDisks { vm, .. }
             | Command::Snapshot { vm, .. }
@@ -439,7 +441,8 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::SetDesired {
             desired: Desired::Stopped,
             ..
-        } => Some(Call::VmStop),
+        }
+        | Command::StopVm { .. } => Some(Call::VmStop),
         Command::QueueMigration { cause, .. } => Some(match cause {
             MigrationCause::Asked => Call::VmMigrate,
             MigrationCause::Drain(_) => Call::NodeDrain,

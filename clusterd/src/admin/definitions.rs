@@ -75,8 +75,10 @@ impl AdminService {
         let mut written = written.unwrap_or_else(|| spec::of(state, &before.spec, &before.disks));
         mac_addresses::assign(state, &mut written);
         let needs_blank_disks = test_guest::needs_blank_disks(&written);
+        let written = spec::with_revision(written, state, before.spec.boot.pc());
         let (spec, mut disks) = spec::parse(written)?;
         let spec = change.of(&spec);
+        spec::check_revision(&spec, &disks)?;
         for disk in &mut disks {
             self.measure(disk)?;
         }

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use cluster_model::level::HARDWARE_REVISIONS;
+use cluster_model::state::HardwareRevision;
 use cluster_model::{
-    Boot, CloudInit, ClusterState, CpuModel, Disk, DiskSource, DiskSpec, HotGuest, Name, NicSpec,
-    OnEnd, OnIsolation, Pc, Transport, VmChange, VmSpec,
+    Boot, Bus, CloudInit, ClusterState, CpuModel, Disk, DiskSource, DiskSpec, HotGuest, Name,
+    NicSpec, OnEnd, OnIsolation, Pc, Transport, VmChange, VmSpec,
 };
 use proto::admin as wire;
 use tonic::Status;
@@ -42,6 +44,7 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
     let nic = |nic: wire::NicSpec| NicSpec {
         model: nic.model().into(),
         vlan: nic.vlan.map(narrow),
+        mtu: nic.mtu.map(narrow),
         slot: None,
         bridge: nic.bridge,
         mac: nic.mac,
@@ -71,8 +74,50 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
     Ok((spec, disks?))
 }
 
+/// Fills in the hardware revision if the request omits it: the VM's `current` one, or the newest that the cluster can run.
+pub fn with_revision(
+    mut spec: wire::VmSpec,
+    state: &ClusterState,
+    current: Option<&Pc>,
+) -> wire::VmSpec {
+    if let Some(wire::vm_spec::Boot::Disk(boot)) = &mut spec.boot {
+        let newest = HardwareRevision::newest_at(state.level);
+        let default = current.map_or(newest, |pc| pc.hardware_revision);
+        boot.hardware_revision.get_or_insert(default.into());
+    }
+    spec
+}
+
+/// Names the remedy when only its hardware revision keeps a VM from being this large.
+///
+/// # Errors
+/// When a newer revision is needed.
+pub fn check_revision(spec: &VmSpec, disks: &[DiskSpec]) -> Result<(), Status> {
+    let disks = disks.iter().filter(|disk| disk.bus != Bus::Nvram).count();
+    let fits = |revision: HardwareRevision| {
+        revision.vcpus().contains(&spec.vcpus) && disks <= revision.disks_max()
+    };
+    let newest = HardwareRevision::NEWEST;
+    match spec.boot.pc().map(|pc| pc.hardware_revision) {
+        Some(revision) if !fits(revision) && fits(newest) => Err(invalid(format!(
+            "hardware revision {revision} supports {} vCPUs and {} disks; add --hardware-revision {newest}",
+            revision.vcpus().end(),
+            revision.disks_max()
+        ))),
+        _ => Ok(()),
+    }
+}
+
 fn pc(boot: wire::DiskBoot) -> Result<Pc, Status> {
+    let revision = boot.hardware_revision.map(HardwareRevision::try_from);
+    let revision = revision
+        .transpose()
+        .map_err(|error| invalid(error.to_string()))?;
     Ok(Pc {
+        hardware_revision: revision.unwrap_or_default(),
+        flash_kib: boot.flash_kib,
+        shutdown_timeout_s: boot.shutdown_timeout_s,
+        freeze_timeout_s: boot.freeze_timeout_s,
         firmware: boot.firmware().into(),
         os: boot.os().into(),
         firmware_image: boot.firmware_image.as_deref().map(name).transpose()?,
@@ -101,8 +146,12 @@ fn pc(boot: wire::DiskBoot) -> Result<Pc, Status> {
     })
 }
 
-fn pc_of(pc: Pc) -> wire::DiskBoot {
+fn pc_of(pc: Pc, level: u32) -> wire::DiskBoot {
     wire::DiskBoot {
+        hardware_revision: (level >= HARDWARE_REVISIONS).then_some(pc.hardware_revision.into()),
+        flash_kib: pc.flash_kib,
+        shutdown_timeout_s: pc.shutdown_timeout_s,
+        freeze_timeout_s: pc.freeze_timeout_s,
         firmware: wire::Firmware::from(pc.firmware).into(),
         os: wire::Os::from(pc.os).into(),
         firmware_image: pc.firmware_image.as_ref().map(Name::to_string),
@@ -227,7 +276,7 @@ pub fn of(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> wire::VmSpec {
             dirty_mib_s,
             overwrite_disks: false,
         }),
-        Boot::Disk(pc) => wire::vm_spec::Boot::Disk(pc_of(*pc)),
+        Boot::Disk(pc) => wire::vm_spec::Boot::Disk(pc_of(*pc, state.level)),
         Boot::Linux {
             kernel,
             initrd,
@@ -255,6 +304,7 @@ pub fn of(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> wire::VmSpec {
         mac: nic.mac.clone(),
         mac_generated: false,
         vlan: nic.vlan.map(u32::from),
+        mtu: nic.mtu.map(u32::from),
         model: wire::NicModel::from(nic.model).into(),
     });
     wire::VmSpec {

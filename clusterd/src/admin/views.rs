@@ -163,6 +163,11 @@ pub fn vm(state: &ClusterState, soft: &Soft, vm: &Vm) -> VmView {
             .map(|monitor| monitor.addresses.clone())
             .unwrap_or_default(),
         qemu_cpu: vm.qemu_cpu.clone().unwrap_or_default(),
+        qemu_cpu_flags: vm.qemu_cpu_extras.flags.iter().cloned().collect(),
+        phys_bits: vm.qemu_cpu_extras.phys_bits.into(),
+        shutdown_timed_out: vm.shutdown_timed_out,
+        shutdown_timeout_s: vm.shutdown_timeout_s().unwrap_or(0),
+        freeze_timeout_s: vm.freeze_timeout_s().unwrap_or(0),
         balloon_mib: vm.wishes.balloon_mib.unwrap_or(0),
         monitor_pid: monitor.map_or(0, |monitor| monitor.pid),
         cpu_load: 0.0,
@@ -311,6 +316,7 @@ pub fn snapshots(vm: &Vm) -> Vec<SnapshotView> {
         temporary: known.temporary,
         at_ms: known.at_ms,
         taken: known.taken,
+        quiesced: known.quiesced,
         memory: known.memory.is_some(),
         changes_only: known.keeps == Keeps::Changes,
     });

@@ -1,5 +1,6 @@
 //! Machines: create, run, stop, forget, move, talk to.
 
+use cluster_model::level::GUEST_TIMEOUTS;
 use cluster_model::migration_support::ignored_options;
 use cluster_model::placement::on_networks;
 use cluster_model::storage_move::{StorageMove, bytes_moved};
@@ -51,7 +52,8 @@ impl AdminService {
             .ok_or_else(|| invalid("`spec` is missing: what the machine is"))?;
         mac_addresses::assign(&state, &mut spec);
         let needs_blank_disks = test_guest::needs_blank_disks(&spec);
-        let (spec, mut disks) = spec::parse(spec)?;
+        let (spec, mut disks) = spec::parse(spec::with_revision(spec, &state, None))?;
+        spec::check_revision(&spec, &disks)?;
         for disk in &mut disks {
             self.measure(disk)?;
         }
@@ -129,9 +131,14 @@ impl AdminService {
         }
     }
 
-    /// Refuses a machine that no node's QEMU can be: it would wait for ever.
+    /// Refuses a machine that no node's hypervisor can run: it would wait for ever.
     pub(super) fn has_qemu(&self, spec: &VmSpec) -> Result<(), Status> {
-        let (state, Some(pc)) = (self.cluster_state()?, spec.boot.pc()) else {
+        let state = self.cluster_state()?;
+        let Some(pc) = spec.boot.pc() else {
+            if hosts(&state).next().is_some() && !hosts(&state).any(|node| node.facts.kvm) {
+                let why = "no node has /dev/kvm, which the built-in VMM needs; a VM that boots from a disk (--image) runs on QEMU without it";
+                return Err(status(Code::FailedPrecondition, "E-KVM", why));
+            }
             return Ok(());
         };
         let offers = hosts(&state).map(|node| (node, cluster_model::qemu::offers(node, pc)));
@@ -278,6 +285,17 @@ impl AdminService {
         // The monitor stops the processors, then drains and flushes the disks; forced, it does not wait
         // for them: the way out where the storage does not answer.
         let change = asked(asker, request.change)?;
+        let state = self.cluster_state()?;
+        if let Some(timeout_s) = request.timeout_s
+            && !request.force
+            && state.level >= GUEST_TIMEOUTS
+            && self.answered(&change)?.is_none()
+        {
+            let vm = vm_named(asker, &state, &request.name)?.id;
+            self.propose(&change, Command::StopVm { vm, timeout_s })
+                .await?;
+            return self.vm_reply(vm).await;
+        }
         self.desire(change, &request.name, Desired::Stopped, request.force, None)
             .await
     }

@@ -261,7 +261,11 @@ impl Executor {
                 nonce,
                 token,
                 forced,
-            } => means.host.monitors.get(nonce)?.stop(token, forced).await?,
+            } => {
+                let monitor = means.host.monitors.get(nonce)?;
+                let timeout_s = self.vm(monitor.vm())?.shutdown_timeout_s();
+                monitor.stop_within(token, forced, timeout_s).await?;
+            }
             Step::Refresh { nonce } => means.host.monitors.refresh(nonce).await,
             Step::AskReady {
                 to,

@@ -3,6 +3,7 @@
 use cluster_model::agent::{
     Arrival, Attends, MonitorMigration, MonitorPhase, MonitorView, Side, Sight,
 };
+use cluster_model::state::Quiesce;
 use cluster_model::{ClusterState, LogIndex, MigrationId, NodeId, SnapshotId};
 use proto::monitor as wire;
 
@@ -51,6 +52,13 @@ pub(super) fn monitor_view(
             wishes: status.wishes.map(LogIndex),
             saving: status.saving,
             saved: status.saved.map(SnapshotId),
+            quiesce: status.quiesce.map(|quiesce| Quiesce {
+                first: SnapshotId(quiesce.first),
+                last: SnapshotId(quiesce.last),
+                frozen: quiesce.frozen,
+            }),
+            shutdown_timeout_s: status.shutdown_timeout_s,
+            shutdown_timed_out: status.shutdown_timed_out,
         },
         snapshots: status.snapshots.iter().copied().map(SnapshotId).collect(),
         migration: monitor.migration().map(|id| MonitorMigration {

@@ -15,7 +15,7 @@ use super::{Finding, State};
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::host::Host;
-use crate::host::monitors::qemu_facts;
+use crate::host::monitors::{qemu_facts, qemu_probe};
 use crate::identity::Identity;
 use crate::log::Log;
 use crate::net::Dialer;
@@ -58,8 +58,9 @@ pub async fn check(
     keeper: &Keeper,
 ) -> NodeChecked {
     let state = log.state();
-    let (qemu, facts, peers, volumes) = tokio::join!(
+    let (qemu, probe, facts, peers, volumes) = tokio::join!(
         qemu_facts(&me.config.vmm, &me.config.qemu, me.config.qemu_accel),
+        qemu_probe(&me.config.vmm, &me.config.qemu, me.config.qemu_accel),
         HostFacts::read(&me.config),
         peers(me.node, log, &host.clock, dialer, &state),
         volumes(me.node, log.cluster_id(), host, &state)
@@ -74,6 +75,7 @@ pub async fn check(
     if state.level >= DISK_BOOTS {
         let told = own.and_then(|node| node.facts.qemu.as_deref());
         findings.push(super::qemu::judge(qemu.as_deref(), told));
+        findings.extend(qemu.is_ok().then(|| super::qemu::judge_probe(probe)));
     }
     let mtus: Vec<(String, u32)> = peers
         .iter()

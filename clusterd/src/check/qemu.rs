@@ -1,5 +1,6 @@
 //! What this host has for machines that boot from their disks, against what the cluster believes of it.
 
+use cluster_model::state::HardwareFacts;
 use cluster_model::{Firmware, QemuFacts};
 
 use super::Finding;
@@ -7,7 +8,14 @@ use super::Finding;
 /// `now`: what the host has, or why nothing. `told`: what the log has of it.
 pub(super) fn judge(now: Result<&QemuFacts, &String>, told: Option<&QemuFacts>) -> Finding {
     const NAME: &str = "qemu";
-    if now.ok() != told {
+    let mut comparable = now.ok().cloned();
+    // Below level 3 the log has no hardware facts.
+    if let (Some(now), Some(told)) = (&mut comparable, told)
+        && told.hardware == HardwareFacts::default()
+    {
+        now.hardware = HardwareFacts::default();
+    }
+    if comparable.as_ref() != told {
         let what =
             "QEMU, its firmware or swtpm is not as the cluster was told when clusterd started";
         return Finding::warning(
@@ -51,6 +59,26 @@ pub(super) fn judge(now: Result<&QemuFacts, &String>, told: Option<&QemuFacts>) 
             NAME,
             detail,
             "its guests' processors are emulated, which is slow: give this host VT-x or AMD-V, and see qemu-accel in clusterd.toml",
+        ),
+    }
+}
+
+/// Reports whether QEMU starts with the hardware of each guest profile.
+pub(super) fn judge_probe(failures: Result<Vec<String>, String>) -> Finding {
+    const NAME: &str = "qemu devices";
+    match failures {
+        Ok(failures) if failures.is_empty() => {
+            Finding::ok(NAME, "QEMU starts with the hardware of every guest profile")
+        }
+        Ok(failures) => Finding::failed(
+            NAME,
+            failures.join("; "),
+            "install the full QEMU package: apt-get install qemu-system-x86, or dnf install qemu-kvm",
+        ),
+        Err(why) => Finding::warning(
+            NAME,
+            format!("QEMU could not be probed: {why}"),
+            "run the check again when the host is less busy",
         ),
     }
 }

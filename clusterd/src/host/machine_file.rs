@@ -135,6 +135,7 @@ impl Files<'_> {
             program: place.qemu.to_owned(),
             kvm: facts.is_some_and(|facts| facts.qemu.kvm),
             cpu: self.vm.qemu_cpu.clone(),
+            cpu_extras: self.vm.qemu_cpu_extras.clone(),
             firmware: pc
                 .firmware_image
                 .as_ref()
@@ -224,6 +225,7 @@ pub fn write(
                 .to_owned(),
             vlan,
             model: nic.model,
+            mtu: nic.mtu,
             slot: nic.slot,
             mac: nic.mac.clone(),
             guest_announces: state.level >= GUEST_ANNOUNCES,
@@ -396,6 +398,7 @@ mod tests {
                 model: Default::default(),
                 slot: None,
                 vlan: None,
+                mtu: None,
             }]
         );
         assert_eq!(read.incoming, Some(incoming));

@@ -34,7 +34,7 @@ pub use monitor::{Monitor, MonitorError};
 
 use folder::{client, private_folder};
 use spawn::first_status;
-pub use spawn::{cpu_features, migration_support, qemu_facts};
+pub use spawn::{cpu_features, migration_support, qemu_facts, qemu_probe};
 
 /// A monitor found at start that does not answer for this long is ended: nothing is known of it.
 const FOUND_TIMEOUT: Duration = Duration::from_secs(10);

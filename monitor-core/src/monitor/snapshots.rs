@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cluster_model::Keeps;
 use cluster_model::ids::{SnapshotId, Token};
+use cluster_model::state::Quiesce;
 use futures::future::try_join_all;
 use migration_core::HostError;
 use storage_disk::snapshot::Kept;
@@ -16,6 +17,9 @@ use crate::phase::Phase;
 
 /// Writes that are under way may take so long to arrive; the guest's newer ones wait for as long.
 const STILL_MAX: Duration = Duration::from_secs(3);
+
+/// The freeze timeout under an older `clusterd`, which sends none and waits 15 s for the whole call.
+pub(super) const FREEZE_TIMEOUT_UNSET: Duration = Duration::from_secs(10);
 
 /// A snapshot that a machine is to keep up.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,6 +76,25 @@ pub enum KeepError {
 }
 
 impl Monitor {
+    /// Sets how long later snapshots wait for the guest to freeze its file systems.
+    pub fn set_freeze_timeout(&self, timeout: Duration) {
+        self.lock().freeze_timeout = timeout;
+    }
+
+    async fn quiesce(&self, wanted: &[KeptSnapshot]) -> Option<Quiesce> {
+        let known = self.snapshots();
+        let mut new: Vec<SnapshotId> = wanted.iter().map(|wanted| wanted.id).collect();
+        new.retain(|id| !known.contains(&id.0));
+        let (first, last) = (*new.iter().min()?, *new.iter().max()?);
+        let timeout = self.lock().freeze_timeout;
+        let frozen = self.machine.quiesce(timeout).await;
+        Some(Quiesce {
+            first,
+            last,
+            frozen,
+        })
+    }
+
     /// From one moment on all disks keep up these snapshots, and no others; the guest hears of those that have grown, and to what
     /// size. `entry`: what the log had when that was decided; what
     /// was decided earlier and comes later is refused.
@@ -196,9 +219,10 @@ impl Monitor {
             }
             new.push(files);
         }
-        if freezes {
-            self.machine.freeze_file_systems().await;
-        }
+        let quiesce = match freezes {
+            true => self.quiesce(wanted).await,
+            false => None,
+        };
         let _operation = self.operation.lock().await;
         self.check_call(token, Some(nonce), true)?;
         let phase = {
@@ -246,6 +270,7 @@ impl Monitor {
             Phase::Running => self.keep_from_now_on(&ids, new).await?,
             _ => return Err(KeepError::NotRunning(phase)),
         }
+        self.lock().quiesce = quiesce;
         tracing::info!(?ids, "keeps up these snapshots");
         Ok(())
     }

@@ -9,6 +9,7 @@ use proto::monitor as wire;
 
 use super::Monitor;
 use super::migration::{Migration, Side};
+use super::shutdown::Shutdown;
 use crate::hypervisor::{Disk, DiskState, GuestReport};
 
 /// The wire's form of a phase.
@@ -58,6 +59,13 @@ impl Monitor {
             storage_says: self.storage_says().unwrap_or_default(),
             stop_asked: state.stop_asked,
             undrained: state.undrained,
+            shutdown_timeout_s: state.shutdown.timeout_s(),
+            shutdown_timed_out: state.shutdown == Shutdown::TimedOut,
+            quiesce: state.quiesce.map(|quiesce| wire::Quiesce {
+                first: quiesce.first.0,
+                last: quiesce.last.0,
+                frozen: quiesce.frozen,
+            }),
             snapshots: self.snapshots(),
             reboots: state.reboots,
             wishes: Some(state.wishes_heard.0),

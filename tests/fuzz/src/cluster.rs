@@ -33,6 +33,7 @@ pub fn spec(disk: &str) -> VmSpec {
             model: Default::default(),
             slot: None,
             vlan: None,
+            mtu: None,
         }],
         priority: 500,
         failover: true,

@@ -161,6 +161,7 @@ impl Workplace {
                         change: change(),
                         name: name.clone(),
                         force: rng.random_bool(0.3),
+                        timeout_s: None,
                     };
                     api.vm_stop(request).await?;
                     Ok(format!("stop {name}"))

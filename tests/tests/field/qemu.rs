@@ -2,7 +2,9 @@
 
 mod daily;
 mod firmware;
+mod hardware;
 mod hosts;
+mod timeouts;
 mod troubles;
 
 use anyhow::ensure;

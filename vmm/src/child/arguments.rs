@@ -4,21 +4,27 @@
 //!
 //! ```text
 //!  01 screen  02 random numbers  03 USB  04 balloon  05 agent  06 SCSI  07 vsock
-//!  08–0f network interfaces   10–17 virtio disks   18 cloud-init   19 SATA disks 4–7   1f SATA disks 0–3, CD drives
+//!  08–0f network interfaces   10–17 virtio disks   18 cloud-init   19 SATA disks 4–9
+//!  1a bridge for virtio disks 8–31   1b–1e SATA disks 10–31   1f SATA disks 0–3, CD drives
 //! ```
+//! A change that a guest can observe belongs to a new [`HardwareRevision`].
 
+use std::collections::BTreeSet;
 use std::os::fd::RawFd;
 
-use cluster_model::limits::{CDROMS, DISKS_MAX};
-use cluster_model::state::{Bus, Firmware, NicModel, Os, Pc};
+use cluster_model::limits::{CDROMS, XAPIC_VCPUS_MAX};
+use cluster_model::state::{Bus, Firmware, HardwareRevision, NicModel, Os, Pc};
 use proto::machine_file::{MachineFile, MachineQemu};
 
+use super::slots;
+
 const FIRST_CARD: usize = 0x08;
-const FIRST_DISK: usize = 0x10;
-/// Behind all that there can be: guests call their disks by that order.
-const SEED: usize = FIRST_DISK + DISKS_MAX;
-/// Disks on the chipset's own AHCI, whose last two ports are the CD drives'.
-const SATA_ON_BOARD: usize = 4;
+
+/// Queues of a virtio storage device. QEMU's default is one per vCPU, which takes 16,000 descriptors in the largest VM.
+const QUEUES_MAX: u32 = 4;
+
+/// Above this much memory, the 40 address bits of an emulated CPU may not cover the PCI window too.
+const NARROW_MEMORY_MIB_MAX: u64 = 512 << 10;
 
 /// Of a disk with 16 heads and 63 sectors a track, as PCs have them.
 const CYLINDER_BYTES: u64 = 16 * 63 * 512;
@@ -111,7 +117,6 @@ impl Line {
     }
 
     fn board(&mut self, file: &MachineFile, pc: &Pc, qemu: &MachineQemu) {
-        let is_windows = matches!(pc.os, Os::Windows11 | Os::Windows2025);
         let kind = pc.machine_type.as_deref().unwrap_or("q35");
         // Left to QEMU, it would follow what each host's KVM has. Without it an emulated processor does not reach a text screen.
         let smm = if pc.firmware == Firmware::UefiSecure || !qemu.kvm {
@@ -119,24 +124,22 @@ impl Line {
         } else {
             "off"
         };
-        let hpet = if is_windows { "off" } else { "on" };
+        let hpet = if pc.has_hpet() { "on" } else { "off" };
         self.guest(
             "-machine",
             format!("{kind},smm={smm},hpet={hpet},vmport=off"),
         );
         // What it has translated stays within the machine's allowance of memory.
         self.host("-accel", if qemu.kvm { "kvm" } else { "tcg,tb-size=128" });
-        let enforce = if qemu.cpu.is_some() {
-            ",enforce=on"
-        } else {
-            ""
-        };
-        let hyper_v = if is_windows && qemu.kvm {
-            ENLIGHTENMENTS
-        } else {
-            ""
-        };
-        self.guest("-cpu", format!("{}{enforce}{hyper_v}", cpu_model(qemu)));
+        self.guest("-cpu", cpu(file, pc, qemu));
+        if file.vcpus > XAPIC_VCPUS_MAX {
+            // SMBIOS 2 counts cores in one byte. Interrupts reach high APIC IDs by remapping, which needs the I/O APIC in QEMU.
+            self.guest(
+                "-machine",
+                "smbios-entry-point-type=64,kernel-irqchip=split",
+            );
+            self.device("intel-iommu,intremap=on,eim=on", "");
+        }
         // Windows is licensed by the socket.
         self.guest(
             "-smp",
@@ -145,7 +148,7 @@ impl Line {
         self.guest("-m", format!("{}M", file.memory_mib));
         self.guest("-uuid", identity(file));
         let base = if pc.local_time { "localtime" } else { "utc" };
-        let drift = if is_windows { "slew" } else { "none" };
+        let drift = if pc.is_windows() { "slew" } else { "none" };
         self.guest("-rtc", format!("base={base},driftfix={drift}"));
         // A guest that sleeps would be woken by others than its permit.
         self.guest("-global", "ICH9-LPC.disable_s3=1");
@@ -219,14 +222,19 @@ impl Line {
         let seen = seen.map(|(number, disk)| (number, disk, disk.slot.map_or(number, usize::from)));
         // Kernels of cloud images know no AHCI, and installers of other systems no virtio.
         let cdroms_on_scsi = pc.os == Os::Linux;
-        if cdroms_on_scsi || seen.clone().any(|(_, disk, _)| disk.bus == Bus::Scsi) {
-            self.device("virtio-scsi-pci,id=scsi,addr=0x6", "");
-        }
-        if seen
+        let needed = seen
             .clone()
-            .any(|(_, disk, slot)| disk.bus == Bus::Sata && slot >= SATA_ON_BOARD)
-        {
-            self.device("ich9-ahci,id=sata,addr=0x19", "");
+            .filter_map(|(_, disk, slot)| slots::disk(disk.bus, slot).1);
+        let mut controllers: BTreeSet<String> = needed.collect();
+        let queues = |property: &str| match pc.hardware_revision {
+            HardwareRevision::V1 => String::new(),
+            HardwareRevision::V2 => format!(",{property}={}", file.vcpus.min(QUEUES_MAX)),
+        };
+        if controllers.remove(slots::SCSI) || cdroms_on_scsi {
+            self.device(&format!("{}{}", slots::SCSI, queues("num_queues")), "");
+        }
+        for controller in &controllers {
+            self.device(controller, "");
         }
         for ((number, disk, slot), socket) in seen.zip(&inherited.disks) {
             self.export(&format!("nbd{number}"), *socket, ",discard=unmap");
@@ -234,14 +242,10 @@ impl Line {
                 "-blockdev",
                 format!("driver=raw,node-name=disk{number},file=nbd{number},discard=unmap"),
             );
-            let kind = match (disk.bus, slot.checked_sub(SATA_ON_BOARD)) {
-                (Bus::Virtio | Bus::Nvram, _) => {
-                    format!("virtio-blk-pci,addr={:#x}", FIRST_DISK + slot)
-                }
-                (Bus::Scsi, _) => format!("scsi-hd,bus=scsi.0,scsi-id={slot}"),
-                (Bus::Sata, None) => format!("ide-hd,bus=ide.{slot}"),
-                (Bus::Sata, Some(port)) => format!("ide-hd,bus=sata.{port}"),
-            };
+            let (mut kind, _) = slots::disk(disk.bus, slot);
+            if disk.bus == Bus::Virtio {
+                kind += &queues("num-queues");
+            }
             // Told its geometry, QEMU does not look for one on a disk that it may not read yet. Cylinders come with a disk that grows.
             let cylinders = (disk.size_bytes / CYLINDER_BYTES).clamp(1, CYLINDERS_MAX);
             let order = CDROMS + number;
@@ -252,15 +256,12 @@ impl Line {
             );
         }
         for number in 0..CDROMS {
-            let kind = match cdroms_on_scsi {
-                true => format!("scsi-cd,bus=scsi.0,scsi-id={}", DISKS_MAX + number),
-                false => format!("ide-cd,bus=ide.{}", SATA_ON_BOARD + number),
-            };
+            let kind = slots::cdrom(number, cdroms_on_scsi);
             let order = number
                 + if pc.cdrom_first {
                     0
                 } else {
-                    CDROMS + DISKS_MAX
+                    CDROMS + pc.hardware_revision.disks_max()
                 };
             let medium = inherited.cdroms.get(number).map(|socket| {
                 self.export(&format!("cd{number}"), *socket, ",read-only=on");
@@ -273,7 +274,9 @@ impl Line {
         }
         if let Some(seed) = inherited.seed {
             self.host("-blockdev", format!("driver=file,node-name=seed,filename=/proc/self/fd/{seed},read-only=on,locking=off"));
-            self.device(&format!("virtio-blk-pci,drive=seed,addr={SEED:#x},serial=cloud-init,cyls=2,heads=16,secs=63"), "");
+            let address = slots::seed(controllers.contains(slots::BRIDGE));
+            let queues = queues("num-queues");
+            self.device(&format!("virtio-blk-pci,drive=seed,{address}{queues},serial=cloud-init,cyls=2,heads=16,secs=63"), "");
         }
     }
 
@@ -285,15 +288,46 @@ impl Line {
                 NicModel::Virtio => "virtio-net-pci",
                 NicModel::E1000e => "e1000e",
             };
+            let mtu = nic.mtu.map(|mtu| format!(",host_mtu={mtu}"));
             self.device(
                 &format!(
-                    "{kind},netdev=net{number},mac={},addr={address:#x},romfile=",
-                    nic.mac
+                    "{kind},netdev=net{number},mac={},addr={address:#x},romfile={}",
+                    nic.mac,
+                    mtu.unwrap_or_default()
                 ),
                 "",
             );
         }
     }
+}
+
+/// The value of `-cpu`.
+fn cpu(file: &MachineFile, pc: &Pc, qemu: &MachineQemu) -> String {
+    let mut cpu = cpu_model(qemu).to_owned();
+    let extras = &qemu.cpu_extras;
+    if qemu.cpu.is_some() {
+        cpu += ",enforce=on";
+        cpu.extend(extras.flags.iter().map(|flag| format!(",{flag}=on")));
+    }
+    if pc.is_windows() && qemu.kvm {
+        cpu += ENLIGHTENMENTS;
+    }
+    if extras.phys_bits != 0 {
+        // Placement admits only hosts with at least this many, so the limit is the width everywhere.
+        cpu += &format!(
+            ",host-phys-bits=on,host-phys-bits-limit={}",
+            extras.phys_bits
+        );
+    } else if !qemu.kvm
+        && pc.hardware_revision >= HardwareRevision::V2
+        && file.memory_mib > NARROW_MEMORY_MIB_MAX
+    {
+        cpu += ",phys-bits=42";
+    }
+    if file.vcpus > XAPIC_VCPUS_MAX {
+        cpu += ",x2apic=on";
+    }
+    cpu
 }
 
 /// What QEMU calls the machine's processor.
@@ -355,6 +389,40 @@ mod tests {
         let found = hardware(&windows(), 3, 1).join("\n");
         assert!(
             found == include_str!("../../tests/levels/2/pc.txt").trim_end(),
+            "\n{found}\n"
+        );
+    }
+
+    fn linux(hardware_revision: HardwareRevision) -> MachineFile {
+        let pc = Pc {
+            hardware_revision,
+            machine_type: Some("pc-q35-7.2".into()),
+            ..Pc::default()
+        };
+        MachineFile {
+            boot: cluster_model::Boot::Disk(Box::new(pc)),
+            ..windows()
+        }
+    }
+
+    #[test]
+    fn linux_keeps_its_hpet_at_revision_1() {
+        assert!(hardware(&linux(HardwareRevision::V1), 3, 1)[0].contains("hpet=on"));
+    }
+
+    #[test]
+    fn revision_2_does_not_change() {
+        let mut file = linux(HardwareRevision::V2);
+        file.vcpus = 256;
+        for (disk, slot) in file.disks.iter_mut().zip([0, 30, 8, 31]) {
+            disk.slot = Some(slot);
+        }
+        (file.nics[0].model, file.nics[0].mtu) = (NicModel::Virtio, Some(9000));
+        let extras = &mut file.qemu.as_mut().unwrap().cpu_extras;
+        (extras.flags, extras.phys_bits) = (["amd-ssbd".to_owned()].into(), 46);
+        let found = hardware(&file, 3, 1).join("\n");
+        assert!(
+            found == include_str!("../../tests/levels/3/pc.txt").trim_end(),
             "\n{found}\n"
         );
     }

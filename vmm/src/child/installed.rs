@@ -7,55 +7,38 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cluster_model::state::{Firmware, Qemu, QemuFacts, QemuVersion};
+use cluster_model::state::{CpuExtras, Firmware, HardwareFacts, Qemu, QemuFacts, QemuVersion};
 use migration_core::HostError;
 use serde_json::{Value, json};
 
 use super::qmp::{Qmp, QmpError};
+use super::{cpu_models, firmware};
 
 /// The kernel's side of vsock devices.
 pub(super) const VSOCK: &str = "/dev/vhost-vsock";
 
-/// Where hosts have UEFI (Debian and Ubuntu, then Fedora and its kin): the code, and the variables that a new machine begins with.
-const UEFI: [(Firmware, &str, [&str; 2]); 4] = [
-    (
-        Firmware::Uefi,
-        "/usr/share/OVMF",
-        ["OVMF_CODE_4M.fd", "OVMF_VARS_4M.fd"],
-    ),
-    (
-        Firmware::UefiSecure,
-        "/usr/share/OVMF",
-        ["OVMF_CODE_4M.secboot.fd", "OVMF_VARS_4M.ms.fd"],
-    ),
-    (
-        Firmware::Uefi,
-        "/usr/share/edk2/ovmf",
-        ["OVMF_CODE.fd", "OVMF_VARS.fd"],
-    ),
-    (
-        Firmware::UefiSecure,
-        "/usr/share/edk2/ovmf",
-        ["OVMF_CODE.secboot.fd", "OVMF_VARS.secboot.fd"],
-    ),
-];
+/// The default program, and where Enterprise Linux installs it instead.
+const QEMU: &str = "qemu-system-x86_64";
+const QEMU_KVM: &str = "/usr/libexec/qemu-kvm";
 
 /// Machine types, and processor models, that a node tells the log of: more than any QEMU can be on one host.
 const NAMES_MAX: usize = 128;
 /// For each answer of a QEMU that runs no machine.
-const PATIENCE: Duration = Duration::from_secs(8);
+pub(super) const PATIENCE: Duration = Duration::from_secs(8);
 
 /// What a host lacks.
 #[derive(Debug, thiserror::Error)]
 pub enum NotInstalled {
     /// QEMU.
-    #[error("there is no {} on this node: apt-get install qemu-system-x86", .0.display())]
+    #[error("there is no {} on this node: apt-get install qemu-system-x86, or dnf install qemu-kvm", .0.display())]
     Qemu(PathBuf),
     /// swtpm.
-    #[error("there is no swtpm on this node: apt-get install swtpm")]
+    #[error("there is no swtpm on this node: apt-get install swtpm, or dnf install swtpm")]
     Swtpm,
     /// UEFI.
-    #[error("there is no such UEFI firmware on this node: apt-get install ovmf")]
+    #[error(
+        "there is no such UEFI firmware on this node: apt-get install ovmf, or dnf install edk2-ovmf"
+    )]
     Uefi,
     /// vsock.
     #[error("{VSOCK} cannot be opened on this node: modprobe vhost_vsock")]
@@ -107,24 +90,14 @@ fn find(program: &Path) -> Option<PathBuf> {
 }
 
 pub(super) fn qemu(program: &Path) -> Result<PathBuf, NotInstalled> {
-    find(program).ok_or_else(|| NotInstalled::Qemu(program.to_owned()))
+    let fallback = || find(QEMU_KVM.as_ref()).filter(|_| program == Path::new(QEMU));
+    find(program)
+        .or_else(fallback)
+        .ok_or_else(|| NotInstalled::Qemu(program.to_owned()))
 }
 
 pub(super) fn swtpm() -> Result<PathBuf, NotInstalled> {
     find("swtpm".as_ref()).ok_or(NotInstalled::Swtpm)
-}
-
-fn uefi_files(firmware: Firmware) -> Option<[PathBuf; 2]> {
-    let known = UEFI.iter().filter(|(kind, ..)| *kind == firmware);
-    let mut places = known.map(|(_, folder, names)| names.map(|name| Path::new(folder).join(name)));
-    places.find(|files| files.iter().all(|file| file.is_file()))
-}
-
-pub(super) fn uefi(firmware: Firmware) -> Result<Flash, NotInstalled> {
-    match uefi_files(firmware).map(|files| files.map(std::fs::read)) {
-        Some([Ok(code), Ok(variables)]) => Ok(Flash { code, variables }),
-        _ => Err(NotInstalled::Uefi),
-    }
 }
 
 /// Asks that QEMU what it can be, with the host's processor (`kvm`) or an emulated one.
@@ -152,26 +125,38 @@ fn ask(qmp: &Qmp, kvm: bool) -> Result<QemuFacts, QmpError> {
         let model = json!({ "type": "static", "model": { "name": name } });
         let has = features(&qmp.ask("query-cpu-model-expansion", model, PATIENCE)?);
         if has.iter().any(|feature| feature == "lm") {
-            cpus.push((Reverse(has.len()), name));
+            cpus.push((name, has.len()));
         }
     }
-    cpus.sort();
+    let mut cpu = CpuExtras::default();
+    if kvm {
+        let host = json!({ "type": "static", "model": { "name": "max" } });
+        let host = features(&qmp.ask("query-cpu-model-expansion", host, PATIENCE)?);
+        let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+        cpu = cpu_models::extras(&host, &cpuinfo);
+    }
+    let hpet = qmp.ask("qom-list-types", json!({ "implements": "hpet" }), PATIENCE)?;
     let uefi = [Firmware::Uefi, Firmware::UefiSecure].into_iter();
-    let uefi = uefi.filter(|firmware| uefi_files(*firmware).is_some());
+    let uefi = uefi.filter(|kind| !firmware::sizes_kib(*kind).is_empty());
     Ok(QemuFacts {
         qemu: Qemu {
             version: version(&query("query-version")?),
             kvm,
         },
         machine_types: machine_types(&query("query-machines")?),
-        cpus: cpus
+        cpus: cpu_models::ranked(cpus)
             .into_iter()
-            .map(|(_, name)| name)
             .take(NAMES_MAX)
             .collect(),
         firmwares: std::iter::once(Firmware::Bios).chain(uefi).collect(),
         tpm: swtpm().is_ok(),
         vsock: Path::new(VSOCK).exists(),
+        hardware: HardwareFacts {
+            cpu,
+            uefi_kib: firmware::sizes_kib(Firmware::Uefi),
+            uefi_secure_kib: firmware::sizes_kib(Firmware::UefiSecure),
+            lacks_hpet: hpet == json!([]),
+        },
     })
 }
 

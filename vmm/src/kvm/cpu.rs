@@ -10,6 +10,7 @@ use kvm_ioctls::{Kvm, VcpuFd};
 use serde::{Deserialize, Serialize};
 
 use super::error::{KvmError, asked};
+use super::feature_msrs;
 use super::features;
 use super::hex::{Hex, StateFormatError};
 
@@ -219,7 +220,10 @@ pub fn restore(
         MSR_IA32_TSC => (index, value.wrapping_add(ticks(elapsed_ns, state.tsc_khz))),
         _ => (index, value),
     });
-    write_msrs(vcpu, msrs)?;
+    write_msrs(
+        vcpu,
+        msrs.filter(|&(index, _)| !feature_msrs::is_hidden(index, &leaves)),
+    )?;
     put_events(vcpu, state)
 }
 

@@ -6,7 +6,7 @@ use kvm_bindings::{
 };
 use kvm_ioctls::Kvm;
 
-use super::features;
+use super::{feature_msrs, features};
 
 /// Leaf 1, EDX: there may be more than one logical processor, and EBX says how many.
 const EDX_HTT: u32 = 1 << 28;
@@ -38,7 +38,8 @@ pub fn for_vcpu(
 /// # Errors
 /// When KVM does not say.
 pub fn features(kvm: &Kvm) -> Result<CpuFeatures, kvm_ioctls::Error> {
-    Ok(features::of(&offered(kvm, 0, 1)?))
+    let features = features::of(&offered(kvm, 0, 1)?);
+    Ok(features.with_arch_capabilities(Some(feature_msrs::arch_capabilities(kvm))))
 }
 
 fn offered(kvm: &Kvm, index: u32, count: u32) -> Result<Vec<kvm_cpuid_entry2>, kvm_ioctls::Error> {

@@ -20,6 +20,7 @@ use vmm_sys_util::ioctl_iowr_nr;
 
 use super::cpu::HostCpu;
 use super::error::{KvmError, asked};
+use super::feature_msrs;
 use super::hex::{Hex, StateFormatError};
 use super::{cpuid, lapic, pod};
 use crate::devices::{GuestMemory, InterruptController, NotifyRegistry};
@@ -128,6 +129,8 @@ impl Vm {
         let vcpu = vcpu.map_err(asked("a vCPU"))?;
         let leaves = cpuid::for_vcpu(&self.kvm, index, count, told).map_err(asked("CPUID"))?;
         vcpu.set_cpuid2(&leaves).map_err(asked("CPUID"))?;
+        feature_msrs::set_baseline(&vcpu, leaves.as_slice(), told)
+            .map_err(asked("ARCH_CAPABILITIES"))?;
         if self.irqchip {
             lapic::wire(&vcpu)?;
         }

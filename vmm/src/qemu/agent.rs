@@ -12,6 +12,8 @@ use tokio::sync::Mutex;
 
 use crate::clock;
 
+/// An agent that takes longer to synchronize is hung, however long the command itself may take.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
 /// The longest line that is read.
 const LINE_BYTES_MAX: u64 = 256 << 10;
 /// Addresses that are told on: they ride in every heartbeat.
@@ -47,7 +49,7 @@ impl Agent {
         patience: Duration,
     ) -> Result<Option<Value>, HostError> {
         let until = tokio::time::Instant::now() + patience;
-        let given = tokio::time::timeout_at(until, async {
+        let given = tokio::time::timeout(patience.min(SYNC_TIMEOUT), async {
             let mut port = self.0.lock().await;
             // Only an agent that has just answered is given anything: one that starts tomorrow finds no shutdown waiting.
             let id = clock::monotonic_ns() % (1 << 53);

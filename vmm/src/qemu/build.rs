@@ -131,7 +131,6 @@ async fn build(
         }],
         memory_mib: file.memory_mib,
         viewers: Arc::new(tokio::sync::Semaphore::new(VIEWERS_MAX)),
-        pressed: Default::default(),
         guest,
         disks,
         files,

@@ -19,8 +19,6 @@ const EVERY: Duration = Duration::from_secs(5);
 const APART: Duration = Duration::from_millis(50);
 /// For what an agent does at once.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// For a guest to write out its file systems; after that its snapshot is what a power cut leaves.
-const FREEZE_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Who looks after one guest.
 #[derive(Debug)]
@@ -140,9 +138,10 @@ impl Care {
             .fetch_or(!is_settled(&set), Ordering::SeqCst);
     }
 
-    pub async fn freeze(&self) {
+    /// Returns whether the agent froze at least one file system within `timeout`.
+    pub async fn freeze(&self, timeout: Duration) -> bool {
         if !self.has_agent().await {
-            return;
+            return false;
         }
         let _freezer = self.freezer.lock().await;
         self.wanted_frozen.store(true, Ordering::SeqCst);
@@ -150,19 +149,17 @@ impl Care {
         self.frozen.store(true, Ordering::SeqCst);
         let mut may = self.guest.asking.watch();
         let frozen = tokio::select! {
-            frozen = self.agent.ask("guest-fsfreeze-freeze", json!({}), FREEZE_PATIENCE) => frozen,
+            frozen = self.agent.ask("guest-fsfreeze-freeze", json!({}), timeout) => frozen,
             _ = may.wait_for(|may| !may) => Err("the machine was stopped".into()),
         };
-        match frozen {
+        match &frozen {
             Ok(count) => tracing::info!(
                 count = count.as_u64(),
                 "the guest has frozen its file systems"
             ),
-            Err(error) => tracing::warn!(
-                error = &*error,
-                "its snapshot is what a power cut would leave"
-            ),
+            Err(error) => tracing::warn!(error = &**error, "the snapshot is only crash-consistent"),
         }
+        frozen.is_ok_and(|count| count.as_u64() > Some(0))
     }
 
     pub fn thaw(&self) {

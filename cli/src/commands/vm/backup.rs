@@ -72,6 +72,9 @@ struct Manifest {
     version: u32,
     vm: String,
     taken_at: String,
+    /// Whether the guest's file systems were frozen; absent if no freeze was attempted or recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    quiesced: Option<bool>,
     /// The snapshot that notes what is written since.
     changes: String,
     /// What the machine is.
@@ -197,7 +200,7 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
     let copying = async {
         // The notes begin first: what is written between the two is copied once more, and nothing is missed.
         snapshot::take(c, &mut connection, &vm.name, &changes, true).await?;
-        snapshot::take_temporary(c, &mut connection, &vm.name, &moment).await?;
+        let taken = snapshot::take_temporary(c, &mut connection, &vm.name, &moment).await?;
         let copy = Copy {
             folder: &args.to,
             vm: &vm,
@@ -205,7 +208,8 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
             moment: &moment,
             base,
         };
-        copy.disks(&mut connection).await
+        let disks = copy.disks(&mut connection).await;
+        disks.map(|disks| (disks, taken.quiesced))
     };
     let copied = tokio::select! {
         biased;
@@ -214,11 +218,12 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
             told.and(Err(CliError::Interrupted("the backup is given up".into())))
         }
     };
-    let outcome = copied.and_then(|disks| {
+    let outcome = copied.and_then(|(disks, quiesced)| {
         let manifest = Manifest {
             version: VERSION,
             vm: vm.name.clone(),
             taken_at,
+            quiesced,
             changes: changes.clone(),
             spec: vm.spec.clone().unwrap_or_default(),
             disks,
@@ -255,10 +260,11 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
                 None => "everything".to_owned(),
             };
             output::text(format!(
-                "✔ {} backed up: {what}, {} in {}; {}",
+                "✔ {} backed up: {what}, {} in {}{}; {}",
                 vm.name,
                 output::bytes(copied),
                 output::millis(began.elapsed().as_millis() as u64),
+                snapshot::consistency(manifest.quiesced),
                 args.to.join(format!("{}-{stamp}.json", vm.name)).display()
             ))?;
         }
@@ -474,6 +480,7 @@ pub async fn restore(c: &Context, args: RestoreArgs) -> Result<ExitCode, CliErro
     });
     let disks = upload::disks(c, &mut connection, &name, files).await?;
     clone::take_disks(&mut spec, &disks);
+    super::devices::keep_revision(&mut spec);
     clone::make(c, &mut connection, (&name, spec, !args.no_start), &disks).await
 }
 
@@ -547,6 +554,7 @@ mod tests {
             version: VERSION,
             vm: "db-1".into(),
             taken_at: stamp.into(),
+            quiesced: None,
             changes: format!("changes-{stamp}"),
             spec: VmSpec::default(),
             disks: vec![disk.clone()],

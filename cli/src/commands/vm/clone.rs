@@ -78,6 +78,7 @@ pub async fn run(c: &Context, args: CloneArgs) -> Result<ExitCode, CliError> {
         }
     }
     take_disks(&mut spec, &disks);
+    super::devices::keep_revision(&mut spec);
     make(
         c,
         &mut connection,

@@ -177,6 +177,7 @@ mod tests {
             mac: "52:54:00:00:00:07".into(),
             model: Default::default(),
             vlan: None,
+            mtu: None,
         }
     }
 

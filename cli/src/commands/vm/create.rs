@@ -37,7 +37,7 @@ pub struct CreateArgs {
     /// or `VOLUME` alone for a whole device (see volume add). Behind any of them `,bus=virtio`, `scsi` or `sata`. As often as there are disks.
     #[arg(long, value_parser = devices::disk)]
     disk: Vec<Disk>,
-    /// A network interface in a network (see network list) or on a bridge: `NAME[,MAC][,vlan=NUMBER][,model=virtio|e1000e]`.
+    /// A network interface in a network (see network list) or on a bridge: `NAME[,MAC][,vlan=NUMBER][,mtu=BYTES][,model=virtio|e1000e]`.
     #[arg(long, value_parser = devices::nic)]
     nic: Vec<Nic>,
     #[command(flatten)]

@@ -85,6 +85,26 @@ pub struct PcArgs {
     /// QEMU's machine type, as pc-q35-9.2 [of a new machine: the newest that all its nodes have].
     #[arg(long, help_heading = PC, value_name = "TYPE")]
     machine_type: Option<String>,
+    /// Set the virtual hardware revision, 1 or 2; a change applies at the next start [default for a new VM: the newest].
+    #[arg(long, help_heading = PC, value_name = "NUMBER")]
+    hardware_revision: Option<u32>,
+    /// Wait this long for the guest to shut down before powering it off, up to 1h [default: 5m].
+    #[arg(long, help_heading = PC, value_name = "DURATION", value_parser = seconds)]
+    shutdown_timeout: Option<u32>,
+    /// Wait this long for the guest agent to freeze file systems for a snapshot or backup, up to 5m [default: 90s].
+    #[arg(long, help_heading = PC, value_name = "DURATION", value_parser = seconds)]
+    freeze_timeout: Option<u32>,
+}
+
+fn seconds(text: &str) -> Result<u32, String> {
+    u32::try_from(crate::span::patience_s(text)?).map_err(|error| error.to_string())
+}
+
+/// Keeps a clone or a restored VM on the hardware of its original. A spec recorded without a revision has revision 1.
+pub(super) fn keep_revision(spec: &mut VmSpec) {
+    if let Some(Boot::Disk(pc)) = &mut spec.boot {
+        pc.hardware_revision.get_or_insert(1);
+    }
 }
 
 impl PcArgs {
@@ -117,6 +137,9 @@ impl PcArgs {
             .as_ref()
             .map_or(pc.cdrom_first, |first| first == "cdrom");
         pc.machine_type = self.machine_type.clone().or(pc.machine_type.take());
+        pc.hardware_revision = self.hardware_revision.or(pc.hardware_revision);
+        pc.shutdown_timeout_s = self.shutdown_timeout.or(pc.shutdown_timeout_s);
+        pc.freeze_timeout_s = self.freeze_timeout.or(pc.freeze_timeout_s);
         if !self.cdrom.is_empty() {
             pc.cdroms.clear();
         }
@@ -262,10 +285,13 @@ pub(super) fn nic(text: &str) -> Result<Nic, String> {
                         .map_err(|_| "a VLAN is a number from 1 to 4094")?,
                 )
             }
+            ("mtu", bytes) => {
+                spec.mtu = Some(bytes.parse().map_err(|_| "an MTU is a number of bytes")?)
+            }
             ("model", word) => {
                 model = Some(NicModel::of_word(word).ok_or("a model is virtio or e1000e")?)
             }
-            (other, _) => return Err(format!("`{other}` is none of mac, vlan and model")),
+            (other, _) => return Err(format!("`{other}` is none of mac, vlan, mtu and model")),
         }
     }
     Ok(Nic { spec, model })
@@ -283,10 +309,12 @@ pub(super) fn disk_in_words(disk: &DiskSpec) -> String {
 
 pub(super) fn nic_in_words(nic: &NicSpec) -> String {
     let vlan = nic.vlan.map(|vlan| format!(", VLAN {vlan}"));
+    let mtu = nic.mtu.map(|mtu| format!(", MTU {mtu}"));
     format!(
-        "in {}{}, {}",
+        "in {}{}{}, {}",
         nic.bridge,
         vlan.unwrap_or_default(),
+        mtu.unwrap_or_default(),
         nic.model()
     )
 }

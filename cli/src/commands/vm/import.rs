@@ -147,6 +147,7 @@ fn spec(found: &Found, volume: &str, brought: &[ImageView]) -> VmSpec {
         mac_generated: nic.mac.is_none(),
         vlan: nic.vlan.map(u32::from),
         model: nic.model.into(),
+        mtu: None,
     };
     let mut spec = VmSpec {
         vcpus: found.vcpus,

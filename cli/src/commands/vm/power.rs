@@ -2,14 +2,11 @@
 
 use std::process::ExitCode;
 
-use proto::admin::{VmState, VmStopRequest, VmView, VmWishRequest, Wish};
+use proto::admin::{VmState, VmView, VmWishRequest, Wish};
 
-use super::{find, wait_for, watch};
+use super::{find, stop, wait_for, watch};
 use crate::Context;
 use crate::client::{CliError, Connection};
-
-/// How long a machine that is switched off may take for that.
-const SWITCHED_OFF_WITHIN: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// Has a machine do that, and waits for it. With `force` a guest that has not shut down in time is switched off.
 pub(super) async fn run(
@@ -44,13 +41,7 @@ pub(super) async fn run(
         Wish::Reset => (carried_out(c, &mut connection, name).await?, "was reset"),
         Wish::Shutdown => match shut_down(c, &mut connection, &before, wish).await {
             Err(CliError::Refused { code, .. }) if force && code == "E-TIMEOUT" => {
-                let request = VmStopRequest {
-                    change: c.change_of("force"),
-                    name: name.to_owned(),
-                    force,
-                };
-                connection.api.vm_stop(request).await?;
-                let off = wait_for(&mut connection, name, VmState::Stopped, SWITCHED_OFF_WITHIN);
+                let off = stop::power_off(c, &mut connection, name);
                 (off.await?, "did not shut down, and was switched off")
             }
             down => (down?, "has shut down"),

@@ -142,6 +142,15 @@ fn hardware(vm: &VmView) -> Vec<String> {
         has.extend(pc.vsock.then(|| format!("vsock {}", vm.id)));
         has.extend((vm.balloon_mib != 0).then(|| format!("balloon leaves {} MiB", vm.balloon_mib)));
         lines.push(format!("on QEMU      {}", has.join(", ")));
+        let mut details = vec![format!("revision {}", pc.hardware_revision.unwrap_or(1))];
+        details.extend(pc.flash_kib.map(|kib| format!("{kib} KiB flash")));
+        details.extend((vm.phys_bits != 0).then(|| format!("{} address bits", vm.phys_bits)));
+        details.extend(vm.qemu_cpu_flags.iter().map(|flag| format!("+{flag}")));
+        lines.push(format!("hardware     {}", details.join(", ")));
+        lines.push(format!(
+            "timeouts     shutdown {} s, freeze {} s",
+            vm.shutdown_timeout_s, vm.freeze_timeout_s
+        ));
         lines.extend(
             pc.cdroms
                 .iter()

@@ -73,7 +73,10 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 Format::Table if !taken.taken => output::text(format!(
                     "{name} is taken as soon as it can be; look: clusterctl vm snapshot list {vm}"
                 ))?,
-                Format::Table => output::text(format!("✔ snapshot {name} of {vm}"))?,
+                Format::Table => output::text(format!(
+                    "✔ snapshot {name} of {vm}{}",
+                    consistency(taken.quiesced)
+                ))?,
             }
         }
         Command::List { vm } => {
@@ -139,6 +142,15 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// A suffix that says whether the guest's file systems were frozen.
+pub(super) fn consistency(quiesced: Option<bool>) -> &'static str {
+    match quiesced {
+        Some(true) => " (quiesced)",
+        Some(false) => " (crash-consistent: no guest agent froze the file systems)",
+        None => "",
+    }
+}
+
 fn row(snapshot: &SnapshotView) -> Vec<String> {
     let keeps = match snapshot.changes_only {
         true => "where something is written, for the next backup",
@@ -152,7 +164,7 @@ fn row(snapshot: &SnapshotView) -> Vec<String> {
             true => output::utc(snapshot.at_ms),
             false => "not yet".into(),
         },
-        keeps.into(),
+        format!("{keeps}{}", consistency(snapshot.quiesced)),
     ]
 }
 

@@ -192,6 +192,7 @@ fn a_network_means_the_same_for_as_long_as_a_machine_runs_in_it() {
         bridge: "dmz".into(),
         mac: "52:54:00:00:00:01".into(),
         vlan: None,
+        mtu: None,
         model: Default::default(),
         slot: None,
     };
@@ -240,6 +241,7 @@ fn remembered(is_saved: bool) -> (World, VmId, SnapshotId) {
             token,
             snapshots: vec![id],
             saved: is_saved.then_some(id),
+            quiesce: None,
         },
     ));
     stop(&mut world, vm);

@@ -28,6 +28,8 @@ impl Vm {
         let pc = spec.boot.pc().map(|pc| Pc {
             cdroms: Vec::new(),
             cloud_init: pc.cloud_init.as_ref().map(|_| Default::default()),
+            shutdown_timeout_s: None,
+            freeze_timeout_s: None,
             ..pc.clone()
         });
         let nics: Vec<_> = spec
@@ -40,7 +42,10 @@ impl Vm {
             .iter()
             .map(|disk| (disk.bus, disk.slot))
             .collect();
-        let all = serde_json::json!({ "vcpus": spec.vcpus, "memory_mib": spec.memory_mib, "boot": pc, "nics": nics, "disks": disks });
+        let mut all = serde_json::json!({ "vcpus": spec.vcpus, "memory_mib": spec.memory_mib, "boot": pc, "nics": nics, "disks": disks });
+        if spec.nics.iter().any(|nic| nic.mtu.is_some()) {
+            all["mtus"] = spec.nics.iter().map(|nic| nic.mtu).collect();
+        }
         all.to_string()
     }
 }
@@ -75,6 +80,7 @@ impl ClusterState {
             qemu: facts.qemu,
             cpu: known.cpu.clone(),
             qemu_cpu: known.qemu_cpu.clone(),
+            qemu_cpu_extras: known.qemu_cpu_extras.clone(),
         };
         let bytes = known.spec.memory_mib << 20;
         self.take_snapshot(entry, vm, name, Keeps::Contents)?;

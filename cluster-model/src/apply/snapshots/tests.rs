@@ -41,6 +41,7 @@ fn kept(world: &mut World, vm: VmId) -> Vec<SnapshotId> {
             token,
             snapshots,
             saved: None,
+            quiesce: None,
         },
     ));
     said

@@ -124,6 +124,7 @@ fn rule(command: &Command) -> Rule {
         | Command::ExportDisks { .. }
         | Command::DeleteVm { .. }
         | Command::LimitMigration { .. }
+        | Command::StopVm { .. }
         | Command::SetDesired { .. } => Rule::Machine(Role::Operator),
         Command::QueueMigration { cause, .. } => match cause {
             MigrationCause::Asked => Rule::Machine(Role::Operator),

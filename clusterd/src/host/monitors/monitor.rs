@@ -326,9 +326,23 @@ impl Monitor {
     /// # Errors
     /// See [`MonitorError`].
     pub async fn stop(&self, token: Token, force: bool) -> Result<(), MonitorError> {
+        self.stop_within(token, force, None).await
+    }
+
+    /// Like [`Monitor::stop`]. With a timeout the call returns at once, and the monitor waits that long for the guest.
+    ///
+    /// # Errors
+    /// See [`MonitorError`].
+    pub async fn stop_within(
+        &self,
+        token: Token,
+        force: bool,
+        shutdown_timeout_s: Option<u32>,
+    ) -> Result<(), MonitorError> {
         let request = wire::StopRequest {
             token: token.0,
             force,
+            shutdown_timeout_s,
         };
         self.call("stop", CALL_TIMEOUT, |mut client| async move {
             client.stop(request).await

@@ -16,7 +16,7 @@ use super::folder::socket;
 use super::monitor::CALL_TIMEOUT;
 use super::{Monitor, MonitorError};
 
-/// A guest has ten seconds to write out its file systems first.
+/// How long a snapshot may take in addition to the VM's freeze timeout.
 const KEEP_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Monitor {
@@ -76,15 +76,18 @@ impl Monitor {
             disk: number,
             size_bytes: disk.size_bytes,
         });
+        let freeze_timeout_s = vm.freeze_timeout_s();
+        let timeout = KEEP_TIMEOUT + Duration::from_secs(freeze_timeout_s.unwrap_or(0).into());
         let request = wire::KeepSnapshotsRequest {
             nonce: self.nonce(),
             token: vm.ownership.token.0,
             snapshots: snapshots.collect(),
             grown: grown.collect(),
             entry: state.applied.0,
+            freeze_timeout_s,
         };
         let what = "keep its snapshots";
-        let kept = self.call(what, KEEP_TIMEOUT, |mut client| async move {
+        let kept = self.call(what, timeout, |mut client| async move {
             client.keep_snapshots(request).await
         });
         kept.await.map(drop)

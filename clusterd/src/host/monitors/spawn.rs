@@ -67,6 +67,19 @@ pub async fn qemu_facts(
     serde_json::from_str(&ask(program, &question).await?).map_err(|error| error.to_string())
 }
 
+/// Starts `qemu` with the hardware of each guest profile, and returns an error message for each one that fails.
+///
+/// # Errors
+/// When the probe itself cannot run.
+pub async fn qemu_probe(program: &Path, qemu: &Path, accel: Accel) -> Result<Vec<String>, String> {
+    let question = [
+        "--qemu-probe".as_ref(),
+        qemu.as_os_str(),
+        accel.here().as_ref(),
+    ];
+    serde_json::from_str(&ask(program, &question).await?).map_err(|error| error.to_string())
+}
+
 async fn ask(program: &Path, question: &[&OsStr]) -> Result<String, String> {
     let asked = tokio::process::Command::new(program)
         .args(question)

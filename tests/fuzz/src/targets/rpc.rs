@@ -289,6 +289,7 @@ fn seeds() -> Vec<Vec<u8>> {
         change: change("6"),
         name: "a".into(),
         force: true,
+        timeout_s: None,
     };
     let delete = admin::VmDeleteRequest {
         change: change("7"),

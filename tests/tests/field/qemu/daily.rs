@@ -74,7 +74,8 @@ async fn remembers(cluster: &TestCluster) -> anyhow::Result<()> {
         .await?;
     cluster.does("vm snapshot create pc then --memory").await?;
     // For this one its agent freezes its file system, and thaws it.
-    cluster.does("vm snapshot create pc frozen").await?;
+    let taken = cluster.does("vm snapshot create pc frozen").await?;
+    ensure!(taken.contains("(quiesced)"), "{taken}");
     cluster
         .shell(VM, "echo now | tee /word /data/word; sync")
         .await?;

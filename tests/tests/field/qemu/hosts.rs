@@ -8,7 +8,7 @@ use tests::counter::{self, children, counted, counts_beyond};
 use super::VM;
 
 /// Starts a node's daemon anew with that QEMU, and waits until the cluster knows it by these words.
-async fn give(
+pub(super) async fn give(
     cluster: &mut TestCluster,
     node: &str,
     (program, accel): (&str, &str),
@@ -31,7 +31,7 @@ async fn give(
     cluster.wait("word of its QEMU", is_known).await
 }
 
-async fn counts_on(cluster: &TestCluster, boots: u32) -> anyhow::Result<()> {
+pub(super) async fn counts_on(cluster: &TestCluster, boots: u32) -> anyhow::Result<()> {
     let booted = async || Ok(Some(counted(cluster, VM).await?).filter(|now| now.boots >= boots));
     let was = cluster.wait(&format!("its boot {boots}"), booted).await?;
     let now = counts_beyond(cluster, VM, was.number + 5).await?;
@@ -39,7 +39,7 @@ async fn counts_on(cluster: &TestCluster, boots: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn patient() -> Setup {
+pub(super) fn patient() -> Setup {
     Setup {
         fast: false,
         ..crate::setup()

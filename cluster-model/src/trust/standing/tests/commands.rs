@@ -153,6 +153,7 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             spec: tagged.clone(),
             disks: Vec::new(),
         },
+        Command::StopVm { vm, timeout_s: 600 },
         Command::Wish {
             vm,
             wish: crate::state::Wish::Reset,
@@ -263,6 +264,7 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
                 token,
                 snapshots: vec![snapshot],
                 saved: None,
+                quiesce: None,
             },
         },
         Command::Snapshot {

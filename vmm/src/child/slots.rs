@@ -1,0 +1,69 @@
+//! Where a disk appears to the guest. The address depends only on its bus and slot, so adding or removing a disk moves no other.
+
+use cluster_model::limits::{CDROMS, DISKS_MAX};
+use cluster_model::state::Bus;
+
+const FIRST_VIRTIO: usize = 0x10;
+/// Disks on the chipset's own AHCI, whose last two ports belong to the CD drives.
+const SATA_ON_BOARD: usize = 4;
+const AHCI_PORTS: usize = 6;
+
+pub(super) const SCSI: &str = "virtio-scsi-pci,id=scsi,addr=0x6";
+/// Holds the virtio disks that do not fit on the root bus.
+pub(super) const BRIDGE: &str = "pci-bridge,id=disks,chassis_nr=1,shpc=off,addr=0x1a";
+
+/// Returns the device for a disk, and the controller that it needs, if that is not built in.
+pub(super) fn disk(bus: Bus, slot: usize) -> (String, Option<String>) {
+    match bus {
+        Bus::Virtio | Bus::Nvram => match slot.checked_sub(DISKS_MAX) {
+            None => (
+                format!("virtio-blk-pci,addr={:#x}", FIRST_VIRTIO + slot),
+                None,
+            ),
+            Some(address) => (
+                format!("virtio-blk-pci,bus=disks,addr={address:#x}"),
+                Some(BRIDGE.into()),
+            ),
+        },
+        Bus::Scsi => {
+            let id = if slot < DISKS_MAX {
+                slot
+            } else {
+                slot + CDROMS
+            };
+            (
+                format!("scsi-hd,bus=scsi.0,scsi-id={id}"),
+                Some(SCSI.into()),
+            )
+        }
+        Bus::Sata => {
+            let Some(port) = slot.checked_sub(SATA_ON_BOARD) else {
+                return (format!("ide-hd,bus=ide.{slot}"), None);
+            };
+            let (id, address) = match port / AHCI_PORTS {
+                0 => ("sata".to_owned(), 0x19),
+                number => (format!("sata{number}"), 0x1a + number),
+            };
+            (
+                format!("ide-hd,bus={id}.{}", port % AHCI_PORTS),
+                Some(format!("ich9-ahci,id={id},addr={address:#x}")),
+            )
+        }
+    }
+}
+
+pub(super) fn cdrom(number: usize, on_scsi: bool) -> String {
+    match on_scsi {
+        true => format!("scsi-cd,bus=scsi.0,scsi-id={}", DISKS_MAX + number),
+        false => format!("ide-cd,bus=ide.{}", SATA_ON_BOARD + number),
+    }
+}
+
+/// The cloud-init disk follows all other virtio disks, because guests name disks in address order.
+pub(super) fn seed(has_bridge: bool) -> &'static str {
+    if has_bridge {
+        "bus=disks,addr=0x1f"
+    } else {
+        "addr=0x18"
+    }
+}
