@@ -313,6 +313,10 @@ impl LocalCluster {
         let told = plan.told_ip(number);
         let at_port = |ip, port| SocketAddr::new(ip, port).to_string();
         let mut command = plan.command_of(&node.name, "clusterd")?;
+        // An installed configuration belongs to this host's real node, with its watchdog and fence agents.
+        if std::env::var_os("BATON_CONFIG").is_none() {
+            command.env("BATON_CONFIG", "/dev/null");
+        }
         command
             .arg("--data-dir")
             .arg(&node.folder)

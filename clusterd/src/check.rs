@@ -21,6 +21,7 @@ use std::path::Path;
 
 use proto::broker::VolumeProbe;
 
+use crate::config::Config;
 use host::{Cpu, Link, Room};
 
 /// The only version of the KVM API that there has been since Linux 2.6.22.
@@ -41,6 +42,9 @@ const CLOCK_WARN_MS: u64 = 100;
 const ENDS_SOON_MS: u64 = 30 * 24 * 3_600 * 1_000;
 /// ...and by more than this certificates are not valid yet, or no more.
 const CLOCK_MAX_MS: u64 = 3_600_000;
+
+const ENABLE_KVM: &str = "enable virtualisation in the firmware, and: modprobe kvm_intel (or kvm_amd); in a virtual machine, allow nesting on its host";
+const SET_LISTEN: &str = "set listen = \"ADDRESS:7440\" in /etc/baton/clusterd.toml, with this host's management address; then: systemctl restart clusterd";
 
 /// How a check came out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -141,10 +145,7 @@ pub fn table(findings: &[Finding]) -> String {
 
 /// Whether machines can run here; `needed` is false for a node that only votes, `without` says that guests run without it.
 fn kvm(version: &Result<i32, String>, needed: bool, without: bool) -> Finding {
-    let (name, advice) = (
-        "kvm",
-        "enable virtualisation in the firmware, and: modprobe kvm_intel (or kvm_amd); in a virtual machine, allow nesting on its host",
-    );
+    let (name, advice) = ("kvm", ENABLE_KVM);
     match version {
         _ if needed && without => Finding::warning(
             name,
@@ -164,6 +165,29 @@ fn kvm(version: &Result<i32, String>, needed: bool, without: bool) -> Finding {
             "",
         ),
     }
+}
+
+/// Reports a host that has no KVM but can run VMs with QEMU's emulator.
+fn emulation_only(why: &str) -> Finding {
+    Finding::warning(
+        "kvm",
+        format!("{why}; only QEMU VMs can run here, with slow CPU emulation (TCG)"),
+        ENABLE_KVM,
+    )
+}
+
+/// Warns if the node listens on an address that other hosts cannot reach.
+pub fn loopback(config: &Config) -> Option<Finding> {
+    config.listen.ip().is_loopback().then(|| {
+        Finding::warning(
+            "listen",
+            format!(
+                "{} is a loopback address, which other hosts cannot reach",
+                config.listen
+            ),
+            SET_LISTEN,
+        )
+    })
 }
 
 /// Whether machines can come from and go to the other nodes.

@@ -39,6 +39,8 @@ pub enum Stop {
     Reboot,
 }
 
+/// The configuration file that `clusterd` reads by default.
+pub const DEFAULT_FILE: &str = "/etc/baton/clusterd.toml";
 /// The usual port of a node.
 const PORT: u16 = 7440;
 /// The usual ports of memory streams.
@@ -55,8 +57,9 @@ const STREAM_VERSIONS: (u16, u16) = (1, 1);
 #[derive(Clone, Debug, Default, clap::Parser)]
 #[command(name = "clusterd", version, about = "Baton's node daemon")]
 pub struct Cli {
-    /// A TOML file with the long flags' names as keys; flags win over it.
-    #[arg(long, value_name = "FILE", env = "BATON_CONFIG")]
+    /// Read this TOML file, whose keys are the names of the long flags. Flags override it. Use /dev/null to read no file
+    /// [/etc/baton/clusterd.toml, if it exists].
+    #[arg(long, global = true, value_name = "FILE", env = "BATON_CONFIG")]
     pub config: Option<PathBuf>,
     #[command(flatten)]
     given: Given,
@@ -389,6 +392,19 @@ fn value(flag: &'static str, problem: impl Into<String>) -> ConfigError {
 }
 
 impl Cli {
+    /// Uses `path` as the configuration file if none was specified and `path` exists.
+    #[must_use]
+    pub fn with_default_file(mut self, path: &Path) -> Cli {
+        // An unreadable file or a broken link must be an error: with the defaults this would be a different node.
+        let absent = path
+            .symlink_metadata()
+            .is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound);
+        if self.config.is_none() && !absent {
+            self.config = Some(path.to_owned());
+        }
+        self
+    }
+
     /// Reads the file, lets the flags win, fills in what follows from the host, and checks everything.
     ///
     /// # Errors
@@ -723,6 +739,24 @@ mod tests {
         assert_eq!(config.migration_ports.ports(), 1000..=1003);
         assert_eq!(config.migration_listen, [IpAddr::from([127, 0, 0, 9])]);
         assert!(config.cpus >= 1);
+    }
+
+    #[test]
+    fn the_default_file_is_used_unless_it_is_absent_or_another_is_specified() {
+        let directory = tempfile::tempdir().unwrap();
+        let default = directory.path().join("clusterd.toml");
+        let file = |line: &str| {
+            let cli = Cli::try_parse_from(line.split(' ')).unwrap();
+            cli.with_default_file(&default).config
+        };
+        assert_eq!(file("clusterd join"), None);
+        std::fs::write(&default, "").unwrap();
+        for line in ["clusterd", "clusterd join", "clusterd check-config"] {
+            assert_eq!(file(line).as_ref(), Some(&default), "{line}");
+        }
+        for line in ["clusterd --config x join", "clusterd join --config x"] {
+            assert_eq!(file(line), Some("x".into()), "{line}");
+        }
     }
 
     #[test]

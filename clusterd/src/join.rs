@@ -99,9 +99,13 @@ pub async fn run(
     // Read here first: a mistyped line is told before anything is asked.
     let parsed = JoinToken::parse(&line)?;
     if !skip_check {
-        let findings = check::join::check(config, Some(&parsed)).await;
+        let mut findings = check::join::check(config, Some(&parsed)).await;
         if check::any_failed(&findings) {
             return Err(JoinError::Unfit { findings });
+        }
+        findings.retain(|finding| finding.state == check::State::Warning);
+        if !findings.is_empty() {
+            eprintln!("{}", check::table(&findings));
         }
     }
     let mut client = own_daemon::api(config).await?;

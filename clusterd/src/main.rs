@@ -1,10 +1,11 @@
 //! The node daemon: reads its configuration, runs its node, stops as planned when asked to.
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser;
 use clusterd::admin::AdminService;
-use clusterd::config::{Action, Cli, Config};
+use clusterd::config::{Action, Cli, Config, DEFAULT_FILE};
 use clusterd::node::{self, Node, NodeError};
 use clusterd::{check, host_stop, join, recover, service};
 use tokio::signal::unix::{SignalKind, signal};
@@ -19,7 +20,7 @@ const EXIT_CONFIG: u8 = 78;
 #[tokio::main]
 async fn main() -> ExitCode {
     proto::core_dump::rule_out();
-    let cli = Cli::parse();
+    let cli = Cli::parse().with_default_file(Path::new(DEFAULT_FILE));
     let config = match cli.load() {
         Ok(config) => config,
         Err(error) => {
@@ -29,7 +30,7 @@ async fn main() -> ExitCode {
     };
     let ended = match cli.action {
         None => run(config).await,
-        Some(action) => act(&config, action).await,
+        Some(action) => act(&config, cli.config.as_deref(), action).await,
     };
     ended.unwrap_or_else(|error| {
         eprintln!("clusterd: {error}");
@@ -44,7 +45,7 @@ async fn main() -> ExitCode {
 }
 
 /// Does something else than running the node.
-async fn act(config: &Config, action: Action) -> anyhow::Result<ExitCode> {
+async fn act(config: &Config, file: Option<&Path>, action: Action) -> anyhow::Result<ExitCode> {
     let said = match action {
         Action::Join {
             token_file,
@@ -87,14 +88,23 @@ async fn act(config: &Config, action: Action) -> anyhow::Result<ExitCode> {
         }
         Action::HostStops { by } => host_stop::before(config, by).await?,
         Action::HostStarted => host_stop::after(config).await?,
-        Action::CheckConfig => format!(
-            "the configuration is right: {} at {}, {} MiB and {} processors for machines, data in {}",
-            config.name,
-            config.advertise,
-            config.memory_mib,
-            config.cpus,
-            config.data_dir.display()
-        ),
+        Action::CheckConfig => {
+            match file {
+                Some(file) => eprintln!("read {}", file.display()),
+                None => eprintln!("{DEFAULT_FILE} does not exist; using flags and defaults"),
+            }
+            if let Some(warning) = check::loopback(config) {
+                eprintln!("{}", check::table(&[warning]));
+            }
+            format!(
+                "the configuration is right: {} at {}, {} MiB and {} processors for machines, data in {}",
+                config.name,
+                config.advertise,
+                config.memory_mib,
+                config.cpus,
+                config.data_dir.display()
+            )
+        }
     };
     println!("{said}");
     Ok(ExitCode::SUCCESS)

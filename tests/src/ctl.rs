@@ -49,6 +49,7 @@ fn command(name: &str, arguments: &[&str], variables: &[(&str, &str)]) -> anyhow
     }
     command
         .env("XDG_CONFIG_HOME", "/nonexistent")
+        .env("BATON_CONFIG", "/dev/null")
         .args(arguments)
         .envs(variables.iter().copied())
         .kill_on_drop(true);

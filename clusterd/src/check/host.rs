@@ -3,13 +3,14 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use cluster_model::NodeRole;
+use cluster_model::{NodeRole, QemuFacts};
 
 use super::confinement::{self, Possible};
 use super::{Finding, kvm};
 use crate::config::Config;
 use crate::host::cgroups::Groups;
 use crate::host::confine;
+use crate::host::monitors::qemu_facts;
 
 /// A processor, as /proc/cpuinfo has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +48,8 @@ pub struct Room {
 pub struct HostFacts {
     /// The KVM API's version, or why there is none.
     pub kvm: Result<i32, String>,
+    /// The installed QEMU, or why it cannot be used.
+    pub qemu: Result<Box<QemuFacts>, String>,
     /// Its processor.
     pub cpu: Cpu,
     /// Memory in all.
@@ -68,6 +71,7 @@ impl HostFacts {
         let text = |path| std::fs::read_to_string(path).unwrap_or_default();
         HostFacts {
             kvm: kvm::api_version(),
+            qemu: qemu_facts(&config.vmm, &config.qemu, config.qemu_accel).await,
             cpu: Cpu {
                 vendor: facts.cpu_vendor,
                 model: facts.cpu_model,
@@ -97,8 +101,14 @@ impl HostFacts {
         committed_mib: Option<u64>,
     ) -> Vec<Finding> {
         let needs_kvm = role != Some(NodeRole::Witness);
+        let user_mode = proto::guests::in_user_mode();
+        let emulates = self.qemu.as_ref().is_ok_and(|facts| !facts.qemu.kvm);
+        let kvm = match &self.kvm {
+            Err(why) if needs_kvm && emulates && !user_mode => super::emulation_only(why),
+            version => super::kvm(version, needs_kvm, user_mode),
+        };
         let mut findings = vec![
-            super::kvm(&self.kvm, needs_kvm, proto::guests::in_user_mode()),
+            kvm,
             super::memory(self.memory_mib, config.memory_mib, committed_mib),
             super::data_dir(&config.data_dir, &self.room),
         ];

@@ -237,5 +237,10 @@ async fn ask(config: &Config, token: &JoinToken) -> Result<Answer, Finding> {
             None => Err(failed(format!("{address} answered once and no more"))),
         };
     }
-    Err(failed(said.join("; ")))
+    let mut finding = failed(said.join("; "));
+    if let Some(cause) = super::loopback(config) {
+        finding.detail = format!("{}; {}", finding.detail, cause.detail);
+        finding.advice = cause.advice;
+    }
+    Err(finding)
 }

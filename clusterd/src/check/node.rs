@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_model::level::DISK_BOOTS;
-use cluster_model::{ClusterState, Liveness, NodeId, VmId};
+use cluster_model::{ClusterState, Liveness, NodeId, NodeRole, VmId};
 use proto::admin::FindingState;
 use proto::broker::ProbeVolumeRequest;
 use proto::peer::peer_client::PeerClient;
@@ -15,7 +15,7 @@ use super::{Finding, State};
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::host::Host;
-use crate::host::monitors::{qemu_facts, qemu_probe};
+use crate::host::monitors::qemu_probe;
 use crate::identity::Identity;
 use crate::log::Log;
 use crate::net::Dialer;
@@ -58,8 +58,7 @@ pub async fn check(
     keeper: &Keeper,
 ) -> NodeChecked {
     let state = log.state();
-    let (qemu, probe, facts, peers, volumes) = tokio::join!(
-        qemu_facts(&me.config.vmm, &me.config.qemu, me.config.qemu_accel),
+    let (probe, facts, peers, volumes) = tokio::join!(
         qemu_probe(&me.config.vmm, &me.config.qemu, me.config.qemu_accel),
         HostFacts::read(&me.config),
         peers(me.node, log, &host.clock, dialer, &state),
@@ -74,8 +73,8 @@ pub async fn check(
     findings.push(super::cpu(&facts.cpu, &cpus(&state, me.node)));
     if state.level >= DISK_BOOTS {
         let told = own.and_then(|node| node.facts.qemu.as_deref());
-        findings.push(super::qemu::judge(qemu.as_deref(), told));
-        findings.extend(qemu.is_ok().then(|| super::qemu::judge_probe(probe)));
+        findings.push(super::qemu::judge(facts.qemu.as_deref(), told));
+        findings.extend(facts.qemu.is_ok().then(|| super::qemu::judge_probe(probe)));
     }
     let mtus: Vec<(String, u32)> = peers
         .iter()
@@ -105,7 +104,8 @@ pub fn cpus(state: &ClusterState, own: NodeId) -> Vec<(String, Cpu)> {
         .nodes
         .values()
         // One that has never registered has said nothing of itself.
-        .filter(|node| node.id != own && !node.facts.cpu_vendor.is_empty() && node.facts.kvm)
+        .filter(|node| node.id != own && !node.facts.cpu_vendor.is_empty())
+        .filter(|node| node.role != NodeRole::Witness)
         .map(|node| {
             let cpu = Cpu {
                 vendor: node.facts.cpu_vendor.clone(),

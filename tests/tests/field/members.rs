@@ -307,6 +307,7 @@ async fn a_node_with_an_ipv6_address_is_reached_there() -> anyhow::Result<()> {
         ensure!(refused.refuses_with(&["advertise", &wrong]), "{refused:?}");
     }
     let _clusterd = tokio::process::Command::new(clusterctl::local::program("clusterd")?)
+        .args(["--config", "/dev/null"])
         .args(with(&listen))
         .kill_on_drop(true)
         .spawn()?;

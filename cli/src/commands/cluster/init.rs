@@ -89,7 +89,8 @@ fn screen(name: &str, reply: &ClusterInitReply, address: &str) -> String {
          \x20 It opens the key of this cluster's root: without it the root can never be changed\n\
          \x20 (clusterctl cluster ca rotate). Whoever has it and a node's files can make themselves a member.\n\
          {RULE}\n\n\
-         The first administrator's access token, shown once too:\n\n\
+         The first administrator's access token is also shown only once. It expires in 90 days;\n\
+         create another before then with `clusterctl token create`.\n\n\
          {token}\n\n\
          On your own machine (it asks for the token):\n\
          \x20 clusterctl context add {name} {address}\n\
@@ -121,6 +122,7 @@ mod tests {
         assert_eq!(text.matches("BT1.first").count(), 1);
         for words in [
             "NEVER AGAIN",
+            "expires in 90 days",
             "clusterctl context add lab 10.0.0.11:7440",
             "clusterctl node add n2",
         ] {
