@@ -3,7 +3,7 @@
 //! ```toml
 //! [fence.n2]
 //! agent = "fence_ipmilan"                # any program of the fence-agents project: fence_redfish, fence_apc, …
-//! options = { ip = "10.0.9.12", username = "baton", password_script = "/etc/baton/n2-password" }
+//! options = { ip = "10.0.9.12", lanplus = true, username = "baton", password_script = "/etc/baton/n2-password" }
 //!
 //! [fence.n3]
 //! command = ["/usr/local/bin/power", "n3"]  # called with `off`, then with `status`, which prints `off` or `on`
@@ -40,14 +40,18 @@ pub enum Power {
 
 /// How one host is switched off.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(untagged, deny_unknown_fields)]
+#[serde(
+    untagged,
+    deny_unknown_fields,
+    expecting = "expected either `command` (a list of strings) or `agent` with `options` (single-line strings, numbers or booleans)"
+)]
 pub enum FenceAgent {
     /// By a program of the fence-agents project.
     Agent {
         /// Its name, or where it is.
         agent: String,
         /// What it is told, by the names of its manual; `action` is ours.
-        #[serde(default)]
+        #[serde(default, deserialize_with = "options")]
         options: BTreeMap<String, String>,
     },
     /// By a command of one's own.
@@ -55,6 +59,27 @@ pub enum FenceAgent {
         /// The program and its first arguments.
         command: Vec<String>,
     },
+}
+
+/// Converts TOML values to the text that fence agents read, one option per line.
+fn options<'de, D: serde::Deserializer<'de>>(
+    input: D,
+) -> Result<BTreeMap<String, String>, D::Error> {
+    use toml::Value;
+    let convert = |(name, value): (String, Value)| {
+        let text = match value {
+            Value::String(text) if !text.trim_end().contains('\n') => text,
+            Value::Integer(number) => number.to_string(),
+            Value::Float(number) => number.to_string(),
+            Value::Boolean(enabled) => u8::from(enabled).to_string(),
+            _ => return Err(serde::de::Error::custom(format!("invalid option {name}"))),
+        };
+        Ok((name, text))
+    };
+    BTreeMap::<String, Value>::deserialize(input)?
+        .into_iter()
+        .map(convert)
+        .collect()
 }
 
 /// Why a host is not known to be off.
@@ -270,6 +295,25 @@ esac"#;
         assert!(own(&[&path, "n2"]).status().await.is_err());
         let none = own(&["/nowhere/power"]).status().await;
         assert!(matches!(none, Err(FenceError::Run { .. })), "{none:?}");
+    }
+
+    #[tokio::test]
+    async fn options_may_be_numbers_and_booleans() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = program(directory.path(), AGENT);
+        let parse = |options: &str| {
+            toml::from_str::<FenceAgent>(&format!("agent = '{path}'\noptions = {{ {options} }}"))
+        };
+        let agent = parse("delay = 0.5, ipport = 623, lanplus = true, verbose = false").unwrap();
+        agent.status().await.unwrap();
+        assert_eq!(
+            std::fs::read_to_string(directory.path().join("told")).unwrap(),
+            "action=status\ndelay=0.5\nipport=623\nlanplus=1\nverbose=0\n"
+        );
+        for invalid in ["ip = [1]", r#"ip = "a\nb""#] {
+            let error = parse(invalid).unwrap_err().to_string();
+            assert!(error.contains("numbers or booleans"), "{error}");
+        }
     }
 
     #[test]
