@@ -32,7 +32,7 @@ pub fn tolerates_one_loss(state: &ClusterState) -> Result<(), String> {
             .owned_by(lost.id)
             .filter(|vm| vm.spec.failover)
             .collect();
-        machines.sort_by_key(|vm| std::cmp::Reverse(vm.spec.memory_mib));
+        machines.sort_by_key(|vm| std::cmp::Reverse(state.footprint_mib(vm)));
         for vm in machines {
             if !state.fence_allows_failover(vm) {
                 return Err(format!(
@@ -49,10 +49,10 @@ pub fn tolerates_one_loss(state: &ClusterState) -> Result<(), String> {
             // The node with the most room takes it: what is left stays as even as it can be.
             let taker = left
                 .iter_mut()
-                .filter(|(node, room)| **room >= vm.spec.memory_mib && reaches(**node))
+                .filter(|(node, room)| **room >= state.footprint_mib(vm) && reaches(**node))
                 .max_by_key(|(_, room)| **room);
             match taker {
-                Some((_, room)) => *room -= vm.spec.memory_mib,
+                Some((_, room)) => *room -= state.footprint_mib(vm),
                 None => {
                     return Err(format!(
                         "if {} were lost, {} ({} MiB) would fit nowhere",

@@ -195,7 +195,7 @@ fn fill(fleet: &Fleet<'_>, node: &Node) -> Fill {
         .owned(node.id)
         .iter()
         .filter(|vm| fleet.is_moving(vm.id))
-        .map(|vm| vm.spec.memory_mib)
+        .map(|vm| fleet.state.footprint_mib(vm))
         .sum();
     let memory_mib = fleet.used(node.id).memory_mib.saturating_sub(leaving);
     Fill {
@@ -277,7 +277,10 @@ fn consider(
     let before_from = fills.get(&from).copied().unwrap_or_default();
     let before_to = fills.get(&to).copied().unwrap_or_default();
     let share = |node: &Node| Fill {
-        memory: permille(vm.spec.memory_mib, fleet.memory_offered_mib(node)),
+        memory: permille(
+            fleet.state.footprint_mib(vm),
+            fleet.memory_offered_mib(node),
+        ),
         cpu: permille(
             u64::from(
                 fleet

@@ -110,14 +110,14 @@ struct Refusals {
 }
 
 impl Refusals {
-    fn needs(vm: &Vm) -> (u64, u32, BTreeSet<VolumeId>) {
+    fn needs(fleet: &Fleet<'_>, vm: &Vm) -> (u64, u32, BTreeSet<VolumeId>) {
         let volumes = vm.disks.iter().map(|disk| disk.volume).collect();
-        (vm.spec.memory_mib, vm.spec.vcpus, volumes)
+        (fleet.state.footprint_mib(vm), vm.spec.vcpus, volumes)
     }
 
     fn known(&self, fleet: &Fleet<'_>, vm: &Vm) -> Option<Refused> {
         if fleet.rules_of(vm.id).is_empty() {
-            self.by_needs.get(&Refusals::needs(vm)).cloned()
+            self.by_needs.get(&Refusals::needs(fleet, vm)).cloned()
         } else {
             None
         }
@@ -129,7 +129,8 @@ impl Refusals {
             why: no_place.why("a machine is started only where it fits", fleet),
         };
         if fleet.rules_of(vm.id).is_empty() {
-            self.by_needs.insert(Refusals::needs(vm), refused.clone());
+            self.by_needs
+                .insert(Refusals::needs(fleet, vm), refused.clone());
         }
         refused
     }

@@ -147,7 +147,7 @@ impl<'s> Fleet<'s> {
             }
             if let Some(left) = &vm.remainder {
                 let used = fleet.used.entry(left.with).or_default();
-                used.memory_mib += vm.spec.memory_mib;
+                used.memory_mib += state.footprint_mib(vm);
             }
         }
         for migration in state.migrations.values() {
@@ -175,7 +175,7 @@ impl<'s> Fleet<'s> {
 
     fn take(&mut self, vm: &Vm, node: NodeId) {
         let used = self.used.entry(node).or_default();
-        used.memory_mib += vm.spec.memory_mib;
+        used.memory_mib += self.state.footprint_mib(vm);
         used.vcpus += u64::from(vm.spec.vcpus);
         used.machines += 1;
     }

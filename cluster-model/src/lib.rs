@@ -29,6 +29,7 @@ pub mod level;
 pub mod limits;
 pub mod membership;
 pub mod migration_support;
+pub mod memory;
 pub mod networks;
 pub mod paths;
 pub mod permit;

@@ -273,7 +273,7 @@ fn constraints<'s>(
         }
         let room = room();
         let needs = [
-            ("memory (MiB)", vm.spec.memory_mib, room.memory_mib),
+            ("memory (MiB)", state.footprint_mib(vm), room.memory_mib),
             ("virtual processors", u64::from(vm.spec.vcpus), room.vcpus),
         ];
         let short = needs.into_iter().find(|(_, needs, free)| needs > free);
@@ -438,7 +438,7 @@ impl Score {
         let own = if vm.ownership.owner == Some(node.id) {
             0
         } else {
-            vm.spec.memory_mib
+            fleet.state.footprint_mib(vm)
         };
         let memory_permille = permille(used.memory_mib + own, fleet.memory_offered_mib(node));
         let fill = memory_permille.max(fleet.cpu_permille(node.id));

@@ -71,6 +71,9 @@ pub struct ClusterState {
     pub applied: LogIndex,
     /// What its nodes can read of each other: see [`crate::level`].
     pub level: u32,
+    /// The entry that raised the level to 3. VMs created before it count no memory overhead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overhead_since: Option<LogIndex>,
     /// Absent until the cluster was made.
     pub cluster: Option<ClusterInfo>,
     /// The last token granted to anybody: the one counter.
@@ -280,9 +283,12 @@ impl ClusterState {
                 .chain(coming)
                 .fold((0, 0), |(memory_mib, vcpus), vm| {
                     let spec = &vm.spec;
-                    (memory_mib + spec.memory_mib, vcpus + u64::from(spec.vcpus))
+                    (
+                        memory_mib + self.footprint_mib(vm),
+                        vcpus + u64::from(spec.vcpus),
+                    )
                 });
-        let served = self.served_by(node).map(|vm| vm.spec.memory_mib);
+        let served = self.served_by(node).map(|vm| self.footprint_mib(vm));
         (memory_mib + served.sum::<u64>(), vcpus)
     }
 

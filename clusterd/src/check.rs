@@ -26,8 +26,6 @@ use host::{Cpu, Link, Room};
 
 /// The only version of the KVM API that there has been since Linux 2.6.22.
 const KVM_API: i32 = 12;
-/// What the host's own programs need at least, MiB: offered to machines, it ends in the OOM killer.
-const HOST_MEMORY_MIN_MIB: u64 = 1_024;
 /// The data directory holds the log; with less room, bytes, it is full soon...
 const ROOM_WARN_BYTES: u64 = 1 << 30;
 /// ...and with less than this at once.
@@ -235,7 +233,7 @@ fn memory(total_mib: Option<u64>, offered_mib: u64, committed_mib: Option<u64>) 
     let taken =
         committed_mib.map_or_else(String::new, |mib| format!(", {mib} MiB taken by machines"));
     let told = format!("{offered_mib} MiB of {total_mib} MiB are offered{taken}");
-    let fits = total_mib.saturating_sub(HOST_MEMORY_MIN_MIB.max(total_mib / 16));
+    let fits = cluster_model::memory::default_offer_mib(total_mib);
     if offered_mib > total_mib {
         Finding::failed(name, format!("{told}: more than there is"), advice(fits))
     } else if offered_mib > fits {

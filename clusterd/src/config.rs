@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use cluster_model::{CpuFeatures, LEVELS, Name, NodeFacts, Transport};
+use cluster_model::{CpuFeatures, LEVELS, Name, NodeFacts, Transport, memory};
 use proto::address::host_port;
 use serde::Deserialize;
 
@@ -146,7 +146,7 @@ struct Given {
     /// Source address for connections to NFS servers [chosen by the kernel from the routing table].
     #[arg(long, value_name = "IP")]
     storage_address: Option<IpAddr>,
-    /// Memory offered to machines, MiB [the host's].
+    /// Memory offered to VMs, MiB [the host's, minus a reserve of 1/16 and at least 1 GiB].
     #[arg(long, value_name = "MIB")]
     memory_mib: Option<u64>,
     /// Logical processors offered to machines [the host's].
@@ -325,6 +325,8 @@ pub struct Config {
     pub storage_address: Option<IpAddr>,
     /// Memory offered, MiB.
     pub memory_mib: u64,
+    /// Whether `memory_mib` is the default rather than a configured value.
+    pub memory_is_default: bool,
     /// Logical processors offered.
     pub cpus: u32,
     /// Where incoming monitors listen.
@@ -527,6 +529,7 @@ impl Given {
             Some(0) => return Err(value("memory-mib", "0; offer at least 1 MiB")),
             Some(memory) => memory,
             None => host_memory_mib()
+                .map(memory::default_offer_mib)
                 .ok_or_else(|| value("memory-mib", "cannot be read from /proc/meminfo; give it"))?,
         };
         let cpus = match self.cpus {
@@ -545,6 +548,7 @@ impl Given {
             metrics_listen: self.metrics_listen,
             storage_address: self.storage_address,
             memory_mib,
+            memory_is_default: self.memory_mib.is_none(),
             cpus,
             migration_listen,
             migration_transport: self.migration_transport,
@@ -668,6 +672,14 @@ impl Config {
         }
     }
 
+    /// The memory that this node offers, given the amount that it last registered.
+    pub fn memory_offer_mib(&self, registered_mib: u64) -> u64 {
+        let total_mib = self.memory_is_default.then(host_memory_mib).flatten();
+        total_mib.map_or(self.memory_mib, |total| {
+            memory::continued_offer_mib(total, registered_mib)
+        })
+    }
+
     /// Where this node serves `clusterctl` on this host.
     pub fn admin_socket(&self) -> PathBuf {
         self.data_dir.join("clusterd.sock")
@@ -757,6 +769,18 @@ mod tests {
         for line in ["clusterd --config x join", "clusterd join --config x"] {
             assert_eq!(file(line), Some("x".into()), "{line}");
         }
+    }
+
+    #[test]
+    fn the_memory_reserve_applies_to_new_nodes_and_a_configured_amount_to_all() {
+        let directory = tempfile::tempdir().unwrap();
+        let total = host_memory_mib().unwrap();
+        let default = load(directory.path(), "", &["--name", "a"]).unwrap();
+        assert!(default.memory_mib < total);
+        assert_eq!(default.memory_offer_mib(0), default.memory_mib);
+        assert_eq!(default.memory_offer_mib(total), total);
+        let configured = load(directory.path(), "memory-mib = 64", &["--name", "a"]).unwrap();
+        assert_eq!(configured.memory_offer_mib(total), 64);
     }
 
     #[test]

@@ -316,6 +316,9 @@ impl ClusterState {
             });
         }
         self.level = to;
+        if to == crate::memory::OVERHEAD_LEVEL {
+            self.overhead_since = Some(entry.index);
+        }
         self.note(
             entry,
             Severity::Info,

@@ -65,8 +65,13 @@ pub async fn check(
         volumes(me.node, log.cluster_id(), host, &state)
     );
     let own = state.nodes.get(&me.node);
+    let registered_mib = own.map_or(0, |node| node.facts.memory_mib);
+    let effective = Config {
+        memory_mib: me.config.memory_offer_mib(registered_mib),
+        ..Config::clone(&me.config)
+    };
     let mut findings = facts.judged_alone(
-        &me.config,
+        &effective,
         own.map(|node| node.role),
         Some(state.memory_committed_mib(me.node)),
     );

@@ -65,6 +65,17 @@ pub fn children(pid: u32) -> Vec<u32> {
         .collect()
 }
 
+/// Removes the protection from the OOM killer that `pid` and its children inherited from this daemon. With it, the kernel would
+/// kill every other service of the host before a VM.
+pub fn reset_oom_score(pid: u32) {
+    let path = format!("/proc/{pid}/oom_score_adj");
+    let protected = std::fs::read_to_string(&path).is_ok_and(|score| score.starts_with('-'));
+    if protected && let Err(error) = std::fs::write(&path, "0") {
+        tracing::warn!(pid, %error, "cannot reset oom_score_adj");
+    }
+    children(pid).into_iter().for_each(reset_oom_score);
+}
+
 /// Kills `pid` if it belongs to `folder`.
 pub fn kill(pid: u32, folder: &Path) {
     let Ok(number) = i32::try_from(pid) else {

@@ -69,6 +69,10 @@ pub async fn register(me: Identity, log: Log, lease: Lease) {
                 .filter(|node| node.liveness != cluster_model::Liveness::Joining);
             let qemu = found.as_ref().or(known.map(|node| &node.facts.qemu));
             all.qemu = qemu.cloned().flatten();
+            let registered_mib = known.map_or(0, |node| node.facts.memory_mib);
+            if registered_mib != all.memory_mib {
+                all.memory_mib = config.memory_offer_mib(registered_mib);
+            }
             let facts = all.clone().at_level(state.level);
             let registered = lease.session_since().is_some();
             let due = registration_due(&state, me.node, me.incarnation, registered, &facts);

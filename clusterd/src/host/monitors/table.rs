@@ -30,6 +30,7 @@ impl Monitors {
         mut status: wire::MonitorStatus,
         client: MonitorClient<Channel>,
     ) {
+        process::reset_oom_score(pid);
         // In a PID namespace of its own it calls itself 1.
         status.pid = pid;
         let monitor = Monitor {
