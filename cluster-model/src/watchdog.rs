@@ -13,10 +13,22 @@ use crate::state::{ClusterState, FenceClass, Vm, Volume};
 
 /// A watchdog that was not fed resets its host after this long at most, ms.
 pub const WATCHDOG_MS_MAX: u32 = 60_000;
-/// And after this long at least, ms: `clusterd` feeds it, and may be started anew meanwhile.
+/// `clusterd` has at least this long to restart before its host is reset, ms.
 pub const WATCHDOG_MS_MIN: u32 = 30_000;
 /// How long a takeover settles after the loss of such a host, ms. Its lease ran out before it was lost.
 pub const TAKEOVER_MS: u32 = WATCHDOG_MS_MAX + 5_000;
+
+/// The device timeout that Baton requests, ms.
+pub const DEVICE_TIMEOUT_MS: u32 = 10_000;
+/// A safety check that began at most this long ago permits one keepalive with any timeout, ms. [`TAKEOVER_MS`] has room for it.
+pub const FRESH_MS: u32 = 2_000;
+
+/// How long after the last successful safety check a device with this timeout is still fed, ms.
+///
+/// The timeout counts twice, because the kernel feeds the device once more if the process that holds it dies.
+pub fn grace_ms(timeout_ms: u32) -> u32 {
+    WATCHDOG_MS_MAX.saturating_sub(timeout_ms.saturating_mul(2))
+}
 
 /// What a host does about its watchdog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +108,19 @@ mod tests {
             (true, false, Dog::Left),
         ] {
             assert_eq!(dog(machines, safe), due);
+        }
+    }
+
+    #[test]
+    fn with_any_timeout_the_reset_follows_a_restart_and_precedes_the_takeover() {
+        for timeout_ms in (1_000..=WATCHDOG_MS_MAX).step_by(1_000) {
+            let reset_ms = grace_ms(timeout_ms).max(FRESH_MS) + timeout_ms;
+            assert!(
+                (WATCHDOG_MS_MIN..TAKEOVER_MS).contains(&reset_ms),
+                "{timeout_ms}"
+            );
+            let after_holder_death_ms = reset_ms + timeout_ms;
+            assert!(timeout_ms > WATCHDOG_MS_MIN || after_holder_death_ms < TAKEOVER_MS);
         }
     }
 

@@ -103,6 +103,14 @@ pub enum Action {
     },
     /// Undo what host-stops did, now that the host is back. For baton-host.service.
     HostStarted,
+    /// Hold the watchdog device for the daemon, which starts this process itself.
+    #[command(hide = true)]
+    HoldWatchdog {
+        /// The watchdog device.
+        device: PathBuf,
+        /// The socket on standard input, which identifies the node in process lists.
+        socket: PathBuf,
+    },
     /// Only read the configuration, and say whether a node can be started so.
     CheckConfig,
     /// Let the clusterd that runs on this host join a cluster; the token comes on standard input, as the line that
@@ -659,7 +667,10 @@ impl Config {
             cpu_model,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             stream_versions: STREAM_VERSIONS,
-            watchdog: self.watchdog.is_some(),
+            watchdog: self
+                .watchdog
+                .as_deref()
+                .is_some_and(|path| !watchdog::is_software(path)),
             kvm: proto::guests::in_user_mode() || proto::guests::kvm().is_ok(),
             levels: LEVELS,
             // The monitor's program says it.

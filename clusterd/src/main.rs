@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use clusterd::admin::AdminService;
 use clusterd::config::{Action, Cli, Config, DEFAULT_FILE};
+use clusterd::host::watchdog::holder;
 use clusterd::node::{self, Node, NodeError};
 use clusterd::{check, host_stop, join, recover, service};
 use tokio::signal::unix::{SignalKind, signal};
@@ -17,10 +18,25 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// What a service manager takes for "do not start it again like this" (EX_CONFIG of sysexits.h).
 const EXIT_CONFIG: u8 = 78;
 
-#[tokio::main]
-async fn main() -> ExitCode {
+fn main() -> ExitCode {
     proto::core_dump::rule_out();
     let cli = Cli::parse().with_default_file(Path::new(DEFAULT_FILE));
+    // The holder needs no threads, and must start even if the configuration file has become invalid.
+    let Some(Action::HoldWatchdog { device, .. }) = &cli.action else {
+        return configured(cli);
+    };
+    match holder::run(device) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("clusterd: cannot hold the watchdog: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Loads the configuration and runs the daemon or a subcommand.
+#[tokio::main]
+async fn configured(cli: Cli) -> ExitCode {
     let config = match cli.load() {
         Ok(config) => config,
         Err(error) => {
@@ -88,6 +104,7 @@ async fn act(config: &Config, file: Option<&Path>, action: Action) -> anyhow::Re
         }
         Action::HostStops { by } => host_stop::before(config, by).await?,
         Action::HostStarted => host_stop::after(config).await?,
+        Action::HoldWatchdog { .. } => unreachable!("handled in main"),
         Action::CheckConfig => {
             match file {
                 Some(file) => eprintln!("read {}", file.display()),

@@ -107,6 +107,7 @@ const CONFINED: [Confined; 5] = [
         places: &[
             "clusterd/src/check/kvm.rs",                     // one ioctl of /dev/kvm
             "clusterd/src/host/reserved_ports/peer_lock.rs", // SO_LOCK_FILTER
+            "clusterd/src/host/watchdog/device.rs",          // watchdog ioctls
             "migration-core/rdma/src/verbs.rs",              // libibverbs, and all below it
             "vmm/src/confine/privileges.rs",                 // capabilities, descriptors
             "vmm/src/devices/virtio/net/tap.rs",             // a tap's ioctls
@@ -130,6 +131,7 @@ const CONFINED: [Confined; 5] = [
         places: &[
             "clusterd/src/host/monitors/snapshots.rs", // hands a monitor its files
             "clusterd/src/host/reserved_ports.rs",     // hands a monitor its storage connections
+            "clusterd/src/host/watchdog/holder.rs",    // to the watchdog holder
             "clusterd/src/own_daemon.rs",              // the daemon of this host
             "clusterd/src/net.rs",                     // between nodes
             "migration-core/src/net.rs",               // memory channels

@@ -9,8 +9,8 @@ use super::confinement::{self, Possible};
 use super::{Finding, kvm};
 use crate::config::Config;
 use crate::host::cgroups::Groups;
-use crate::host::confine;
 use crate::host::monitors::qemu_facts;
+use crate::host::{confine, watchdog};
 
 /// A processor, as /proc/cpuinfo has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,6 +114,9 @@ impl HostFacts {
         ];
         if needs_kvm {
             findings.push(super::huge_pages(&self.huge_pages));
+        }
+        if let Some(path) = &config.watchdog {
+            findings.push(super::watchdog(path, watchdog::is_software(path)));
         }
         findings.extend(confinement::possible(&self.confinement));
         findings

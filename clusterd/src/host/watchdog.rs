@@ -1,19 +1,26 @@
-//! This host's hardware watchdog (Documentation/watchdog/watchdog-api.rst in the kernel's sources), which `cluster_model::watchdog` has
-//! armed and fed. A process that dies with it open leaves it armed: the next life of this daemon goes on feeding it.
+//! The host's hardware watchdog, which fences VMs with disks in shared directories.
+//!
+//! Every second the daemon checks that no VM can write without a lease, and reports a successful check to the [`holder`]
+//! process, which feeds the device. `cluster_model::watchdog` has the rules and the timing.
+
+mod device;
+pub mod holder;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, Write};
-use std::os::unix::fs::FileTypeExt;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_model::watchdog::{Dog, WATCHDOG_MS_MAX, WATCHDOG_MS_MIN, dog};
+use cluster_model::watchdog::{Dog, dog};
 use cluster_model::{ClusterState, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use self::device::Device;
+pub use self::device::{check, is_software};
+use self::holder::Request;
 use super::Host;
 use super::monitors::Monitor;
 use crate::lease::Lease;
@@ -27,9 +34,6 @@ const SOON: Duration = Duration::from_millis(50);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 /// For so long a machine's start waits until the watchdog is armed.
 const ARM_TIMEOUT: Duration = Duration::from_secs(3);
-/// Any byte feeds it but this one, after which it may be closed.
-const GOODBYE: &[u8] = b"V";
-const FOOD: &[u8] = b"\n";
 
 /// A machine was not started.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -47,54 +51,10 @@ pub struct Watchdog {
     path: Option<Arc<Path>>,
     /// Is there while it is armed, and says which: a daemon that has died left it so, and the next one goes on.
     mark: PathBuf,
-    device: Arc<Mutex<Option<File>>>,
+    /// The holder's socket.
+    socket: PathBuf,
     /// Why it is not armed; `None` while it is.
     idle: Arc<watch::Sender<Option<String>>>,
-}
-
-/// Whether that is a watchdog that can be used here.
-///
-/// # Errors
-/// Says why not, and what to try.
-pub fn check(path: &Path) -> Result<(), String> {
-    let kind = std::fs::metadata(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    if !kind.file_type().is_char_device() {
-        // A test's stands for one.
-        let for_test = std::env::var_os(proto::failpoint::VARIABLE).is_some();
-        return match kind.is_file() && for_test {
-            true => Ok(()),
-            false => Err(format!(
-                "{} is no watchdog: use /dev/watchdog0",
-                path.display()
-            )),
-        };
-    }
-    let name = path.file_name().unwrap_or_default();
-    let name = if name == "watchdog" {
-        "watchdog0".as_ref()
-    } else {
-        name
-    };
-    let known = Path::new("/sys/class/watchdog").join(name);
-    let read = |what: &str| {
-        let text = std::fs::read_to_string(known.join(what));
-        text.ok().and_then(|text| text.trim().parse::<u32>().ok())
-    };
-    if read("nowayout") == Some(1) {
-        return Err("its driver never lets it be disarmed: load it without nowayout=1".into());
-    }
-    let (least, most) = (WATCHDOG_MS_MIN / 1_000, WATCHDOG_MS_MAX / 1_000);
-    match read("timeout") {
-        Some(seconds) if (least..=most).contains(&seconds) => Ok(()),
-        Some(seconds) => Err(format!(
-            "it resets this host after {seconds} s, and has to do so after {least} to {most}: wdctl --settimeout {most} {}",
-            path.display()
-        )),
-        None => Err(format!(
-            "the kernel does not say in {} when it resets this host",
-            known.display()
-        )),
-    }
 }
 
 /// A line that is another one after each boot of this host.
@@ -104,7 +64,7 @@ fn boot() -> String {
 
 /// It cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("the watchdog {} cannot be used: {source}; something else may have it open, as systemd (RuntimeWatchdogSec)", path.display())]
+#[error("the watchdog {} cannot be used: {source}", path.display())]
 pub struct Unusable {
     path: PathBuf,
     source: io::Error,
@@ -127,7 +87,7 @@ impl Watchdog {
             idle: Arc::new(watch::Sender::new(Some(
                 "no machine has needed it yet".into(),
             ))),
-            ..Watchdog::default()
+            socket: data_dir.join("watchdog.sock"),
         };
         let Some(path) = &watchdog.path else {
             return Ok(watchdog);
@@ -136,15 +96,24 @@ impl Watchdog {
             path: path.to_path_buf(),
             source,
         };
-        watchdog.feed(path).map_err(unusable)?;
+        // A running timer is left alone until a safety check succeeds, so that a crash loop cannot postpone the reset.
         if armed.is_none() {
-            watchdog.disarm().map_err(unusable)?;
+            watchdog.probe(path).map_err(unusable)?;
         }
         Ok(watchdog)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<File>> {
-        self.device.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Arms, checks and disarms the device.
+    fn probe(&self, path: &Path) -> io::Result<()> {
+        self.mark_armed(path)?;
+        let result = Device::open(path).and_then(|mut device| {
+            let usable = device
+                .check_driver(path)
+                .and_then(|()| device.configure())
+                .and_then(|_| device.feed());
+            usable.and(device.disarm())
+        });
+        result.and(std::fs::remove_file(&self.mark))
     }
 
     /// Waits until it is armed, where there is one.
@@ -167,43 +136,50 @@ impl Watchdog {
     }
 
     fn is_armed(&self) -> bool {
-        self.lock().is_some()
+        self.path.is_some() && self.mark.exists()
     }
 
-    fn feed(&self, path: &Path) -> io::Result<()> {
-        let mut device = self.lock();
-        if device.is_none() {
-            // First: whoever comes after a death in between feeds what may not be armed.
-            let was_there = self.mark.exists();
-            std::fs::write(&self.mark, format!("{}{}", boot(), path.display()))?;
-            let opened = File::options().append(true).open(path);
-            if opened.is_err() && !was_there {
-                std::fs::remove_file(&self.mark)?;
-            }
-            *device = Some(opened?);
-        }
-        match &mut *device {
-            Some(open) => open.write_all(FOOD),
-            None => Ok(()),
-        }
+    /// Called before the device is opened, so that a daemon that restarts in between takes care of it.
+    fn mark_armed(&self, path: &Path) -> io::Result<()> {
+        let partial = self.mark.with_extension("new");
+        std::fs::write(&partial, format!("{}{}", boot(), path.display()))?;
+        std::fs::rename(partial, &self.mark)
     }
 
-    fn disarm(&self) -> io::Result<()> {
-        let Some(mut open) = self.lock().take() else {
+    async fn feed(&self, path: &Path, safe_at_ns: u64) -> io::Result<()> {
+        if !self.is_armed() {
+            self.mark_armed(path)?;
+        }
+        let request = Request::Feed { safe_at_ns };
+        if holder::call(&self.socket, request).await? {
             return Ok(());
-        };
-        open.write_all(GOODBYE)?;
+        }
+        holder::start(&self.socket, path)?;
+        match holder::call(&self.socket, request).await? {
+            true => Ok(()),
+            false => Err(io::Error::other("the watchdog holder exited")),
+        }
+    }
+
+    async fn disarm(&self, path: &Path) -> io::Result<()> {
+        if !holder::call(&self.socket, Request::Disarm).await? {
+            Device::open(path)?.disarm()?;
+        }
         std::fs::remove_file(&self.mark)
     }
 
-    fn set(&self, wanted: Dog) {
+    /// Applies the result of the safety check that began at `checked_at_ns`.
+    async fn set(&self, wanted: Dog, checked_at_ns: u64) {
         let Some(path) = &self.path else { return };
         let was_armed = self.is_armed();
         let done = match wanted {
             Dog::Left => return,
             Dog::Disarmed if !was_armed => return,
-            Dog::Disarmed => self.disarm().map(|()| Some("no machine needs it".into())),
-            Dog::Fed => self.feed(path).map(|()| None),
+            Dog::Disarmed => self
+                .disarm(path)
+                .await
+                .map(|()| Some("no machine needs it".into())),
+            Dog::Fed => self.feed(path, checked_at_ns).await.map(|()| None),
         };
         let idle = done.unwrap_or_else(|error| Some(error.to_string()));
         if was_armed != self.is_armed() {
@@ -219,7 +195,7 @@ impl Watchdog {
         });
     }
 
-    /// Disarms it at the end of a daemon that leaves no machine behind.
+    /// Disarms the watchdog if the stopping daemon leaves no VM behind. Otherwise the timer keeps running.
     pub async fn end(&self, machines: usize, state: &ClusterState) {
         if machines == 0 && self.is_armed() {
             let mut synced = Synced {
@@ -227,8 +203,13 @@ impl Watchdog {
                 ..Synced::default()
             };
             if synced.is_all_out().await {
-                self.set(Dog::Disarmed);
+                self.set(Dog::Disarmed, proto::clock::boottime_ns()).await;
             }
+        }
+        if self.is_armed()
+            && let Err(error) = holder::call(&self.socket, Request::Release).await
+        {
+            tracing::warn!(%error, "the watchdog holder did not release the device");
         }
     }
 }
@@ -307,12 +288,16 @@ impl Look {
     async fn now(&mut self) -> Dog {
         let state = self.log.state();
         let table = self.host.monitors.table().borrow().clone();
+        // Until this daemon has registered, its state may be out of date.
+        let is_new = self.lease.session_since().is_none() && self.host.watchdog.is_armed();
         let mut known = BTreeMap::new();
         for monitor in table.values() {
             let vm = state.vms.get(&monitor.vm()).into_iter();
             let folders = vm.flat_map(|vm| state.shared_directories(vm));
             let folders: BTreeSet<PathBuf> = folders.map(PathBuf::from).collect();
-            if !folders.is_empty() {
+            // After a restart the state may not have caught up with the VM yet.
+            let is_unknown = is_new && state.vms.get(&monitor.vm()).is_none();
+            if !folders.is_empty() || is_unknown {
                 known.insert(monitor.nonce(), folders);
             }
         }
@@ -348,8 +333,6 @@ impl Look {
             }
         }
         let safe = still && self.synced.is_all_out().await;
-        // Until this life has its place in the log, what it knows of machines may be old.
-        let is_new = self.lease.session_since().is_none() && self.host.watchdog.is_armed();
         dog(!self.known.is_empty() || is_new, safe)
     }
 }
@@ -375,14 +358,15 @@ pub async fn keep(me: NodeId, log: Log, host: Host, lease: Lease) {
     }
     let mut was = None;
     loop {
+        let checked_at_ns = proto::clock::boottime_ns();
         let wanted = look.now().await;
         if wanted == Dog::Left && was != Some(Dog::Left) {
             tracing::error!(
-                "a machine may write to a shared directory without a lease: the watchdog is not fed, and resets this host"
+                "a machine may write to a shared directory without a lease: the watchdog is not fed, and resets this host within a minute unless that ends"
             );
         }
         was = Some(wanted);
-        look.host.watchdog.set(wanted);
+        look.host.watchdog.set(wanted, checked_at_ns).await;
         tokio::select! {
             () = tokio::time::sleep(PAUSE) => {}
             changed = table.changed() => match changed {
@@ -399,7 +383,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_watchdog_is_armed_fed_and_disarmed_by_what_is_written_to_it() {
+    async fn a_starting_daemon_probes_an_idle_watchdog_and_does_not_feed_an_armed_one() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("device");
         let new = |path| Watchdog::new(path, folder.path());
@@ -410,20 +394,15 @@ mod tests {
         let dog = new(Some(&path)).unwrap();
         assert_eq!(written(), b"\nV", "tried, and disarmed");
         assert!(!dog.is_armed());
-        for wanted in [Dog::Fed, Dog::Left, Dog::Fed] {
-            dog.set(wanted);
-        }
-        dog.armed().await.unwrap();
-        assert_eq!(written(), b"\nV\n\n");
+        dog.mark_armed(&path).unwrap();
         let state = ClusterState::default();
         dog.end(1, &state).await;
-        drop(dog);
-        // Whoever comes next feeds it, whatever it was told, until no machine needs it.
+        // The next daemon takes over even if the device was removed from its configuration.
         let next = new(None).unwrap();
         assert!(next.is_armed());
-        assert_eq!(written(), b"\nV\n\n\n");
+        assert_eq!(written(), b"\nV");
         next.end(0, &state).await;
-        assert_eq!(written(), b"\nV\n\n\nV");
+        assert_eq!(written(), b"\nVV");
         assert!(new(None).unwrap().path.is_none());
     }
 
