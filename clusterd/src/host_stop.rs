@@ -1,12 +1,14 @@
-//! What becomes of this host's machines when the host itself stops, and when it is back.
+//! What happens to this host's VMs when the host shuts down, and when it is back.
 //!
 //! ```text
-//!  host stops ─► migrate: drain ─────────────────► host is back: uncordon, machines return
-//!             ├► stay:    shut the machines down ─► host is back: start them here
-//!             └► failover: nothing; the lease runs out and the others start them
+//!  host stops ─► migrate: drain, shut down the rest ─► host is back: uncordon, VMs return
+//!             ├► stay:    shut down the VMs ─────────► host is back: start them here
+//!             └► failover: nothing; the lease expires and other nodes start them
 //! ```
-//! `baton-host.service` runs this before network and storage go, and again when they are there. What was done is kept
-//! in a file beside the log until it is undone.
+//! `baton-host.service` runs this before the network and storage stop, and again after the next boot. Each step is recorded in
+//! the data directory before it is taken.
+
+mod record;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,17 +16,21 @@ use std::time::Duration;
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{
     DrainState, NodeDrainRequest, NodeDrainStatusRequest, NodeListRequest, NodeUncordonRequest,
-    NodeView, VmListRequest, VmStartRequest, VmStopRequest, VmView,
+    NodeView, VmListRequest, VmStartRequest, VmState, VmStopRequest, VmView,
 };
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use self::record::Record;
 use crate::config::{Config, OnHostStop, Stop};
 use crate::own_daemon::{self, NoDaemon};
 
-/// How long machines may take to leave, or to shut down, before the host goes on stopping.
+/// Added to a guest's shutdown timeout, for flushing its disks.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long requests are retried while the host stops: enough for an election or a restart of the daemon.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long VMs may take to migrate away.
 const STOP_PATIENCE: Duration = Duration::from_secs(600);
 /// How long a host that is back waits for its cluster.
 const BACK_PATIENCE: Duration = Duration::from_secs(900);
@@ -35,16 +41,6 @@ const LOOK: Duration = Duration::from_millis(500);
 /// Why, for the record.
 const STOPS: &str = "its host stops";
 const BACK: &str = "its host is back";
-
-/// What was done, for when the host is back.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-enum Done {
-    /// The node was drained.
-    Drained,
-    /// These machines were shut down.
-    ShutDown(Vec<String>),
-}
 
 /// Why it was not done.
 #[derive(Debug, thiserror::Error)]
@@ -108,8 +104,13 @@ pub async fn of_host() -> Option<Stop> {
     stop_of_jobs(&String::from_utf8_lossy(&jobs.stdout))
 }
 
-fn kept(config: &Config) -> PathBuf {
-    config.data_dir.join("host-stop.json")
+fn file_error(config: &Config) -> impl FnOnce(std::io::Error) -> HostStopError {
+    let path = Record::path(&config.data_dir);
+    |source| HostStopError::File { path, source }
+}
+
+fn save(config: &Config, record: &Record) -> Result<(), HostStopError> {
+    record.save(&config.data_dir).map_err(file_error(config))
 }
 
 /// Does what the policy says before this host stops: as `stop` says, or as systemd does. Says what was done.
@@ -129,57 +130,84 @@ pub async fn before(config: &Config, stop: Option<Stop>) -> Result<String, HostS
     };
     let mut api = own_daemon::api(config).await?;
     let node = config.name.to_string();
-    let (done, words) = if moves {
-        // Kept first: a host that stops in the middle is to take its machines back, too.
-        keep(config, &Done::Drained)?;
-        (Done::Drained, drain(&mut api, &node).await?)
-    } else {
-        let names = shut_down(config, &mut api, &node).await?;
-        serve_to_the_end(&mut api, &node).await?;
-        let words = format!(
-            "{} machines are shut down, to start here again",
-            names.len()
-        );
-        (Done::ShutDown(names), words)
-    };
-    keep(config, &done)?;
-    Ok(words)
+    // The last boot may not have restarted everything.
+    let mut record = Record::load(&config.data_dir).unwrap_or_else(|error| {
+        eprintln!("{}", file_error(config)(error));
+        Record::default()
+    });
+    let mut migrated = None;
+    if moves {
+        record.drained = true;
+        save(config, &record)?;
+        match drain(&mut api, &node).await {
+            Ok(count) => migrated = Some(count),
+            Err(error) => eprintln!("cannot drain {node}: {error}"),
+        }
+    }
+    let stopped = shut_down(config, &mut api, &mut record).await?;
+    for vm in stopped
+        .iter()
+        .filter(|vm| migrated.is_some() && vm.failover)
+    {
+        // A VM that cannot migrate live may still be able to boot elsewhere. The cluster starts it when a node can run it.
+        if record.stopped.contains(&vm.name) {
+            retry(async || start(&mut api, &vm.name, "", STOPS).await).await?;
+            record.stopped.remove(&vm.name);
+            save(config, &record)?;
+        }
+    }
+    serve_to_the_end(&mut api, &node).await?;
+    Ok(format!(
+        "VMs migrated: {}, shut down: {}",
+        migrated.unwrap_or(0),
+        stopped.len()
+    ))
 }
 
-fn keep(config: &Config, done: &Done) -> Result<(), HostStopError> {
-    let path = kept(config);
-    let text = serde_json::to_vec(done).unwrap_or_default();
-    std::fs::write(&path, text).map_err(|source| HostStopError::File { path, source })
+/// Repeats a request while the cluster is unavailable.
+async fn retry<T>(mut request: impl AsyncFnMut() -> Result<T, Status>) -> Result<T, Status> {
+    use tonic::Code::{Cancelled, DeadlineExceeded, Unavailable, Unknown};
+    let deadline = Instant::now() + RETRY_TIMEOUT;
+    loop {
+        match request().await {
+            Err(status)
+                if matches!(
+                    status.code(),
+                    Cancelled | DeadlineExceeded | Unavailable | Unknown
+                ) && Instant::now() < deadline =>
+            {
+                tokio::time::sleep(LOOK).await
+            }
+            result => return result,
+        }
+    }
 }
 
-async fn drain(api: &mut AdminClient<Channel>, node: &str) -> Result<String, HostStopError> {
+/// Drains the node and returns the number of VMs that have left it.
+async fn drain(api: &mut AdminClient<Channel>, node: &str) -> Result<u32, Status> {
     let request = NodeDrainRequest {
         change: own_daemon::change(STOPS),
         node: node.to_owned(),
-        dry_run: false,
-        with_storage: false,
+        ..Default::default()
     };
-    api.node_drain(request).await?;
+    retry(async || api.node_drain(request.clone()).await).await?;
     let deadline = Instant::now() + STOP_PATIENCE;
     loop {
-        let node = node.to_owned();
-        let status = api
-            .node_drain_status(NodeDrainStatusRequest { node })
-            .await?;
-        let status = status.into_inner();
+        let request = NodeDrainStatusRequest {
+            node: node.to_owned(),
+        };
+        let status = retry(async || api.node_drain_status(request.clone()).await)
+            .await?
+            .into_inner();
         if status.state() != DrainState::Draining || Instant::now() > deadline {
-            let left = status.stuck.len() + status.waiting.len() + status.moving.len();
-            return Ok(format!(
-                "{} machines have left; {left} end with the host, and other nodes start them",
-                status.gone
-            ));
+            return Ok(status.gone);
         }
         tokio::time::sleep(LOOK).await;
     }
 }
 
 /// The machines that run on a node.
-async fn running(api: &mut AdminClient<Channel>, node: &str) -> Result<Vec<VmView>, HostStopError> {
+async fn running(api: &mut AdminClient<Channel>, node: &str) -> Result<Vec<VmView>, Status> {
     let all = proto::pages::all(async |page| {
         let request = VmListRequest {
             page,
@@ -193,30 +221,70 @@ async fn running(api: &mut AdminClient<Channel>, node: &str) -> Result<Vec<VmVie
     Ok(here.collect())
 }
 
+/// Shuts down every VM on this node, including those that arrive meanwhile. Returns those that stopped in time.
 async fn shut_down(
     config: &Config,
     api: &mut AdminClient<Channel>,
-    node: &str,
-) -> Result<Vec<String>, HostStopError> {
-    let here = running(api, node).await?;
-    let wanted = here.into_iter().filter(|vm| vm.desired == "running");
-    let names: Vec<String> = wanted.map(|vm| vm.name).collect();
-    // Kept before the first is told: whatever happens now, each is started again.
-    keep(config, &Done::ShutDown(names.clone()))?;
-    for name in &names {
-        let request = VmStopRequest {
-            change: own_daemon::change(STOPS),
-            name: name.clone(),
-            force: false,
-            timeout_s: None,
-        };
-        api.vm_stop(request).await?;
-    }
-    let deadline = Instant::now() + STOP_PATIENCE;
-    while !running(api, node).await?.is_empty() && Instant::now() < deadline {
+    record: &mut Record,
+) -> Result<Vec<VmView>, HostStopError> {
+    let mut asked: Vec<VmView> = Vec::new();
+    let mut last_request = Instant::now();
+    loop {
+        let here = retry(async || running(api, config.name.as_str()).await).await?;
+        for vm in here.iter().filter(|vm| vm.desired == "running") {
+            // Starting a VM whose disks were only exported would boot its guest.
+            if vm.state() != VmState::Exported {
+                record.stopped.insert(vm.name.clone());
+                save(config, record)?;
+            }
+            let request = VmStopRequest {
+                change: own_daemon::change(STOPS),
+                name: vm.name.clone(),
+                ..Default::default()
+            };
+            match retry(async || api.vm_stop(request.clone()).await).await {
+                Ok(_) => asked.push(vm.clone()),
+                // Deleted or renamed since it was listed.
+                Err(status) if status.code() == tonic::Code::NotFound => {}
+                Err(status) => return Err(status.into()),
+            }
+            last_request = Instant::now();
+        }
+        if here
+            .iter()
+            .all(|vm| last_request.elapsed() > shutdown_timeout(vm) + FLUSH_TIMEOUT)
+        {
+            for vm in &here {
+                eprintln!("{} did not stop in time; check its storage", vm.name);
+                asked.retain(|other| other.id != vm.id);
+            }
+            return Ok(asked);
+        }
         tokio::time::sleep(LOOK).await;
     }
-    Ok(names)
+}
+
+/// How long the VM's monitor waits for the guest to shut down.
+fn shutdown_timeout(_vm: &VmView) -> Duration {
+    Duration::from_secs(3_600)
+}
+
+/// Starts a VM, unless it was deleted. An empty `node` lets the cluster choose.
+async fn start(
+    api: &mut AdminClient<Channel>,
+    name: &str,
+    node: &str,
+    reason: &str,
+) -> Result<(), Status> {
+    let request = VmStartRequest {
+        change: own_daemon::change(reason),
+        name: name.to_owned(),
+        node: node.to_owned(),
+    };
+    match api.vm_start(request).await {
+        Err(status) if status.code() != tonic::Code::NotFound => Err(status),
+        _ => Ok(()),
+    }
 }
 
 /// Waits for machines that run elsewhere and have memory left here: they would begin anew without this host.
@@ -238,63 +306,55 @@ async fn serve_to_the_end(api: &mut AdminClient<Channel>, node: &str) -> Result<
 /// # Errors
 /// See [`HostStopError`].
 pub async fn after(config: &Config) -> Result<String, HostStopError> {
-    let path = kept(config);
-    let done: Done = match std::fs::read(&path) {
-        Ok(text) => match serde_json::from_slice(&text) {
-            Ok(done) => done,
-            Err(error) => {
-                let source = std::io::Error::other(error);
-                return Err(HostStopError::File { path, source });
-            }
-        },
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            return Ok("nothing was left to be done".into());
+    let mut record = Record::load(&config.data_dir).map_err(file_error(config))?;
+    let summary = match (record.drained, record.stopped.len()) {
+        (false, 0) => return Ok("nothing was left to be done".into()),
+        (false, count) => format!("VMs started: {count}"),
+        (true, count) => {
+            format!("this node is uncordoned and its migrated VMs return; VMs started: {count}")
         }
-        Err(source) => return Err(HostStopError::File { path, source }),
     };
     let deadline = Instant::now() + BACK_PATIENCE;
-    let words = loop {
-        match undo(config, &done).await {
-            Ok(words) => break words,
-            Err(error) if Instant::now() > deadline => return Err(error),
-            Err(error) => tracing::info!(%error, "the cluster is waited for"),
+    let mut reported = String::new();
+    while let Err(error) = undo(config, &mut record).await {
+        if Instant::now() > deadline {
+            return Err(error);
+        }
+        if reported != error.to_string() {
+            reported = error.to_string();
+            eprintln!("retrying: {reported}");
         }
         tokio::time::sleep(LOOK).await;
-    };
-    std::fs::remove_file(&path).map_err(|source| HostStopError::File { path, source })?;
-    Ok(words)
+    }
+    Ok(summary)
 }
 
-async fn undo(config: &Config, done: &Done) -> Result<String, HostStopError> {
+/// Undoes as much as possible and removes that from the record. One VM that cannot start does not block the others.
+async fn undo(config: &Config, record: &mut Record) -> Result<(), HostStopError> {
     let mut api = own_daemon::api(config).await?;
-    let node = config.name.to_string();
-    match done {
-        Done::Drained => {
-            let request = NodeUncordonRequest {
-                change: own_daemon::change(BACK),
-                node,
-                failback: true,
-            };
-            api.node_uncordon(request).await?;
-            Ok("this node takes machines again, and those that left it return".into())
-        }
-        Done::ShutDown(names) => {
-            for name in names {
-                let request = VmStartRequest {
-                    change: own_daemon::change(BACK),
-                    name: name.clone(),
-                    node: node.clone(),
-                };
-                match api.vm_start(request).await {
-                    Ok(_) => {}
-                    // Deleted meanwhile.
-                    Err(status) if status.code() == tonic::Code::NotFound => {}
-                    Err(status) => return Err(status.into()),
-                }
+    let node = config.name.as_str();
+    if record.drained {
+        let request = NodeUncordonRequest {
+            change: own_daemon::change(BACK),
+            node: node.to_owned(),
+            failback: true,
+        };
+        api.node_uncordon(request).await?;
+        record.drained = false;
+        save(config, record)?;
+    }
+    let mut result = Ok(());
+    for name in record.stopped.clone() {
+        match start(&mut api, &name, node, BACK).await {
+            Ok(()) => {
+                record.stopped.remove(&name);
+                save(config, record)?;
             }
-            Ok(format!("{} machines start here again", names.len()))
+            Err(status) if status.code() == tonic::Code::Unavailable => return Err(status.into()),
+            Err(status) => result = Err(status.into()),
         }
     }
+    result
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod devices;
 mod exports;
 mod fences;
 mod guests;
+mod host_shutdown;
 mod images;
 mod imports;
 mod knfsd;

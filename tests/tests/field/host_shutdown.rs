@@ -1,0 +1,51 @@
+//! What `baton-host.service` does with VMs when their host shuts down.
+
+use anyhow::ensure;
+use proto::admin::VmState;
+use tests::cluster::{Machine, TestCluster};
+
+use super::recovery::clusterd_on;
+use super::setup;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn vms_that_cannot_migrate_are_shut_down_and_start_when_the_host_is_back()
+-> anyhow::Result<()> {
+    let cluster = TestCluster::start(setup()).await?;
+    let on_n2 = async |arguments: &[&str]| clusterd_on(&cluster, "n2", arguments).await?.ended(0);
+    let directory = tempfile::tempdir()?;
+    cluster
+        .does(&format!(
+            "volume add local dir:{} --nodes n2",
+            directory.path().display()
+        ))
+        .await?;
+    let pinned = Machine {
+        volume: "local".into(),
+        ..Machine::small("pinned")
+    };
+    for vm in [&pinned, &Machine::small("mobile")] {
+        cluster.create_on(vm, Some("n2")).await?;
+        cluster.wait_progress(&vm.name).await?;
+    }
+
+    // The second shutdown follows a boot that restarted nothing, and must not forget the VMs.
+    for _ in 0..2 {
+        on_n2(&["host-stops", "--by", "reboot"]).await?;
+    }
+    ensure!(cluster.seen_by("mobile", "n2").await?.state() == VmState::Stopped);
+    on_n2(&["host-started"]).await?;
+    for name in ["pinned", "mobile"] {
+        ensure!(cluster.wait_running(name).await?.node == "n2");
+    }
+
+    let output = on_n2(&["host-stops", "--by", "power-off"]).await?;
+    ensure!(
+        output.out.contains("migrated: 1, shut down: 1"),
+        "{output:?}"
+    );
+    ensure!(cluster.seen_by("pinned", "n2").await?.state() == VmState::Waiting);
+    ensure!(cluster.wait_running("mobile").await?.node != "n2");
+    on_n2(&["host-started"]).await?;
+    cluster.wait_progress("pinned").await?;
+    cluster.no_loss("pinned")
+}
