@@ -7,6 +7,7 @@ mod asker;
 mod authority;
 mod backend;
 mod backups;
+mod bridges;
 mod cluster;
 mod definitions;
 mod disk_parts;

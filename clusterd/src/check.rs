@@ -10,6 +10,7 @@
 //! keeps machines from running here, or what loses data; a warning is what an operator should know.
 
 pub mod answer;
+pub mod bridges;
 pub mod confinement;
 pub mod host;
 pub mod join;

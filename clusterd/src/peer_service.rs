@@ -190,12 +190,15 @@ impl Peer for PeerService {
 
     async fn host_facts(
         &self,
-        _request: Request<HostFactsRequest>,
+        request: Request<HostFactsRequest>,
     ) -> Result<Response<HostFactsReply>, Status> {
         let member = self.member()?;
-        Ok(Response::new(
-            check::node::host_facts(&member.me.config, &member.host.clock).await,
-        ))
+        let config = &member.me.config;
+        let bridges = check::bridges::describe(config, &request.into_inner().bridges).await;
+        Ok(Response::new(HostFactsReply {
+            bridges: bridges.unwrap_or_default(),
+            ..check::node::host_facts(config, &member.host.clock).await
+        }))
     }
 
     async fn log_end(

@@ -75,6 +75,7 @@ const GENERATED_INSIDE: &[&str] = &[
     "clusterd/src/lease/report.rs",
     // Judge what the broker and a monitor found out, field by field.
     "clusterd/src/check.rs",
+    "clusterd/src/check/bridges.rs",
     "clusterd/src/check/confinement.rs",
 ];
 

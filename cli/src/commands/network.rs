@@ -52,7 +52,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let (words, network, remove) = match command {
         Command::List => {
             let networks = api
-                .network_list(NetworkListRequest {})
+                .network_list(NetworkListRequest::default())
                 .await?
                 .into_inner()
                 .networks;
@@ -87,12 +87,23 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             true,
         ),
     };
+    let check = network.name.clone();
     let request = NetworkSetRequest {
         change: c.change(),
         network: Some(network),
         remove,
     };
-    c.tell(api.network_set(request).await?.get_ref(), words)
+    let done = api.network_set(request).await?.into_inner();
+    if !remove {
+        let warnings = match api.network_list(NetworkListRequest { check }).await {
+            Ok(reply) => reply.into_inner().warnings,
+            Err(status) => vec![format!("cannot check the bridges: {}", status.message())],
+        };
+        for warning in warnings {
+            eprintln!("warning: {warning}");
+        }
+    }
+    c.tell(&done, words)
 }
 
 fn row(network: &Network) -> Vec<String> {

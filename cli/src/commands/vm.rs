@@ -177,7 +177,11 @@ pub enum Command {
 /// A node of an older release passes over what it does not know of a request: it would carry out a dry run, and leave out a VLAN.
 /// So it is asked first for what came with these.
 async fn is_understood(connection: &mut Connection) -> Result<(), CliError> {
-    match connection.api.network_list(NetworkListRequest {}).await {
+    match connection
+        .api
+        .network_list(NetworkListRequest::default())
+        .await
+    {
         Err(status) if status.code() == tonic::Code::Unimplemented => Err(CliError::Local(
             "this node's release cannot do that yet; look: clusterctl cluster upgrade status"
                 .into(),

@@ -96,10 +96,7 @@ impl ClusterState {
         node: NodeId,
     ) -> (&'s str, Option<u16>) {
         match self.network_named(&nic.bridge) {
-            Some(network) => (
-                network.elsewhere.get(&node).unwrap_or(&network.bridge),
-                network.vlan.or(nic.vlan),
-            ),
+            Some(network) => (network.bridge_on(node), network.vlan.or(nic.vlan)),
             None => (&nic.bridge, nic.vlan),
         }
     }

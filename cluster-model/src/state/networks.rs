@@ -16,3 +16,10 @@ pub struct Network {
     /// The VLAN (IEEE 802.1Q) that guests are in; `None`: their frames pass as they are.
     pub vlan: Option<u16>,
 }
+
+impl Network {
+    /// The name of the bridge on a node.
+    pub fn bridge_on(&self, node: NodeId) -> &str {
+        self.elsewhere.get(&node).unwrap_or(&self.bridge)
+    }
+}

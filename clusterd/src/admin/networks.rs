@@ -5,6 +5,7 @@ use proto::admin::{self as wire, Done, NetworkListReply, NetworkListRequest, Net
 use tonic::Status;
 
 use super::asker::Asker;
+use super::error::not_found;
 use super::service::{AdminService, asked, name, node_named};
 use super::spec::narrow;
 
@@ -34,9 +35,17 @@ impl AdminService {
     pub(super) async fn network_list(
         &self,
         asker: &Asker,
-        _: NetworkListRequest,
+        request: NetworkListRequest,
     ) -> Result<NetworkListReply, Status> {
         let state = self.cluster_state()?;
+        let warnings = match request.check.as_str() {
+            "" => Vec::new(),
+            checked => {
+                let network = state.networks.get(&name(checked)?);
+                let network = network.ok_or_else(|| not_found(&state, "network", checked))?;
+                self.network_warnings(&state, network).await
+            }
+        };
         let networks = state.networks.iter().map(|(name, network)| wire::Network {
             name: name.to_string(),
             bridge: network.bridge.clone(),
@@ -50,6 +59,7 @@ impl AdminService {
         });
         Ok(NetworkListReply {
             networks: networks.collect(),
+            warnings,
         })
     }
 }

@@ -226,7 +226,7 @@ async fn ask(config: &Config, token: &JoinToken) -> Result<Answer, Finding> {
         }
         let again = timed(&clock, async {
             let reply = client.join_check(request).await.ok()?.into_inner();
-            Some((reply.host?.wall_ms, reply))
+            Some((reply.host.as_ref()?.wall_ms, reply))
         });
         return match again.await {
             Some((reply, ahead_ms)) => Ok(Answer {

@@ -86,6 +86,7 @@ pub async fn check(
         .map(|peer| (peer.name.clone(), peer.facts.mtu))
         .collect();
     findings.push(super::mtu(&facts.link, &mtus));
+    findings.extend(super::bridges::check(&me.config, &state, me.node).await);
     let leadership = log.raft.leadership().borrow().clone();
     let (ahead_ms, whose) = reference(&peers, leadership.leader);
     findings.push(super::clock(ahead_ms, &whose));
@@ -127,6 +128,7 @@ pub async fn host_facts(config: &Config, clock: &Clock) -> HostFactsReply {
     HostFactsReply {
         wall_ms: clock.wall_ms(),
         mtu,
+        bridges: Vec::new(),
     }
 }
 
@@ -158,7 +160,7 @@ async fn peers(
         let channel = dialer.channel(&node.address).ok()?;
         let (facts, ahead_ms) = timed(clock, async move {
             let asked = PeerClient::new(channel)
-                .host_facts(HostFactsRequest {})
+                .host_facts(HostFactsRequest::default())
                 .await;
             let facts = asked.ok()?.into_inner();
             Some((facts.wall_ms, facts))

@@ -3,6 +3,7 @@
 //!
 //! All is asked as a person would: by `clusterctl`, its exit codes and its words.
 
+mod bridges;
 mod clocks;
 mod cloud_image;
 mod contexts;

@@ -1,0 +1,56 @@
+//! Misconfigured bridges are reported with the command that fixes them.
+
+use anyhow::ensure;
+use tests::cluster::{Setup, TestCluster};
+use tests::lab;
+
+use super::{run, setup};
+
+const DISABLE_STP: &str = "ip link set lan-n2 type bridge stp_state 0";
+
+// One thread, so that the whole test is in the network namespace.
+#[tokio::test]
+async fn stp_and_missing_bridges_are_reported() -> anyhow::Result<()> {
+    if !tests::all_or_skip("stp_and_missing_bridges_are_reported") {
+        return Ok(());
+    }
+    lab::enter()?;
+    run("sh", &["-c", "ip link set lan-n2 type bridge stp_state 1"])?;
+    let cluster = TestCluster::start(Setup {
+        bridge: Some(lab::SWITCH.into()),
+        ..setup()
+    })
+    .await?;
+    let output = async |line: &str| {
+        let said = cluster.ctl(&line.split(' ').collect::<Vec<_>>()).await?;
+        // `node check` may find other faults in the host that runs this test.
+        ensure!(said.code == 0 || line.starts_with("node"), "{said:?}");
+        Ok(said.out + &said.err)
+    };
+
+    let text = output("network add typo --bridge br9").await?;
+    ensure!(
+        text.matches("bridge br9 does not exist").count() == 3,
+        "{text}"
+    );
+    let text = output("network add tagged --bridge lan --vlan 20").await?;
+    ensure!(
+        text.contains("lan-n3 type bridge vlan_filtering 1"),
+        "{text}"
+    );
+
+    let commands = ["network add prod --bridge lan", "node check n2"];
+    for command in commands {
+        let text = output(command).await?;
+        ensure!(
+            text.contains(DISABLE_STP) && text.matches("STP enabled").count() == 1,
+            "{command}: {text}"
+        );
+    }
+    run("sh", &["-c", DISABLE_STP])?;
+    for command in commands {
+        let text = output(command).await?;
+        ensure!(!text.contains("STP enabled"), "{command}: {text}");
+    }
+    Ok(())
+}
