@@ -27,7 +27,7 @@ impl AdminService {
         let change = spec::change(&request.vm.unwrap_or_default());
         let is_plain = request.spec.is_none() && rename.is_none() && !request.dry_run;
         if is_plain && (change.accept_disks || state.level < DAILY_VERBS) {
-            self.fits_some_node(&change.of(&vm.spec))?;
+            self.fits_some_node(change.of(&vm.spec).memory_mib)?;
             self.propose(&asked, Command::ChangeVm { vm: vm.id, change })
                 .await?;
             return self.vm_reply(vm.id).await;

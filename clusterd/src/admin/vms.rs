@@ -117,7 +117,7 @@ impl AdminService {
             ),
             new.chain(images.clone()),
         )?;
-        self.fits_some_node(spec)?;
+        self.fits_some_node(self.state().new_footprint_mib(spec))?;
         match images.find(|path| !std::path::Path::new(path).is_file()) {
             None => Ok(()),
             Some(path) => Err(status(
@@ -214,16 +214,16 @@ impl AdminService {
 
     /// Refuses a machine that is larger than every node: it could never run. One that only waits for room
     /// is let in.
-    pub(super) fn fits_some_node(&self, spec: &VmSpec) -> Result<(), Status> {
+    pub(super) fn fits_some_node(&self, memory_mib: u64) -> Result<(), Status> {
         let state = self.cluster_state()?;
         let largest = hosts(&state).max_by_key(|node| node.facts.memory_mib);
         match largest {
-            Some(node) if node.facts.memory_mib < spec.memory_mib => Err(status(
+            Some(node) if node.facts.memory_mib < memory_mib => Err(status(
                 Code::ResourceExhausted,
                 "E-ROOM",
                 format!(
-                    "{} MiB of memory fit on no node: the largest, {}, offers {} MiB; give it less, or add a node: clusterctl node add",
-                    spec.memory_mib, node.name, node.facts.memory_mib
+                    "{} MiB of memory fit on no node: the largest, {}, offers {} MiB (a QEMU VM counts with its overhead); give it less, or add a node: clusterctl node add",
+                    memory_mib, node.name, node.facts.memory_mib
                 ),
             )),
             _ => Ok(()),
@@ -418,6 +418,9 @@ impl AdminService {
             predicted_from: basis.words(),
             warnings: ignored_options(&state, &vm, to, &options),
         };
+        reply
+            .warnings
+            .extend(self.nic_warnings(&state, &vm, to).await);
         for (option, asked, used) in [
             ("channels", request.channels, options.channels),
             (

@@ -39,7 +39,13 @@ async fn stp_and_missing_bridges_are_reported() -> anyhow::Result<()> {
         "{text}"
     );
 
-    let commands = ["network add prod --bridge lan", "node check n2"];
+    output("vm create web --memory 64 --disk vol-a:16MiB --nic lan --no-start").await?;
+    output("vm start web --on n1").await?;
+    let commands = [
+        "vm migrate web --to n2 --dry-run",
+        "network add prod --bridge lan",
+        "node check n2",
+    ];
     for command in commands {
         let text = output(command).await?;
         ensure!(
