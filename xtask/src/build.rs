@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, bail, ensure};
 
 /// The programs that make up an installed Baton.
-const PROGRAMS: [&str; 4] = ["clusterd", "vmm", "storage-broker", "clusterctl"];
+pub const PROGRAMS: [&str; 4] = ["clusterd", "vmm", "storage-broker", "clusterctl"];
 
 /// The root of the workspace.
 pub fn root() -> &'static Path {
@@ -46,6 +46,15 @@ pub fn cargo() -> Command {
         }
     }
     command
+}
+
+/// Runs a command and returns its standard output, or fails when the command fails.
+pub fn output(command: &mut Command) -> anyhow::Result<String> {
+    let output = command.stderr(Stdio::inherit()).output();
+    let output = output.with_context(|| format!("cannot start {command:?}"))?;
+    let status = output.status;
+    ensure!(status.success(), "{command:?} failed: {status}");
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Runs a command to its end and fails when it fails.

@@ -1,6 +1,6 @@
 //! Builds the tests' guests. Here the small Linux: a kernel from Debian's source package and a one-program initramfs.
 
-mod pc;
+pub mod pc;
 mod version;
 
 use std::path::{Path, PathBuf};
@@ -42,6 +42,8 @@ enum Guest {
     Pc,
     /// For QEMU: a cloud image of Debian, with systemd and cloud-init (needs root and mmdebstrap).
     Cloud,
+    /// The root file system of the acceptance test's hosts (needs root and mmdebstrap).
+    Host,
     /// No guest, but made like one: Debian 12's own QEMU, unpacked beside the installed one.
     #[value(name = "qemu-7.2")]
     OldQemu,
@@ -74,6 +76,7 @@ pub fn run(args: &GuestArgs) -> anyhow::Result<()> {
         Guest::LinuxSmp => linux(&cache, "linux-smp", &FOR_SMP),
         Guest::Pc => pc::WORKER.folder(&cache),
         Guest::Cloud => pc::CLOUD.folder(&cache),
+        Guest::Host => pc::HOST.folder(&cache),
         Guest::OldQemu => pc::OLD_QEMU.folder(&cache),
         Guest::Knfsd => pc::KNFSD.folder(&cache),
     }?;
@@ -94,7 +97,7 @@ pub fn pc_folder() -> anyhow::Result<PathBuf> {
 }
 
 /// Where guests are kept between builds: `BATON_CACHE`, or `baton` in the user's cache folder.
-fn cache() -> PathBuf {
+pub fn cache() -> PathBuf {
     if let Some(path) = std::env::var_os("BATON_CACHE") {
         return PathBuf::from(path);
     }

@@ -224,6 +224,18 @@ const SUITES: &[Suite] = &[
         figures: " run: ",
     },
     Suite {
+        name: "acceptance",
+        tries: "the installation guide, with PostgreSQL under pgbench through migration, drain, upgrade and failover",
+        chores: &["acceptance"],
+        figures: "figure: ",
+    },
+    Suite {
+        name: "packages",
+        tries: "all package formats are built and checked; the demo runs after `cargo install --git`",
+        chores: &["package --dev --check", "install-from-git"],
+        figures: "figure: ",
+    },
+    Suite {
         name: "smp",
         tries: "a Linux guest with two processors, whose kernel is built for it, moves between monitors",
         chores: &[

@@ -1,5 +1,6 @@
 //! Baton's own chores. `cargo xtask demo` and `cargo xtask test` are the two that everybody needs.
 
+mod acceptance;
 mod bench;
 mod build;
 mod circles;
@@ -9,6 +10,7 @@ mod git;
 mod guest;
 mod layers;
 mod long;
+mod package;
 mod rdma;
 mod retries;
 mod slowness;
@@ -44,6 +46,12 @@ enum Chore {
     Build,
     /// Check what is depended on: bans, licences, sources, lock files (needs cargo-deny).
     Dependencies,
+    /// Build the .deb and .rpm packages and the tarball.
+    Package(package::PackageArgs),
+    /// Run the commands of docs/install.md on three hosts, a workstation and an NFS server (needs root).
+    Acceptance(acceptance::AcceptanceArgs),
+    /// Install the last commit with `cargo install --git` in a temporary directory, and run the demo there.
+    InstallFromGit,
     /// Build a guest image: `linux` for the built-in monitor, `pc` for QEMU, and others.
     Guest(guest::GuestArgs),
     /// Check what ARCHITECTURE.md says of the sources: which crate depends on which, where prost types are named and
@@ -119,6 +127,9 @@ fn main() -> anyhow::Result<ExitCode> {
         Chore::Build => build::programs_and_tests().map(drop),
         Chore::Dependencies => build::dependencies(),
         Chore::Test(args) => test::run(&args),
+        Chore::Package(args) => package::run(&args),
+        Chore::Acceptance(args) => acceptance::run(&args),
+        Chore::InstallFromGit => package::install_from_git(),
         Chore::Guest(args) => guest::run(&args),
         Chore::Layers => layers::run()
             .and_then(|()| edges::run())

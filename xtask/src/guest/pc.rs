@@ -29,6 +29,13 @@ pub const WORKER: Recipe = Recipe {
     ingredients: &["common.sh", "init", "shutdown", "worker.c"],
 };
 
+/// The root file system of the acceptance test's hosts.
+pub const HOST: Recipe = Recipe {
+    name: "host",
+    script: "host.sh",
+    ingredients: &[],
+};
+
 /// A cloud image of Debian.
 pub const CLOUD: Recipe = Recipe {
     name: "cloud",

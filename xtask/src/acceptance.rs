@@ -1,0 +1,126 @@
+//! Runs the installation guide on a site of containers. `tests/acceptance/README.md` describes the test.
+
+mod guide;
+mod site;
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Instant;
+
+use anyhow::Context;
+use clap::Args;
+
+use self::guide::{Action, Answer, Step};
+use self::site::Site;
+use crate::build;
+use crate::guest::{self, pc};
+
+const GUIDE: &str = "docs/install.md";
+
+/// Flags of `cargo xtask acceptance`.
+#[derive(Args)]
+pub struct AcceptanceArgs {
+    /// Use the small worker guest instead of a cloud image with PostgreSQL.
+    #[arg(long)]
+    short: bool,
+    /// Only start the bare hosts and the NFS server, for following the guide by hand.
+    #[arg(long)]
+    keep: bool,
+    /// Package the programs in this directory instead of building them.
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+}
+
+/// Runs the test.
+pub fn run(args: &AcceptanceArgs) -> anyhow::Result<()> {
+    let text = read(GUIDE)?;
+    let steps = guide::steps(&text).context(GUIDE)?;
+    let (recipe, image, workload) = if args.short {
+        (pc::WORKER, "worker.qcow2", "tests/acceptance/worker.sh")
+    } else {
+        (pc::CLOUD, "cloud.qcow2", "tests/acceptance/postgres.sh")
+    };
+    site::check_requirements()?;
+    let image = recipe.folder(&guest::cache())?.join(image);
+    let site = Site::start(args.programs.as_deref(), &image, &guide::ports(&text))?;
+    if args.keep {
+        site.keep();
+    }
+    let mut reader = Reader {
+        site: &site,
+        checks: read("tests/acceptance/checks.sh")? + &read(workload)?,
+        outputs: Vec::new(),
+    };
+    reader.follow(&steps).inspect_err(|_| site.save_logs())?;
+    if !args.short {
+        site.run("n2", "clusterctl demo")?;
+    }
+    println!("all {} steps of {GUIDE} passed", steps.len());
+    Ok(())
+}
+
+/// Follows the guide as a person would, copying from the output of earlier commands.
+struct Reader<'a> {
+    site: &'a Site,
+    /// The shell functions that checks call.
+    checks: String,
+    /// What each code block has printed so far.
+    outputs: Vec<String>,
+}
+
+impl Reader<'_> {
+    fn follow(&mut self, steps: &[Step]) -> anyhow::Result<()> {
+        let start = Instant::now();
+        for Step { line, host, action } in steps {
+            let seconds = start.elapsed().as_secs();
+            println!("\n== {GUIDE}:{line}, on {host}, after {seconds} s");
+            self.perform(host, action)
+                .with_context(|| format!("{GUIDE}:{line} failed on {host}"))?;
+        }
+        Ok(())
+    }
+
+    fn perform(&mut self, host: &str, action: &Action) -> anyhow::Result<()> {
+        match action {
+            Action::Run { script, answer } => {
+                println!("{script}");
+                let output = match answer {
+                    Some(answer) => self
+                        .site
+                        .run_and_answer(host, script, self.text_of(*answer)?),
+                    None => self.site.run(host, script),
+                }?;
+                self.outputs.push(output);
+            }
+            Action::PasteJoin => {
+                let mut lines = self.text_of(Answer::Output)?.lines().map(str::trim);
+                let join = lines.find(|line| line.starts_with("sudo clusterd join <<<"));
+                self.site
+                    .run(host, join.context("no join command was printed")?)?;
+            }
+            Action::Check(call) => {
+                println!("check: {call}");
+                self.site.run(host, &format!("{}\n{call}", self.checks))?;
+            }
+            Action::PowerOff => self.site.power_off(host)?,
+            Action::PowerOn => self.site.power_on(host)?,
+        }
+        Ok(())
+    }
+
+    fn text_of(&self, answer: Answer) -> anyhow::Result<&str> {
+        let mut outputs = self.outputs.iter().map(|output| output.trim());
+        match answer {
+            Answer::Yes => Ok("y"),
+            Answer::Output => outputs.next_back().context("no command has run yet"),
+            Answer::Token => outputs
+                .flat_map(str::split_whitespace)
+                .find(|word| word.starts_with("BT1."))
+                .context("no access token was printed"),
+        }
+    }
+}
+
+fn read(path: &str) -> anyhow::Result<String> {
+    fs::read_to_string(build::root().join(path)).with_context(|| format!("cannot read {path}"))
+}
