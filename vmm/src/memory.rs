@@ -178,7 +178,7 @@ pub fn forget(memory: &GuestMemory, region: usize, first_page: u64, pages: u64) 
     let region = region.ok_or(io::ErrorKind::InvalidInput)?;
     // Within the mapping, as was just compared.
     let first = region.as_ptr().wrapping_add(start as usize);
-    advise(first, bytes as usize, libc::MADV_DONTNEED)
+    advise(first, bytes as usize, unused(region))
 }
 
 fn advise(start: *mut u8, length: usize, advice: libc::c_int) -> io::Result<()> {
