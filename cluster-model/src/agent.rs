@@ -374,7 +374,10 @@ fn receive(
     };
     let Some(monitor) = monitor else {
         return if view.prepared.contains(&id) {
-            abort("the destination's monitor is gone, or could not be made".into())
+            abort(match view.start_failures.get(&(vm, reserved)) {
+                Some(ReleaseReason::StartFailed(why)) => format!("the destination failed: {why}"),
+                _ => "the destination's monitor is gone, or could not be made".into(),
+            })
         } else {
             Some(Act::PrepareIncoming {
                 vm,

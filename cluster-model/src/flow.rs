@@ -951,7 +951,13 @@ impl Flow {
         };
         self.failed = true;
         self.burnt |= failure.kind == FailureKind::Burnt;
-        if let Act::Start { vm, token, .. } | Act::Revert { vm, token, .. } = act
+        if let Act::Start { vm, token, .. }
+        | Act::Revert { vm, token, .. }
+        | Act::PrepareIncoming {
+            vm,
+            reserved: token,
+            ..
+        } = act
             && let Some(reason) = release_after(&failure)
         {
             self.learnt.push(Learnt::StartFailed(vm, token, reason));
