@@ -225,7 +225,8 @@ async fn a_stop_flushes_and_a_quit_with_an_old_token_is_refused() {
             .client
             .stop(StopRequest {
                 token: 4,
-                force: false
+                force: false,
+                shutdown_timeout_s: None,
             })
             .await
             .unwrap_err()
