@@ -57,6 +57,7 @@ pub fn named(path: &str) -> u64 {
     }
     let stem = path.trim_end_matches(".raw");
     let (first, moved) = stem.split_once(".m").unwrap_or((stem, "0"));
+    let first = first.split_once(".d").map_or(first, |(name, _id)| name);
     let (first, moved) = (first.parse().unwrap_or(0), moved.parse().unwrap_or(0));
     first + moved * NAMES_MAX
 }

@@ -114,8 +114,11 @@ fn a_running_machines_snapshot_is_taken_when_its_monitor_says_so_and_the_next_ta
     let notes = taken(&mut world, vm, "notes", Keeps::Changes);
     made(&mut world, vm);
     let token = world.token(vm);
+    let disk = world.vm(vm).disks[0].id.0;
     let files = |ids: &[SnapshotId]| {
-        let files = ids.iter().map(|id| format!("db.s{}-{token}.snap", id.0));
+        let files = ids
+            .iter()
+            .map(|id| format!("db.d{disk}.s{}-{token}.snap", id.0));
         [vec!["db.raw".to_owned()], files.collect()].concat()
     };
     assert_eq!(written(&world, vm), files(&[first, second, notes]));
@@ -313,6 +316,13 @@ fn the_files_of_a_deleted_machines_snapshots_go_with_it() {
     world.desire(vm, Desired::Stopped);
     let keep_disks = true;
     world.done(Command::DeleteVm { vm, keep_disks });
-    let keeps = world.state.leftovers.values().map(|left| left.keep);
-    assert_eq!(keeps.collect::<Vec<_>>(), [true, false]);
+    let keeps = world
+        .state
+        .leftovers
+        .values()
+        .map(|left| (left.path.as_str(), left.keep));
+    assert_eq!(
+        keeps.collect::<Vec<_>>(),
+        [(file.path.as_str(), false), ("db.raw", true)]
+    );
 }

@@ -277,6 +277,10 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
         },
         Command::Snapshot {
             vm,
+            change: SnapshotChange::TakeTemporary { name: name("t") },
+        },
+        Command::Snapshot {
+            vm,
             change: SnapshotChange::Resume { snapshot },
         },
         Command::Snapshot {
