@@ -189,7 +189,7 @@ const SUITES: &[Suite] = &[
     },
     Suite {
         name: "qemu",
-        tries: "machines on QEMU: fifty moves under load, Secure Boot and a TPM through a failover, a boot from CD, from QEMU 7.2 to the installed one under KVM",
+        tries: "machines on QEMU: fifty moves under load, Secure Boot and a TPM through a failover, a boot from CD, 32 disks, 256 vCPUs, a slow shutdown and freeze, from QEMU 7.2 to the installed one under KVM",
         chores: &["test --all --run-ignored all -E binary_id(tests::field)&test(/^qemu::/)"],
         figures: " run: ",
     },

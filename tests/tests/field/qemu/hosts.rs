@@ -1,5 +1,7 @@
 //! What hosts have of QEMU, and what QEMU has of its host.
 
+use std::os::unix::fs::{PermissionsExt, symlink};
+
 use anyhow::ensure;
 use nix::sys::signal::{Signal, kill};
 use tests::cluster::{Setup, TestCluster};
@@ -95,6 +97,41 @@ async fn qemu_is_confined_its_death_is_a_crash_and_a_node_without_it_says_so() -
     cluster
         .refuses("image import /bin/sh --name cd --kind iso", "ISO")
         .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_kvm_runs_qemu_guests_and_exports() -> anyhow::Result<()> {
+    if !tests::all_or_skip("a_node_without_kvm") {
+        return Ok(());
+    }
+    let folder = tempfile::tempdir()?;
+    let built = std::env::current_exe()?.with_file_name("..");
+    for program in ["vmm", "storage-broker"] {
+        symlink(built.join(program), folder.path().join(program))?;
+    }
+    // The node gets a mount namespace in which the device cannot be opened.
+    let hide = "[ ! -e /dev/kvm ] || mount --bind -o nodev /dev/kvm /dev/kvm";
+    let script = format!(
+        "#!/bin/sh\nunset BATON_USER_MODE\nexec unshare --mount sh -ec '{hide}; exec \"$@\"' - '{}' \"$@\"\n",
+        built.join("clusterd").display()
+    );
+    let wrapper = folder.path().join("clusterd");
+    std::fs::write(&wrapper, script)?;
+    std::fs::set_permissions(&wrapper, PermissionsExt::from_mode(0o755))?;
+    let programs = [("n1".to_owned(), folder.path().to_owned())].into();
+    let cluster = TestCluster::start(Setup {
+        nodes: 1,
+        programs,
+        ..patient()
+    })
+    .await?;
+    cluster
+        .refuses("vm create test --disk vol-a:16MiB", "no node has /dev/kvm")
+        .await?;
+    counter::start(&cluster, VM, "n1").await?;
+    counts_on(&cluster, 2).await?;
+    cluster.does("vm stop pc --force").await?;
+    cluster.does("vm export pc --run true").await.map(drop)
 }
 
 #[ignore = "unpacks a second QEMU: .ci/long qemu"]
