@@ -17,6 +17,7 @@ mod files;
 pub(crate) mod growth;
 mod history;
 mod images;
+mod level0;
 mod migrations;
 mod networks;
 mod recover;
@@ -99,6 +100,9 @@ impl ClusterState {
         safeguards: Safeguards,
     ) -> Reply {
         self.applied = index;
+        if let Some(reply) = self.apply_level0(index, envelope) {
+            return reply;
+        }
         if safeguards.hold(Safeguard::RequestsOnce)
             && let Some(answer) =
                 self.answer_to(&envelope.request, &envelope.actor, content(envelope))

@@ -107,9 +107,23 @@ impl Command {
             _ => FIRST,
         }
     }
+
+    /// Whether this command shows that a level 0 cluster has been upgraded.
+    pub(crate) fn ends_level0(&self) -> bool {
+        match self {
+            Command::RegisterNode { facts, .. } => facts.levels.include(FIRST),
+            Command::Recover { .. } => true,
+            _ => false,
+        }
+    }
 }
 
 impl ClusterState {
+    /// Whether the cluster was created before levels existed and no upgraded node has registered yet.
+    pub(crate) fn is_level0(&self) -> bool {
+        self.level == 0 && self.cluster.is_some()
+    }
+
     /// Whether every node can read that command.
     ///
     /// # Errors
@@ -121,7 +135,10 @@ impl ClusterState {
             needs = UNIQUE_FILE_NAMES;
         }
         // A cluster begins at some level: nothing is read by anybody else before.
-        if needs <= self.level || self.cluster.is_none() {
+        if needs <= self.level
+            || self.cluster.is_none()
+            || (needs == FIRST && command.ends_level0())
+        {
             return Ok(());
         }
         Err(Rejection::TooNew {

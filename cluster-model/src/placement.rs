@@ -242,6 +242,9 @@ fn constraints<'s>(
 ) -> impl Iterator<Item = Check> {
     // One that was let in under other limits would fail on every node in turn.
     let size = move || {
+        if state.is_level0() {
+            return Ok(());
+        }
         let disks = vm.disks.iter().map(|disk| disk.size_bytes);
         limits::check_spec(&vm.spec, disks).map_err(Rejection::from)
     };

@@ -20,6 +20,9 @@ impl ClusterState {
         (vm, name): (VmId, &Name),
         (spec, asked): (&VmSpec, &[DiskSpec]),
     ) -> Result<Definition, Rejection> {
+        if self.is_level0() {
+            return self.definition_level0(index, (spec, asked));
+        }
         let mut asked = self.with_nvram(vm, spec, asked)?;
         let own: Vec<Option<&Disk>> = asked.iter().map(|disk| self.own_disk(vm, disk)).collect();
         for (number, (disk, own)) in asked.iter_mut().zip(&own).enumerate() {

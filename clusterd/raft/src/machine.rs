@@ -7,6 +7,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
+use super::level0;
+
 /// A replicated state: the same commands in the same order give the same state on every node.
 ///
 /// `apply` must not fail, panic, or read anything but its arguments. Nodes may apply a command more than
@@ -28,6 +30,19 @@ pub trait Machine:
     /// In words.
     fn may_write(&self, _command: &Self::Command) -> Result<(), String> {
         Ok(())
+    }
+
+    /// Decodes the command of a log entry, which any earlier release may have written.
+    ///
+    /// # Errors
+    /// If the format is unknown.
+    fn decode_command(json: &[u8]) -> serde_json::Result<Self::Command> {
+        serde_json::from_slice(json)
+    }
+
+    /// Converts a state in an earlier format. Returns `None` for any other input.
+    fn convert(_json: &[u8]) -> Option<Self> {
+        None
     }
 
     /// A hash of the whole state; equal states have equal digests on every node.
@@ -63,6 +78,14 @@ impl Machine for ClusterState {
 
     fn apply(&mut self, index: u64, command: &Envelope) -> Reply {
         ClusterState::apply(self, LogIndex(index), command)
+    }
+
+    fn decode_command(json: &[u8]) -> serde_json::Result<Envelope> {
+        serde_json::from_slice(json).or_else(|error| level0::envelope(json).ok_or(error))
+    }
+
+    fn convert(json: &[u8]) -> Option<ClusterState> {
+        level0::state(json)
     }
 
     fn may_write(&self, envelope: &Envelope) -> Result<(), String> {

@@ -96,10 +96,16 @@ fn open(data: &SnapshotData) -> Result<(Header, &[u8]), DecodeError> {
 
 /// Reads the state back and checks that it is the one that was encoded.
 pub(super) fn decode<M: Machine>(data: &SnapshotData) -> Result<(SnapshotMeta, M), DecodeError> {
-    let (header, state) = open(data)?;
-    let state: M = serde_json::from_slice(state)
-        .map_err(|error| DecodeError::new("snapshot", error.to_string()))?;
-    if state.digest() != header.digest {
+    let (header, json) = open(data)?;
+    let (digest, state) = match serde_json::from_slice::<M>(json) {
+        Ok(state) => (state.digest(), state),
+        Err(error) => match M::convert(json) {
+            // The stored digest covers the state in its old format.
+            Some(state) => (xxh3_64(json), state),
+            None => return Err(DecodeError::new("snapshot", error.to_string())),
+        },
+    };
+    if digest != header.digest {
         return Err(DecodeError::new(
             "snapshot",
             "the state read is not the state written",

@@ -183,13 +183,12 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
                     EntryPayload::Normal(bytes) => {
                         // The leader read it before it proposed it. If we cannot, we are older than the
                         // leader: to stop is right, to skip it would make this state another one.
-                        let command: M::Command =
-                            serde_json::from_slice(&bytes.0).map_err(|error| {
-                                invalid(DecodeError::new(
-                                    "command",
-                                    format!("{error} (entry {index})"),
-                                ))
-                            })?;
+                        let command: M::Command = M::decode_command(&bytes.0).map_err(|error| {
+                            invalid(DecodeError::new(
+                                "command",
+                                format!("{error} (entry {index})"),
+                            ))
+                        })?;
                         let state = match commands.is_empty() {
                             true => self.twin.next(),
                             false => Arc::make_mut(&mut self.twin.back),

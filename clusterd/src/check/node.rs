@@ -97,6 +97,14 @@ pub async fn check(
         let certificates = super::certificates(papers.ends_at_ms, root.ends_at_ms, now_ms);
         findings.push(certificates);
     }
+    if let Some(key) = keeper.issuing().filter(|key| !key.has_intermediate()) {
+        let expiry = proto::instant::utc(key.issuing.ends_at_ms);
+        findings.push(Finding::warning(
+            "issuing CA",
+            format!("expires at {expiry} and cannot renew itself: an early release created it"),
+            "clusterctl cluster ca rotate",
+        ));
+    }
     findings.extend(volumes);
     let monitors = monitors(host);
     let of_each = monitors.iter().map(|monitor| monitor.measures.as_slice());

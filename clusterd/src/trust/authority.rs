@@ -348,6 +348,12 @@ impl IssuingKey {
         &self.above.root_pem
     }
 
+    /// Whether an intermediate CA signs this key. A key from level 0 is signed by the root and is its own [`Above`]:
+    /// it can certify nodes until it expires, but replacing it requires the recovery key.
+    pub fn has_intermediate(&self) -> bool {
+        self.key.public_key_raw() != self.intermediate.public_key_raw()
+    }
+
     /// Whether nothing that vouches for it is good any more.
     pub fn has_ended(&self, now_ms: u64) -> bool {
         self.above.ends_at_ms <= now_ms
@@ -402,12 +408,15 @@ impl IssuingKey {
             now_ms,
         )?;
         let intermediate = Issuer::new(intermediate, &self.intermediate);
-        let issuer = issuing()?.signed_by(&self.key, &intermediate)?;
+        let issuer_pem = match self.has_intermediate() {
+            true => issuing()?.signed_by(&self.key, &intermediate)?.pem(),
+            false => String::new(),
+        };
         let leaf = params.signed_by(key, &Issuer::new(issuing()?, &self.key))?;
         Ok(Certified {
             chain_pem: [
                 leaf.pem().as_str(),
-                &issuer.pem(),
+                &issuer_pem,
                 &self.above.certificate_pem,
                 &self.above.root_pem,
             ]

@@ -82,6 +82,31 @@ struct SealedIssuing {
     sealed: String,
 }
 
+/// The same file at level 0, where the root signed the issuing CA directly. The next rotation replaces it.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Level0Issuing {
+    issuing: serde_json::Value,
+    root_pem: String,
+    sealed_key: String,
+}
+
+impl Level0Issuing {
+    fn open(self, sealing: &SealingKey) -> Option<IssuingKey> {
+        let sealed = unhex(&self.sealed_key)?;
+        let key_der = sealing.open(ISSUING_CONTEXT, &sealed).ok()?;
+        let certificate_pem = self.issuing["certificate_pem"].as_str()?.to_owned();
+        let issuing = raft::level0_issuing(self.issuing)?;
+        let above = Above {
+            key_der: key_der.clone(),
+            certificate_pem,
+            ends_at_ms: issuing.ends_at_ms,
+            root_pem: self.root_pem,
+        };
+        IssuingKey::from_parts(issuing, key_der, above).ok()
+    }
+}
+
 /// What a voter signs with, as it is sealed.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -188,6 +213,11 @@ impl Keeper {
             return Ok(None);
         };
         let path = folder.join(name);
+        if let Ok(Some(old)) = read_json::<Level0Issuing>(&path)
+            && let Some(key) = old.open(&self.sealing())
+        {
+            return Ok(Some(key));
+        }
         let Some(sealed) = read_json::<SealedIssuing>(&path)? else {
             return Ok(None);
         };

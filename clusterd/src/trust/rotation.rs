@@ -168,7 +168,7 @@ pub fn succession(
     let due = u128::from(left_ms) <= ISSUING_LIFE.as_millis() * 2 / 3;
     let next = match ready {
         Some(next) if held.has_ended(now_ms) || (leads && due) => next,
-        None if leads && due && !held.has_ended(now_ms) => {
+        None if leads && due && held.has_intermediate() && !held.has_ended(now_ms) => {
             let next = Arc::new(held.successor(node, now_ms)?);
             keeper.keep_next(&next)?;
             next

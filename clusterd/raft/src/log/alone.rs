@@ -81,7 +81,7 @@ fn open(dir: &Path, node: NodeId) -> Result<Opened, StoreError> {
         let entry = decode(*index, value).map_err(damaged(dir))?;
         match entry.payload {
             EntryPayload::Normal(command) => {
-                let envelope: Envelope = serde_json::from_slice(&command.0).map_err(|error| {
+                let envelope = ClusterState::decode_command(&command.0).map_err(|error| {
                     damaged(dir)(codec::DecodeError::new("command", error.to_string()))
                 })?;
                 Machine::apply(&mut state, *index, &envelope);
