@@ -1,5 +1,7 @@
 //! Printing: tables for people, JSON for programs, sizes and times in words.
 
+mod deprecated;
+
 use std::io::{IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -7,6 +9,7 @@ use clap::ValueEnum;
 pub use proto::instant::utc;
 use serde::Serialize;
 
+use self::deprecated::with_deprecated_fields;
 use crate::client::CliError;
 
 /// How results are printed.
@@ -71,7 +74,7 @@ pub fn json(value: &impl Serialize) -> Result<(), CliError> {
     if is_yaml() {
         return Ok(out.write_all(yaml(value)?.as_bytes())?);
     }
-    serde_json::to_writer_pretty(&mut out, value)?;
+    serde_json::to_writer_pretty(&mut out, &with_deprecated_fields(value)?)?;
     writeln!(out)?;
     Ok(())
 }
@@ -86,7 +89,7 @@ pub fn json_line(value: &impl Serialize) -> Result<(), CliError> {
         // A line of JSON is a YAML document too.
         write!(out, "--- ")?;
     }
-    serde_json::to_writer(&mut out, value)?;
+    serde_json::to_writer(&mut out, &with_deprecated_fields(value)?)?;
     writeln!(out)?;
     out.flush()?;
     Ok(())

@@ -27,7 +27,13 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Serve `clusterd` on this node.
-    Serve(daemon::ServeArgs),
+    Serve {
+        #[command(flatten)]
+        args: daemon::ServeArgs,
+        /// Deprecated and ignored. Set `watchdog` in clusterd.toml instead.
+        #[arg(long, hide = true)]
+        watchdog_armed: bool,
+    },
     /// Serve a directory over NFSv3, for clusters without a storage server of their own.
     ServeNfs(nfs_server::Config),
     /// Let programs that speak NBD (`qemu-img`, `nbdcopy`) use a disk, under its token: while its machine is stopped.
@@ -110,7 +116,13 @@ async fn main() -> ExitCode {
 
 async fn run(command: Command) -> anyhow::Result<()> {
     match command {
-        Command::Serve(args) => {
+        Command::Serve {
+            args,
+            watchdog_armed,
+        } => {
+            if watchdog_armed {
+                tracing::warn!("--watchdog-armed is ignored; set `watchdog` in clusterd.toml");
+            }
             let stop = asked_to_stop()?;
             Ok(daemon::serve(args, stop).await?)
         }
