@@ -77,6 +77,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("cargo:rerun-if-changed={file}");
     }
     let descriptors = protox::compile(&files, ["proto"])?;
+    let out_dir = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
+    let encoded = protox::prost::Message::encode_to_vec(&descriptors);
+    std::fs::write(out_dir.join("descriptors.binpb"), encoded)?;
     let instants = instants(&descriptors);
     let mut config = tonic_prost_build::configure()
         // The same message has the same bytes.

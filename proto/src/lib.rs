@@ -26,6 +26,9 @@ pub mod admin {
     tonic::include_proto!("baton.admin.v1");
 }
 
+/// All protobuf files, as an encoded `google.protobuf.FileDescriptorSet`.
+pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.binpb"));
+
 pub mod address;
 pub mod clock;
 pub mod confirm;

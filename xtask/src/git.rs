@@ -35,13 +35,6 @@ pub fn commits_since(commit: &str) -> Option<u64> {
         .ok()
 }
 
-/// The first commit with that subject: it has it under whatever number it landed.
-pub fn called(subject: &str) -> Option<String> {
-    let grep = format!("--grep=^{subject}$");
-    let found = ask(&["log", "--reverse", "--format=%H", &grep])?;
-    found.lines().next().map(str::to_owned)
-}
-
 /// Checks a commit out into a folder of its own.
 pub fn checkout(commit: &str, folder: &str) -> anyhow::Result<()> {
     let done = ask(&["worktree", "add", "--force", "--detach", folder, commit]);

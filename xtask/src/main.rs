@@ -99,8 +99,10 @@ enum Chore {
     Emulated(emulated::EmulatedArgs),
     /// Send machines by RDMA in an emulated machine with two devices of software (root, Debian).
     Rdma,
-    /// Build the last level's programs from git and have a cluster with running guests go from them to these, back, and up again.
-    Upgrade,
+    /// Test a rolling upgrade from the last release with running guests (needs QEMU).
+    Upgrade(upgrade::ReleaseArgs),
+    /// Record the compatibility fixtures of a release; see tests/releases/README.md.
+    RecordRelease(upgrade::ReleaseArgs),
     /// Migrate and fail over again and again, and let the guests check themselves.
     Soak {
         /// Given to the soak program, for example `--migrations 200 --failovers 20`.
@@ -145,7 +147,8 @@ fn main() -> anyhow::Result<ExitCode> {
         Chore::Field => test::field(),
         Chore::Emulated(args) => emulated::run(&args),
         Chore::Rdma => rdma::run(),
-        Chore::Upgrade => upgrade::run(),
+        Chore::Upgrade(args) => upgrade::run(&args),
+        Chore::RecordRelease(args) => upgrade::record(&args),
         Chore::Soak { args } => bench::soak(&args),
         Chore::Long(args) => long::run(&args),
     }?;

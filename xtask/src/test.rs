@@ -49,17 +49,17 @@ pub fn field() -> anyhow::Result<()> {
     run_some(&["--run-ignored", "all", "-E", tests])
 }
 
-/// Has a cluster go from the programs in that folder to these.
-pub fn upgrade(old: &Path) -> anyhow::Result<()> {
+/// Runs the ignored tests that match a nextest filter, with these environment variables.
+pub fn ignored(filter: &str, variables: &[(&str, &Path)]) -> anyhow::Result<()> {
     run_with(
         &TestArgs {
             all: is_root(),
             kvm_elsewhere: false,
-            args: ["--run-ignored", "only", "-E", "binary(upgrade)"]
+            args: ["--run-ignored", "only", "-E", filter]
                 .map(Into::into)
                 .into(),
         },
-        &[("BATON_OLD_PROGRAMS", old)],
+        variables,
     )
 }
 

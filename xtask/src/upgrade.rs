@@ -1,50 +1,103 @@
-//! Builds the programs of the last level from git, and has a cluster go from them to these and back.
+//! Tasks that run the programs of a release: the rolling upgrade test, and recording compatibility fixtures.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
 
 use crate::{build, git, test};
 
-/// Says which commit each level ended with.
-const LEVELS: &str = "docs/levels.md";
+const RELEASES: &str = "tests/releases";
+const PROGRAMS: [&str; 4] = ["clusterctl", "clusterd", "storage-broker", "vmm"];
 
-/// The level before the newest, and the subject of its commit.
-fn last() -> anyhow::Result<(String, String)> {
-    let text = fs::read_to_string(build::root().join(LEVELS))?;
-    let rows: Vec<(String, String)> = text
-        .lines()
-        .filter_map(|line| {
-            let mut cells = line.trim_matches('|').split('|').map(str::trim);
-            let level = cells.next().filter(|level| level.parse::<u32>().is_ok())?;
-            let commit = cells.next()?.trim_matches('`');
-            Some((level.to_owned(), commit.to_owned()))
-        })
-        .collect();
-    let before = rows.len().checked_sub(2).and_then(|at| rows.get(at));
-    before
-        .cloned()
-        .with_context(|| format!("{LEVELS} has no level before the newest"))
+/// Selects a release and its programs.
+#[derive(Debug, clap::Args)]
+pub struct ReleaseArgs {
+    /// The commit or tag of the release [default: the last line of tests/releases/index.txt]
+    release: Option<String>,
+    /// Use the release's four programs from this directory instead of building them.
+    #[arg(long, value_name = "DIR")]
+    old_programs: Option<PathBuf>,
 }
 
-/// Builds and rolls.
-pub fn run() -> anyhow::Result<()> {
-    let (level, subject) = last()?;
-    let commit = git::called(&subject).with_context(|| {
-        format!("git knows no commit called `{subject}`: fetch all of its history")
-    })?;
-    let folder = build::target_dir().join(format!("level-{level}"));
-    if !folder.exists() {
-        let text = folder.display().to_string();
-        git::checkout(&commit, &text)?;
+/// Upgrades a cluster with running guests from the release to this checkout.
+pub fn run(args: &ReleaseArgs) -> anyhow::Result<()> {
+    test::ignored(
+        "test(a_rolling_upgrade)",
+        &[("BATON_OLD_PROGRAMS", &args.programs()?)],
+    )
+}
+
+/// Records the compatibility fixtures of the release.
+pub fn record(args: &ReleaseArgs) -> anyhow::Result<()> {
+    let release = args.release()?;
+    let fixture = build::root().join(RELEASES).join(&release);
+    ensure!(
+        fixture.is_dir(),
+        "{RELEASES}/{release} has no scripts; see {RELEASES}/README.md"
+    );
+    let descriptors = fixture.join("api.binpb");
+    ensure!(
+        !descriptors.exists(),
+        "{release} is already recorded; to record it again, delete {}",
+        descriptors.display()
+    );
+    let compiled = Command::new("protoc")
+        .arg("-o")
+        .arg(descriptors)
+        .args(["admin.proto", "broker.proto", "monitor.proto", "peer.proto"])
+        .current_dir(source(&release)?.join("proto/proto"))
+        .status()
+        .context("cannot run protoc; install protobuf-compiler")?;
+    ensure!(compiled.success(), "protoc failed");
+    test::ignored(
+        "test(record_release)",
+        &[
+            ("BATON_RELEASE", Path::new(&release)),
+            ("BATON_OLD_PROGRAMS", &args.programs()?),
+        ],
+    )
+}
+
+impl ReleaseArgs {
+    fn release(&self) -> anyhow::Result<String> {
+        let index = fs::read_to_string(build::root().join(RELEASES).join("index.txt"))?;
+        let release = self.release.as_deref().or(index.lines().next_back());
+        Ok(release.context("no release is listed")?.to_owned())
     }
-    println!("building the programs of level {level} ({commit})");
+
+    fn programs(&self) -> anyhow::Result<PathBuf> {
+        let Some(folder) = &self.old_programs else {
+            return build_release(&self.release()?);
+        };
+        for program in PROGRAMS.map(|name| folder.join(name)) {
+            ensure!(program.is_file(), "{} does not exist", program.display());
+        }
+        Ok(folder.canonicalize()?)
+    }
+}
+
+fn source(release: &str) -> anyhow::Result<PathBuf> {
+    let folder = build::target_dir().join(format!("release-{release}"));
+    if !folder.exists() {
+        git::checkout(release, &folder.display().to_string())
+            .context("the release must be in this clone's history; run `git fetch --unshallow`")?;
+    }
+    Ok(folder)
+}
+
+fn build_release(release: &str) -> anyhow::Result<PathBuf> {
+    let folder = source(release)?;
+    println!("building the programs of {release}");
     let built = Command::new("cargo")
-        .args(["build", "--quiet", "--workspace", "--bins"])
+        .args(["build", "--quiet", "--locked", "--workspace"])
+        .args(PROGRAMS.map(|name| format!("--bin={name}")))
         .env("CARGO_TARGET_DIR", folder.join("target"))
+        .env("CARGO_PROFILE_DEV_DEBUG", "false")
+        .env("CARGO_INCREMENTAL", "0")
         .current_dir(&folder)
         .status()?;
-    ensure!(built.success(), "level {level} does not build");
-    test::upgrade(&folder.join("target/debug"))
+    ensure!(built.success(), "{release} does not build");
+    Ok(folder.join("target/debug"))
 }

@@ -6,6 +6,7 @@
 mod bridges;
 mod clocks;
 mod cloud_image;
+mod compat;
 mod contexts;
 mod data_safety;
 mod devices;

@@ -1,0 +1,161 @@
+//! Upgrades a cluster with running guests from the last release, one node at a time, as docs/upgrade.md describes.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use proto::admin::{MigrationState, NodeState};
+use tests::cluster::{Machine, Setup, TestCluster};
+use tests::pc::WORKER_DISK;
+
+use super::command_line::Programs;
+use super::script::stop_clusterd;
+
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
+/// A Linux guest on QEMU.
+const PC: &str = "pc";
+/// The built-in test guest.
+const BUILTIN: &str = "builtin";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs QEMU and the programs of the last release: cargo xtask upgrade"]
+async fn a_rolling_upgrade_keeps_guests_running_and_migrating() -> anyhow::Result<()> {
+    let old = PathBuf::from(
+        std::env::var_os("BATON_OLD_PROGRAMS").context("BATON_OLD_PROGRAMS is not set")?,
+    );
+    let new = Programs::current()?.0;
+    let mut cluster = TestCluster::start(Setup {
+        fast: false,
+        relay: false,
+        programs: NODES.map(|node| (node.into(), old.clone())).into(),
+        ..Setup::default()
+    })
+    .await?;
+    cluster.import_worker().await?;
+    cluster
+        .does(&format!(
+            "vm create {PC} --no-start --firmware bios --disk {WORKER_DISK},bus=virtio"
+        ))
+        .await?;
+    cluster.does("vm start pc --on n1").await?;
+    cluster
+        .create_on(&Machine::small(BUILTIN), Some("n1"))
+        .await?;
+    guests_work(&cluster).await?;
+
+    // A mixed cluster migrates in both directions and cannot be finalized.
+    install(&mut cluster, "n2", &new).await?;
+    let early = cluster
+        .ctl_at("n2", &["-y", "cluster", "upgrade", "finalize"])
+        .await?;
+    ensure!(
+        level(&cluster).await? < cluster_model::LEVELS.newest,
+        "{early:?}"
+    );
+    let new_hardware = ["vm", "set", PC, "--hardware-revision", "2"];
+    let refused = cluster.ctl_at("n2", &new_hardware).await?;
+    ensure!(refused.refuses_with(&["E-LEVEL"]), "{refused:?}");
+    migrate(&cluster, "n2", &new).await?;
+    // The old version reads everything that the new one wrote, and adopts its monitors.
+    install(&mut cluster, "n2", &old).await?;
+    migrate(&cluster, "n1", &old).await?;
+
+    for node in NODES {
+        install(&mut cluster, node, &new).await?;
+    }
+    cluster.does("-y cluster upgrade finalize").await?;
+    ensure!(level(&cluster).await? == cluster_model::LEVELS.newest);
+
+    // The old monitors and brokers are still running at the new level.
+    cluster.does("vm snapshot create pc upgraded").await?;
+    cluster.does("vm set pc --priority 600").await?;
+    cluster.does("volume check vol-a").await?;
+    cluster.create(&Machine::small("created-later")).await?;
+    cluster.stop("created-later").await?;
+    migrate(&cluster, "n3", &new).await?;
+    migrate(&cluster, "n2", &new).await?;
+
+    let before = cluster.worker(PC).await?;
+    println!(
+        "figure: 5 daemon replacements and 4 migrations; longest pause of the QEMU guest: {} ms",
+        before.gap_ms
+    );
+    ensure!(cluster.does("vm show pc").await?.contains("revision 1"));
+    cluster.does("vm stop pc").await?;
+    cluster.ctl(&new_hardware).await?.ended(0)?;
+    cluster.does("vm start pc").await?;
+    let after = cluster.wait_worker(PC, |now| now.boots == 2).await?;
+    ensure!(after.found >= before.flushed, "{before:?}, then {after:?}");
+    cluster.no_loss(BUILTIN)
+}
+
+/// Restarts a node's `clusterd` with other programs, and checks that no guest restarted or changed its token.
+async fn install(cluster: &mut TestCluster, node: &str, programs: &Path) -> anyhow::Result<()> {
+    println!("{node}: installing {}", programs.display());
+    let before = [cluster.vm(PC).await?, cluster.vm(BUILTIN).await?];
+    stop_clusterd(cluster, node).await?;
+    let local = &mut cluster.local;
+    local.plan.programs.insert(node.into(), programs.into());
+    local.start_node(local.index_of(node)?)?;
+    let is_back = async || {
+        let mut nodes = cluster.nodes().await?.into_iter();
+        Ok(nodes.find(|it| it.name == node && it.state() == NodeState::Up && it.note.is_empty()))
+    };
+    cluster.wait(&format!("{node} to return"), is_back).await?;
+    guests_work(cluster).await?;
+    for vm in before {
+        ensure!(
+            cluster.vm(&vm.name).await?.token == vm.token,
+            "{} has a new token",
+            vm.name
+        );
+    }
+    Ok(())
+}
+
+/// Migrates both guests, and checks that they then run on the monitor in `programs`.
+async fn migrate(cluster: &TestCluster, to: &str, programs: &Path) -> anyhow::Result<()> {
+    for vm in [PC, BUILTIN] {
+        println!("{vm}: migrating to {to}");
+        let end = cluster.migrate(vm, to).await?;
+        ensure!(
+            end.state() == MigrationState::CutOver,
+            "{vm} to {to}: {}",
+            end.reason
+        );
+        let monitor = async || {
+            let pid = cluster.vm(vm).await?.monitor_pid;
+            let command = fs::read_to_string(format!("/proc/{pid}/cmdline"))?;
+            ensure!(
+                command.contains(&*programs.join("vmm").to_string_lossy()),
+                "{vm} runs on {command}"
+            );
+            Ok(Some(()))
+        };
+        cluster.wait("the monitor", monitor).await?;
+    }
+    guests_work(cluster).await
+}
+
+/// Waits until both guests have verified their memory and written to disk again, without having rebooted.
+async fn guests_work(cluster: &TestCluster) -> anyhow::Result<()> {
+    let was = cluster.wait_worker(PC, |now| now.boots > 0).await?;
+    let now = cluster
+        .wait_worker(PC, |now| {
+            now.flushed > was.flushed && now.rounds > was.rounds
+        })
+        .await?;
+    ensure!(now.boots == 1, "{PC} rebooted: {now:?}");
+    ensure!(
+        cluster.wait_progress(BUILTIN).await?.found_at_boot == 0,
+        "{BUILTIN} rebooted"
+    );
+    Ok(())
+}
+
+async fn level(cluster: &TestCluster) -> anyhow::Result<u32> {
+    let status = cluster
+        .ctl(&["-o", "json", "cluster", "upgrade", "status"])
+        .await?;
+    Ok(serde_json::from_value(status.json()?["level"].take())?)
+}
