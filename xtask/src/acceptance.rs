@@ -111,7 +111,6 @@ impl Reader<'_> {
     fn text_of(&self, answer: Answer) -> anyhow::Result<&str> {
         let mut outputs = self.outputs.iter().map(|output| output.trim());
         match answer {
-            Answer::Yes => Ok("y"),
             Answer::Output => outputs.next_back().context("no command has run yet"),
             Answer::Token => outputs
                 .flat_map(str::split_whitespace)

@@ -35,7 +35,6 @@ pub enum Answer {
     Token,
     /// The output of the previous block.
     Output,
-    Yes,
 }
 
 /// Returns the steps in order. A code block without a directive is an error, so that no command goes untested by accident.
@@ -63,7 +62,6 @@ pub fn steps(guide: &str) -> anyhow::Result<Vec<Step>> {
         let (hosts, action) = match words[..] {
             ["on", host, "answer", "token"] => (vec![host], run(Some(Answer::Token))?),
             ["on", host, "answer", "output"] => (vec![host], run(Some(Answer::Output))?),
-            ["on", host, "answer", "yes"] => (vec![host], run(Some(Answer::Yes))?),
             ["on", _, ..] => (words[1..].to_vec(), run(None)?),
             ["skip", "because", _, ..] => (Vec::new(), run(None)?),
             ["paste", "join", "on", host] => (vec![host], Action::PasteJoin),
