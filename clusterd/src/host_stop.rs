@@ -265,8 +265,8 @@ async fn shut_down(
 }
 
 /// How long the VM's monitor waits for the guest to shut down.
-fn shutdown_timeout(_vm: &VmView) -> Duration {
-    Duration::from_secs(3_600)
+fn shutdown_timeout(vm: &VmView) -> Duration {
+    Duration::from_secs(vm.shutdown_timeout_s.into())
 }
 
 /// Starts a VM, unless it was deleted. An empty `node` lets the cluster choose.
