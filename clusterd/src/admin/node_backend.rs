@@ -469,7 +469,7 @@ impl NodeBackend {
     fn channel_to_owner(&self, vm: VmId) -> Result<Channel, BackendError> {
         let channel = self.node.owner_channel(vm);
         let channel = channel.map_err(|error| BackendError::Failed(error.to_string()))?;
-        channel.ok_or_else(|| BackendError::Failed("the machine does not run".into()))
+        channel.ok_or_else(|| BackendError::Failed("the VM is not running yet".into()))
     }
 }
 

@@ -172,7 +172,8 @@ impl NodeHandle {
             .cloned()
     }
 
-    /// The channel to the node that owns a machine, to pass a request on to it.
+    /// The channel to the node that owns a machine, to pass a request on to it. `None` if no other node owns it:
+    /// a request that this node forwarded to itself would loop.
     ///
     /// # Errors
     /// When its address cannot be.
@@ -182,6 +183,7 @@ impl NodeHandle {
             .vms
             .get(&vm)
             .and_then(|vm| vm.ownership.owner)
+            .filter(|owner| self.member().is_none_or(|member| member.me.node != *owner))
             .and_then(|owner| state.nodes.get(&owner));
         owner.map(|owner| self.channel(&owner.address)).transpose()
     }

@@ -246,6 +246,14 @@ macro_rules! scene {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_owner_does_not_forward_requests_to_itself() {
+    let scene = scene!("an_owner_does_not_forward_requests_to_itself", 1);
+    let vm = scene.create("vm-a").await;
+    scene.running_on(vm, 1).await;
+    assert!(scene.rig.handle(1).owner_channel(vm).unwrap().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_machine_starts_moves_live_and_stops() {
     let scene = scene!("a_machine_starts_moves_live_and_stops", 3);
     let vm = scene.create("vm-a").await;
