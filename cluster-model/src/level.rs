@@ -14,7 +14,12 @@
 mod guests;
 mod range;
 
-pub use self::range::*;
+pub use self::range::{
+    ASKS_FOR_DISKS, CPU_FEATURES, DAILY_VERBS, DEVICES, DISCARDS, DISK_BOOTS, EXPORTS, FENCING,
+    FIRST, FREE_PAGES, GROWTH, GUEST_ANNOUNCES, GUEST_TIMEOUTS, HARDWARE_REVISIONS, HOT_GUESTS,
+    IMAGES, LEVELS, Levels, MIGRATION_SUPPORT, POST_COPY, REDIRECTS, RETAINED_EVENTS, SNAPSHOTS,
+    STORAGE_MOVES, TEMPORARY_SNAPSHOTS, TRANSPORTS, UNIQUE_FILE_NAMES, WATCHDOGS,
+};
 use crate::command::{Command, ReleaseReason};
 use crate::event::AlertKind;
 use crate::rejection::Rejection;

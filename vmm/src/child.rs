@@ -9,6 +9,7 @@ mod arguments;
 mod cpu_models;
 mod firmware;
 pub mod installed;
+mod not_installed;
 pub mod probe;
 mod process;
 pub mod qmp;

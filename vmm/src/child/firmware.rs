@@ -4,9 +4,46 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use cluster_model::state::{Firmware, Pc};
+use migration_core::HostError;
 use serde_json::Value;
 
-use super::installed::{Flash, NotInstalled};
+use super::not_installed::NotInstalled;
+
+/// A firmware.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Flash {
+    /// What is executed.
+    pub code: Vec<u8>,
+    /// The variables that a new machine begins with; none of a BIOS.
+    pub variables: Vec<u8>,
+}
+
+impl Flash {
+    /// Of one file. That of UEFI begins with its variables, as a firmware volume that says its own length (UEFI Platform
+    /// Initialization, volume 3, EFI_FIRMWARE_VOLUME_HEADER).
+    ///
+    /// # Errors
+    /// When it is not laid out so.
+    pub fn of_image(firmware: Firmware, mut image: Vec<u8>) -> Result<Flash, HostError> {
+        /// The beginning of EFI_SYSTEM_NV_DATA_FV_GUID.
+        const VARIABLES: [u8; 8] = [0x8d, 0x2b, 0xf1, 0xff, 0x96, 0x76, 0x8b, 0x4c];
+        let word = |at: usize| image.get(at..)?.first_chunk::<8>().copied();
+        let length = match firmware {
+            Firmware::Bios => Some(0),
+            Firmware::Uefi | Firmware::UefiSecure => word(32)
+                .filter(|_| word(16) == Some(VARIABLES))
+                .map(u64::from_le_bytes),
+        };
+        let length = length.filter(|length| *length < image.len() as u64);
+        let length = length.ok_or(
+            "its firmware image is no UEFI with variables; make one: cat OVMF_VARS.fd OVMF_CODE.fd",
+        )?;
+        Ok(Flash {
+            code: image.split_off(length as usize),
+            variables: image,
+        })
+    }
+}
 
 /// A file in a later directory replaces one of the same name in an earlier directory; an empty file hides it.
 const DESCRIPTORS: [&str; 2] = ["/usr/share/qemu/firmware", "/etc/qemu/firmware"];

@@ -11,11 +11,11 @@ use cluster_model::state::{CpuExtras, Firmware, HardwareFacts, Qemu, QemuFacts, 
 use migration_core::HostError;
 use serde_json::{Value, json};
 
+pub use super::firmware::Flash;
+pub use super::not_installed::NotInstalled;
+pub(super) use super::not_installed::VSOCK;
 use super::qmp::{Qmp, QmpError};
 use super::{cpu_models, firmware};
-
-/// The kernel's side of vsock devices.
-pub(super) const VSOCK: &str = "/dev/vhost-vsock";
 
 /// The default program, and where Enterprise Linux installs it instead.
 const QEMU: &str = "qemu-system-x86_64";
@@ -25,61 +25,6 @@ const QEMU_KVM: &str = "/usr/libexec/qemu-kvm";
 const NAMES_MAX: usize = 128;
 /// For each answer of a QEMU that runs no machine.
 pub(super) const PATIENCE: Duration = Duration::from_secs(8);
-
-/// What a host lacks.
-#[derive(Debug, thiserror::Error)]
-pub enum NotInstalled {
-    /// QEMU.
-    #[error("there is no {} on this node: apt-get install qemu-system-x86, or dnf install qemu-kvm", .0.display())]
-    Qemu(PathBuf),
-    /// swtpm.
-    #[error("there is no swtpm on this node: apt-get install swtpm, or dnf install swtpm")]
-    Swtpm,
-    /// UEFI.
-    #[error(
-        "there is no such UEFI firmware on this node: apt-get install ovmf, or dnf install edk2-ovmf"
-    )]
-    Uefi,
-    /// vsock.
-    #[error("{VSOCK} cannot be opened on this node: modprobe vhost_vsock")]
-    Vsock,
-}
-
-/// A firmware.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Flash {
-    /// What is executed.
-    pub code: Vec<u8>,
-    /// The variables that a new machine begins with; none of a BIOS.
-    pub variables: Vec<u8>,
-}
-
-impl Flash {
-    /// Of one file. That of UEFI begins with its variables, as a firmware volume that says its own length (UEFI Platform
-    /// Initialization, volume 3, EFI_FIRMWARE_VOLUME_HEADER).
-    ///
-    /// # Errors
-    /// When it is not laid out so.
-    pub fn of_image(firmware: Firmware, mut image: Vec<u8>) -> Result<Flash, HostError> {
-        /// The beginning of EFI_SYSTEM_NV_DATA_FV_GUID.
-        const VARIABLES: [u8; 8] = [0x8d, 0x2b, 0xf1, 0xff, 0x96, 0x76, 0x8b, 0x4c];
-        let word = |at: usize| image.get(at..)?.first_chunk::<8>().copied();
-        let length = match firmware {
-            Firmware::Bios => Some(0),
-            Firmware::Uefi | Firmware::UefiSecure => word(32)
-                .filter(|_| word(16) == Some(VARIABLES))
-                .map(u64::from_le_bytes),
-        };
-        let length = length.filter(|length| *length < image.len() as u64);
-        let length = length.ok_or(
-            "its firmware image is no UEFI with variables; make one: cat OVMF_VARS.fd OVMF_CODE.fd",
-        )?;
-        Ok(Flash {
-            code: image.split_off(length as usize),
-            variables: image,
-        })
-    }
-}
 
 /// The file of a program: itself where it is a path, else the first in PATH.
 fn find(program: &Path) -> Option<PathBuf> {

@@ -1,0 +1,25 @@
+//! The error for a host component that a QEMU guest needs, with the command that installs it.
+
+use std::path::PathBuf;
+
+/// The kernel's side of vsock devices.
+pub(super) const VSOCK: &str = "/dev/vhost-vsock";
+
+/// What a host lacks.
+#[derive(Debug, thiserror::Error)]
+pub enum NotInstalled {
+    /// QEMU.
+    #[error("there is no {} on this node: apt-get install qemu-system-x86, or dnf install qemu-kvm", .0.display())]
+    Qemu(PathBuf),
+    /// swtpm.
+    #[error("there is no swtpm on this node: apt-get install swtpm, or dnf install swtpm")]
+    Swtpm,
+    /// UEFI.
+    #[error(
+        "there is no such UEFI firmware on this node: apt-get install ovmf, or dnf install edk2-ovmf"
+    )]
+    Uefi,
+    /// vsock.
+    #[error("{VSOCK} cannot be opened on this node: modprobe vhost_vsock")]
+    Vsock,
+}
