@@ -17,7 +17,7 @@ const EXPECTED: [&str; 10] = [
     "usr/lib/systemd/system/clusterd.service",
     "usr/share/bash-completion/completions/clusterctl",
     "usr/share/doc/baton/examples/clusterd.toml",
-    "usr/share/doc/baton/install.md",
+    "usr/share/doc/baton/docs/install.md",
     "usr/share/man/man1/clusterctl-vm-create.1.gz",
     "usr/share/man/man8/clusterd.8.gz",
 ];

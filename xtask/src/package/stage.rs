@@ -82,7 +82,10 @@ fn node(tree: &Path, programs: &Path) -> anyhow::Result<()> {
             "deploy/package/package-hook",
             "usr/libexec/baton/package-hook",
         ),
-        ("docs", "usr/share/doc/baton"),
+        ("docs", "usr/share/doc/baton/docs"),
+        ("ARCHITECTURE.md", "usr/share/doc/baton/ARCHITECTURE.md"),
+        ("CONTRIBUTING.md", "usr/share/doc/baton/CONTRIBUTING.md"),
+        ("SECURITY.md", "usr/share/doc/baton/SECURITY.md"),
         ("README.md", "usr/share/doc/baton/README.md"),
         ("CHANGELOG.md", "usr/share/doc/baton/CHANGELOG.md"),
         (
