@@ -44,8 +44,8 @@ pub fn attack() -> anyhow::Result<()> {
 
 /// Runs what went wrong for operators of other clusters.
 pub fn field() -> anyhow::Result<()> {
-    // Cloud images are a suite of their own, which builds one first.
-    let tests = "binary(field) & !test(cloud_image::)";
+    // These have suites of their own, which build what they need first.
+    let tests = "binary(field) & !test(cloud_image::) & !test(knfsd::) & !test(compat::)";
     run_some(&["--run-ignored", "all", "-E", tests])
 }
 
