@@ -91,6 +91,11 @@ pub fn folder() -> anyhow::Result<PathBuf> {
     linux(&cache(), "linux", &[])
 }
 
+/// The directory of the cloud image, which is built on first use.
+pub fn cloud_folder() -> anyhow::Result<PathBuf> {
+    pc::CLOUD.folder(&cache())
+}
+
 /// Where the guest for QEMU lies; built unless it is there.
 pub fn pc_folder() -> anyhow::Result<PathBuf> {
     pc::WORKER.folder(&cache())

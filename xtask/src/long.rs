@@ -176,6 +176,18 @@ const SUITES: &[Suite] = &[
         figures: " tests passed",
     },
     Suite {
+        name: "watchdog",
+        tries: "emulated i6300ESB and IPMI watchdogs reset a host in time when clusterd hangs, dies or crash-loops",
+        chores: &["host watchdog"],
+        figures: "figure: ",
+    },
+    Suite {
+        name: "systemd",
+        tries: "package installation, upgrade, reboot and removal with a QEMU guest, on an emulated host under systemd",
+        chores: &["host systemd"],
+        figures: "figure: ",
+    },
+    Suite {
         name: "rdma",
         tries: "machines sent by RDMA between two devices of software (Soft-RoCE), in an emulated machine",
         chores: &["rdma"],

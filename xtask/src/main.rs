@@ -8,6 +8,7 @@ mod edges;
 mod emulated;
 mod git;
 mod guest;
+mod host;
 mod layers;
 mod long;
 mod package;
@@ -97,6 +98,8 @@ enum Chore {
     Field,
     /// Run tests with guests in emulated machines with AMD-V, on the KVM of Debian's kernel (root, Debian; needs no /dev/kvm).
     Emulated(emulated::EmulatedArgs),
+    /// Test a whole emulated host: `watchdog` resets, or the packages under `systemd` (root, Debian 12).
+    Host(host::HostArgs),
     /// Send machines by RDMA in an emulated machine with two devices of software (root, Debian).
     Rdma,
     /// Test a rolling upgrade from the last release with running guests (needs QEMU).
@@ -146,6 +149,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Chore::Attack => test::attack(),
         Chore::Field => test::field(),
         Chore::Emulated(args) => emulated::run(&args),
+        Chore::Host(args) => host::run(&args),
         Chore::Rdma => rdma::run(),
         Chore::Upgrade(args) => upgrade::run(&args),
         Chore::RecordRelease(args) => upgrade::record(&args),
