@@ -344,17 +344,28 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let is_stopping = known
                 .as_ref()
                 .is_some_and(|vm| vm.state() == VmState::Stopping);
+            let has_snapshots = known
+                .iter()
+                .flat_map(|vm| &vm.snapshots)
+                .any(|snapshot| !snapshot.changes_only);
             let disks = known.map(|vm| vm.disks).unwrap_or_default();
             // Files have no `/` there.
             let (devices, files): (Vec<_>, Vec<_>) =
                 disks.iter().partition(|disk| disk.path.starts_with('/'));
             let what = match keep_disks || (files.is_empty() && !devices.is_empty()) {
+                true if has_snapshots => " and its snapshots",
                 true => "",
                 false => " and its disks",
             };
             let stays: String = devices
                 .iter()
                 .map(|disk| format!("; {} ({}) keeps its content", disk.volume, disk.path))
+                .chain(
+                    files
+                        .iter()
+                        .filter(|_| keep_disks)
+                        .map(|disk| format!("; {} on {} is kept", disk.path, disk.volume)),
+                )
                 .collect();
             if !output::confirm(c.yes, &format!("Delete {name}{what}{stays}?"))? {
                 return Ok(ExitCode::FAILURE);

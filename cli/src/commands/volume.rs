@@ -208,7 +208,9 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
         Command::Files { name, orphans } => {
             let mut files = files(&mut connection, &name).await?;
-            files.retain(|file| !orphans || file.state() != FileState::Disk);
+            files.retain(|file| {
+                !orphans || !matches!(file.state(), FileState::Disk | FileState::Image)
+            });
             match c.output {
                 Format::Json => output::json(&files)?,
                 Format::Table => output::table(

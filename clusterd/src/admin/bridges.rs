@@ -1,12 +1,16 @@
-//! Warnings about the nodes' bridges, for `network add` and the migration preflight.
+//! Warnings about the nodes' bridges, for `network add`, the migration preflight and the drain plan.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cluster_model::migration_support::ignored_options;
 use cluster_model::{ClusterState, Liveness, Network, NodeId, NodeRole, Vm};
+use proto::admin::DrainMove;
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{BridgeFacts, HostFactsRequest};
 
-use super::service::AdminService;
+use super::service::{AdminService, node_named};
+use super::views::vm_named;
 use crate::check::State;
 use crate::check::bridges::{self, Required};
 
@@ -40,6 +44,34 @@ impl AdminService {
     ) -> Vec<String> {
         let required = bridges::required(vm.spec.nics.iter().map(|nic| state.port_of(nic, node)));
         self.bridge_warnings(state, node, required).await
+    }
+
+    /// The preflight warnings of a drain's migrations. Each destination is asked once.
+    pub(super) async fn drain_warnings(
+        &self,
+        state: &ClusterState,
+        moves: &[DrainMove],
+    ) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let mut ports: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
+        for planned in moves {
+            if let (Some(vm), Ok(node)) =
+                (vm_named(state, &planned.vm), node_named(state, &planned.to))
+            {
+                let ignored = ignored_options(state, vm, node.id, &Default::default());
+                warnings.extend(ignored.iter().map(|text| format!("{}: {text}", vm.name)));
+                ports
+                    .entry(node.id)
+                    .or_default()
+                    .extend(vm.spec.nics.iter().map(|nic| state.port_of(nic, node.id)));
+            }
+        }
+        let mut checks = Vec::new();
+        for (node, ports) in ports {
+            checks.push(self.bridge_warnings(state, node, bridges::required(ports)));
+        }
+        warnings.extend(futures::future::join_all(checks).await.concat());
+        warnings
     }
 
     async fn bridge_warnings(

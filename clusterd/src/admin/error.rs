@@ -24,6 +24,9 @@ pub fn not_found(state: &ClusterState, kind: &str, name: &str) -> Status {
         Code::NotFound,
         "E-NOTFOUND",
         match meant(known(state, kind), name) {
+            _ if name.is_empty() => {
+                format!("the {kind} name is empty; try: clusterctl {kind} list")
+            }
             Some(meant) => format!("there is no {kind} {name}; did you mean {meant}?"),
             None => format!("there is no {kind} {name}; try: clusterctl {kind} list"),
         },

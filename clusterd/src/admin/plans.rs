@@ -48,6 +48,7 @@ impl AdminService {
         let mut view = DrainPlan {
             node: node.name.to_string(),
             cannot_move: u32::try_from(cannot_move).unwrap_or(u32::MAX),
+            warnings: self.drain_warnings(&state, &moves).await,
             moves,
             predicted_ms: plan.predicted_ms,
             started: false,

@@ -107,7 +107,7 @@ fn judge(bridge: &BridgeFacts, needs_vlans: bool) -> Vec<Finding> {
         return vec![warning(
             "does not exist, so VMs that use it cannot run on this node",
             format!(
-                "ip link add {name} up type bridge && ip link set INTERFACE master {name}; add it to the host's network configuration too"
+                "if the name is wrong: clusterctl network add NETWORK --bridge BRIDGE; otherwise: ip link add {name} up type bridge && ip link set INTERFACE master {name}; add it to the host's network configuration too"
             ),
         )];
     }
@@ -118,7 +118,7 @@ fn judge(bridge: &BridgeFacts, needs_vlans: bool) -> Vec<Finding> {
     if bridge.stp {
         findings.push(warning(
             "has STP enabled, which disconnects a VM after every start and migration (for 30 s by default)",
-            format!("ip link set {name} type bridge stp_state 0; make it permanent with `bridge_stp off` (ifupdown), `stp: false` (netplan) or `bridge.stp no` (nmcli)"),
+            format!("ip link set {name} type bridge stp_state 0; make it permanent with `STP=no` (systemd-networkd), `bridge_stp off` (ifupdown), `stp: false` (netplan) or `bridge.stp no` (nmcli)"),
         ));
     }
     if needs_vlans && !bridge.vlan_filtering {

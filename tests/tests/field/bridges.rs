@@ -41,7 +41,9 @@ async fn stp_and_missing_bridges_are_reported() -> anyhow::Result<()> {
 
     output("vm create web --memory 64 --disk vol-a:16MiB --nic lan --no-start").await?;
     output("vm start web --on n1").await?;
+    output("drain n3 -y").await?;
     let commands = [
+        "drain node n1 --dry-run",
         "vm migrate web --to n2 --dry-run",
         "network add prod --bridge lan",
         "node check n2",

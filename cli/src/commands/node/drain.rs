@@ -76,6 +76,9 @@ pub async fn drain(c: &Context, mut args: DrainArgs) -> Result<ExitCode, CliErro
         dry_run,
     };
     let plan = connection.api.node_drain(ask(true)).await?.into_inner();
+    for warning in plan.warnings.iter().filter(|_| c.output == Format::Table) {
+        eprintln!("warning: {warning}");
+    }
     if args.dry_run {
         match c.output {
             Format::Json => output::json(&plan)?,

@@ -60,7 +60,7 @@ pub enum TapError {
     /// The bridge does not take it.
     #[error(
         "cannot plug {name} into the bridge {bridge}: {source}; it needs CAP_NET_ADMIN and a bridge of that \
-         name on this host (`ip link add {bridge} type bridge`), or clusterd's `--bridge` says what it is called here"
+         name on this host (`ip link add {bridge} type bridge`), or correct the name: clusterctl network add NETWORK --bridge BRIDGE"
     )]
     Bridge {
         /// The tap.
