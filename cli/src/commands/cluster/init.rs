@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use proto::admin::{ClusterInitReply, ClusterInitRequest, NodeListRequest};
+use proto::admin::{ClusterInitReply, ClusterInitRequest, NodeListRequest, NodeState};
 
 use crate::Context;
 use crate::client::{CliError, Connection};
@@ -68,12 +69,33 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
                 output::text(format!(
                     "\nThe machines of the cluster whose place this one takes:\n\
                      \x20 clusterctl volume add NAME {url}\n\
-                     \x20 clusterctl cluster recover --scan NAME --kernel FILE"
+                     \x20 clusterctl cluster recover --scan NAME"
                 ))?;
             }
         }
     }
+    if !c.no_wait {
+        wait_until_up(&mut connection).await;
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Gives the first node time to register, so that a script's next command finds it up. The cluster exists either way.
+async fn wait_until_up(connection: &mut Connection) {
+    const TIMEOUT: Duration = Duration::from_secs(15);
+    const POLL_INTERVAL: Duration = Duration::from_millis(100);
+    let polling = async {
+        while let Ok(list) = connection.api.node_list(NodeListRequest {}).await
+            && list
+                .get_ref()
+                .nodes
+                .iter()
+                .all(|node| node.state() != NodeState::Up)
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let _ = tokio::time::timeout(TIMEOUT, polling).await;
 }
 
 /// What stands around the recovery key, so that nobody overlooks it.
