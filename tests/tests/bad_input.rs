@@ -210,7 +210,13 @@ async fn machines_that_cannot_be(cluster: &TestCluster) -> anyhow::Result<()> {
             &["build", "clusterctl volume list"],
         ),
         (
-            &["x", "--disk", "vol-a:1MiB:/nowhere/web.raw"],
+            &[
+                "x",
+                "--memory",
+                "64",
+                "--disk",
+                "vol-a:1MiB:/nowhere/web.raw",
+            ],
             &["E-IMAGE", "/nowhere/web.raw", "raw or qcow2"],
         ),
         (
