@@ -71,7 +71,14 @@ fn instants(descriptors: &prost_types::FileDescriptorSet) -> Vec<(String, String
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["monitor.proto", "broker.proto", "peer.proto", "admin.proto"];
+    let files = [
+        "monitor.proto",
+        "broker.proto",
+        "peer.proto",
+        "admin.proto",
+        "files.proto",
+        "operations.proto",
+    ];
     let files: Vec<String> = files.iter().map(|file| format!("proto/{file}")).collect();
     for file in &files {
         println!("cargo:rerun-if-changed={file}");
@@ -134,6 +141,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             format!(".baton.admin.v1.{message}"),
             "#[serde(default, deny_unknown_fields)]",
         );
+    }
+    // Disk contents are passed on without being copied.
+    for field in [
+        ".baton.broker.v1.FileChunk.data",
+        ".baton.admin.v1.DiskChunk.data",
+    ] {
+        config = config.bytes(field);
     }
     config.compile_fds(descriptors)?;
     Ok(())

@@ -20,6 +20,7 @@ mod images;
 mod level0;
 mod migrations;
 mod networks;
+mod operations;
 mod recover;
 mod settings;
 mod snapshots;
@@ -453,6 +454,7 @@ impl ClusterState {
                 told,
             } => self.disks_grown(*vm, *token, sizes, *told),
             Command::Image { name, change } => self.change_image(entry, name, change),
+            Command::Operation(command) => self.apply_operation(entry, command),
             Command::GiveUp { vm, expects, why } => self.give_up(entry, *vm, *expects, why),
             Command::Redirect {
                 volume,

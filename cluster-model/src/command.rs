@@ -10,6 +10,7 @@ use crate::event::{AlertKind, Object, Severity, Why};
 use crate::ids::{
     Incarnation, LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId,
 };
+use crate::operations::OperationCommand;
 use crate::recovery::Heir;
 use crate::settings::Settings;
 use crate::state::{
@@ -465,6 +466,8 @@ pub enum Command {
         /// What changes.
         change: ImageChange,
     },
+    /// Starts, advances or ends a server-side operation, or changes a backup schedule.
+    Operation(Box<OperationCommand>),
     /// Asks for a live migration; the leader starts it when there is room.
     QueueMigration {
         /// Which machine.

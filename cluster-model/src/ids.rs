@@ -46,6 +46,10 @@ number!(
     SnapshotId, "snapshot-"
 );
 number!(
+    /// An operation's number: the log index of the entry that started it.
+    OperationId, "op-"
+);
+number!(
     /// A position in the replicated log.
     LogIndex, "#"
 );

@@ -17,13 +17,14 @@ mod range;
 pub use self::range::{
     ASKS_FOR_DISKS, CPU_FEATURES, DAILY_VERBS, DEVICES, DISCARDS, DISK_BOOTS, EXPORTS, FENCING,
     FIRST, FREE_PAGES, GROWTH, GUEST_ANNOUNCES, GUEST_TIMEOUTS, HARDWARE_REVISIONS, HOT_GUESTS,
-    IMAGES, LEVELS, Levels, MIGRATION_SUPPORT, POST_COPY, REDIRECTS, RETAINED_EVENTS, SNAPSHOTS,
-    STORAGE_MOVES, TEMPORARY_SNAPSHOTS, TRANSPORTS, UNIQUE_FILE_NAMES, WATCHDOGS,
+    IMAGES, LEVELS, Levels, MIGRATION_SUPPORT, OPERATIONS, POST_COPY, REDIRECTS, RETAINED_EVENTS,
+    SNAPSHOT_MERGES, SNAPSHOTS, STORAGE_MOVES, TEMPORARY_SNAPSHOTS, TRANSPORTS, UNIQUE_FILE_NAMES,
+    WATCHDOGS,
 };
 use crate::command::{Command, ReleaseReason};
 use crate::event::AlertKind;
 use crate::rejection::Rejection;
-use crate::state::{Bus, ClusterState, NicModel, Node, SnapshotChange};
+use crate::state::{Bus, ClusterState, NicModel, Node};
 
 impl Command {
     /// The level that brought this command, or a field that it uses: nodes of an older one cannot read it.
@@ -33,10 +34,8 @@ impl Command {
             return level;
         }
         match self {
-            Command::Snapshot {
-                change: SnapshotChange::TakeTemporary { .. },
-                ..
-            } => TEMPORARY_SNAPSHOTS,
+            Command::Operation(_) => OPERATIONS,
+            Command::Snapshot { change, .. } => change.level(),
             Command::RegisterNode { facts, .. } if facts.migration_support.is_some() => {
                 MIGRATION_SUPPORT
             }
@@ -104,7 +103,6 @@ impl Command {
             }
             | Command::LeaveCopies { .. } => STORAGE_MOVES,
             Command::Redirect { .. } => REDIRECTS,
-            Command::Snapshot { .. } => SNAPSHOTS,
             Command::HostOff { .. } | Command::CertifyVolume { .. } => FENCING,
             Command::Image { .. } => IMAGES,
             Command::ExportDisks { .. } => EXPORTS,

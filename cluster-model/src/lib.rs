@@ -31,6 +31,7 @@ pub mod membership;
 pub mod memory;
 pub mod migration_support;
 pub mod networks;
+pub mod operations;
 pub mod paths;
 pub mod permit;
 pub mod phase;
@@ -63,8 +64,8 @@ pub use cpu::{CpuFeatures, CpuModel};
 pub use event::{Alert, AlertKind, Event, Object, Severity, Why, counted};
 pub use fleet::{Fleet, NodeLoad, Observed};
 pub use ids::{
-    DiskId, Incarnation, LogIndex, MigrationId, Name, NameError, NodeId, RequestId, SnapshotId,
-    Token, VmId, VolumeId,
+    DiskId, Incarnation, LogIndex, MigrationId, Name, NameError, NodeId, OperationId, RequestId,
+    SnapshotId, Token, VmId, VolumeId,
 };
 pub use lease::{Grant, Heartbeat, HeldLease, LeaseRefusal, Loss, LossOutcome, Term};
 pub use level::{LEVELS, Levels};

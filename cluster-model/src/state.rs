@@ -45,6 +45,7 @@ use crate::Reply;
 use crate::event::{Alert, Event};
 pub use crate::ids::NodeRole;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId};
+use crate::operations::Operations;
 use crate::settings::Settings;
 use crate::trust::Trust;
 
@@ -123,6 +124,9 @@ pub struct ClusterState {
     /// Networks of machines, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub networks: BTreeMap<Name, Network>,
+    /// Server-side operations and backup schedules.
+    #[serde(default, skip_serializing_if = "pc::is_default")]
+    pub operations: Operations,
     /// What an operator should look at, as the leader wrote it down.
     #[serde(default)]
     pub alerts: Vec<Alert>,

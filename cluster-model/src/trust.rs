@@ -14,6 +14,7 @@ mod call;
 mod refusal;
 mod standing;
 
+pub(crate) use self::access::authorise_tagged;
 pub use access::{Bearer, Denied, Needs, TokenRefusal, Who, authorise, authorise_new};
 pub use call::Call;
 pub use refusal::TrustRefusal;

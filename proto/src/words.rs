@@ -177,6 +177,7 @@ words! {
         Kept = "kept",
         Deleting = "deleting",
         Image = "image",
+        Temporary = "temporary",
     }
     lease_state: LeaseState {
         Unowned = "unowned",

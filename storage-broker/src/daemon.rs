@@ -59,6 +59,7 @@ pub async fn serve(args: ServeArgs, stop: impl Future<Output = ()>) -> Result<()
         privileged_port: args.privileged_port,
         ..Dialer::default()
     };
+    let files = crate::files::service(dialer.clone());
     let service = BrokerService {
         relay: Relay::new(dialer.clone()),
         store: Store::new(dialer.clone()),
@@ -68,6 +69,7 @@ pub async fn serve(args: ServeArgs, stop: impl Future<Output = ()>) -> Result<()
     let stopping = tokio_util::sync::CancellationToken::new();
     let server = tonic::transport::Server::builder()
         .add_service(BrokerServer::new(service))
+        .add_service(files)
         .serve_with_incoming_shutdown(incoming, stopping.clone().cancelled_owned());
     let deadline = async {
         stop.await;

@@ -14,6 +14,7 @@
 pub mod certify;
 pub mod daemon;
 pub mod export;
+mod files;
 #[doc(hidden)]
 pub mod fuzzing;
 mod images;

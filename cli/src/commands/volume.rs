@@ -209,7 +209,11 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Files { name, orphans } => {
             let mut files = files(&mut connection, &name).await?;
             files.retain(|file| {
-                !orphans || !matches!(file.state(), FileState::Disk | FileState::Image)
+                !orphans
+                    || !matches!(
+                        file.state(),
+                        FileState::Disk | FileState::Image | FileState::Temporary
+                    )
             });
             match c.output {
                 Format::Json => output::json(&files)?,
@@ -282,6 +286,7 @@ fn file_row(file: &VolumeFile) -> Vec<String> {
         match file.state() {
             FileState::Disk => "a disk".into(),
             FileState::Deleting => "being deleted".into(),
+            FileState::Temporary => "being written".into(),
             other => other.to_string(),
         },
         file.vm.clone(),

@@ -119,6 +119,14 @@ impl ClusterState {
                 problem: format!("{path} on {name} is the image {image}: clusterctl image delete"),
             });
         }
+        if let Some(operation) = self.operation_at(volume, path) {
+            return Err(Rejection::BadSpec {
+                field: "file".into(),
+                problem: format!(
+                    "{path} on {name} is being written by operation {operation}; to stop it: clusterctl operation cancel {operation}"
+                ),
+            });
+        }
         let key = Leftover::key(volume, path);
         let goes = self.leftovers.get(&key).is_some_and(|known| !known.keep);
         if keep && goes {

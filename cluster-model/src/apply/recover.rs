@@ -42,6 +42,7 @@ impl ClusterState {
             }
         }
         self.forget_pending(entry);
+        self.abandon_operations(entry);
         let before: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in before {
             self.abort_migrations_of(entry, node, "the cluster was recovered");

@@ -80,6 +80,7 @@ impl Command {
             Command::SetNetwork { name, .. } => format!("network/{name}"),
             Command::SetRule { name, .. } => format!("rule/{name}"),
             Command::SetAlert { kind, .. } => named(state, kind.objects().first()),
+            Command::Operation(command) => command.object(state),
             Command::Note { objects, .. } => named(state, objects.first()),
         }
     }

@@ -20,6 +20,12 @@ pub const TEMPORARY_SNAPSHOTS: u32 = 3;
 /// The file names of moved disks and of snapshots contain the disk's id.
 pub const UNIQUE_FILE_NAMES: u32 = 3;
 
+/// Clones, backups, restores and other workflows run as [operations](crate::operations).
+pub const OPERATIONS: u32 = 3;
+
+/// Deleted snapshots are merged, and snapshots move with their disks.
+pub const SNAPSHOT_MERGES: u32 = 3;
+
 /// A VM keeps its latest events when the event history overflows.
 pub const RETAINED_EVENTS: u32 = 3;
 

@@ -7,6 +7,7 @@ use super::hardware::CpuExtras;
 use super::pc::{Qemu, is_default};
 use crate::cpu::CpuFeatures;
 use crate::ids::{LogIndex, Name, SnapshotId, Token};
+use crate::level::{SNAPSHOTS, TEMPORARY_SNAPSHOTS};
 
 /// What a snapshot keeps of a disk that goes on being written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -174,6 +175,14 @@ pub enum SnapshotChange {
 }
 
 impl SnapshotChange {
+    /// The format level that introduced this change.
+    pub(crate) fn level(&self) -> u32 {
+        match self {
+            SnapshotChange::TakeTemporary { .. } => TEMPORARY_SNAPSHOTS,
+            _ => SNAPSHOTS,
+        }
+    }
+
     /// Whether it is the owner that says so, and not a person who asks.
     pub fn is_owners(&self) -> bool {
         match self {

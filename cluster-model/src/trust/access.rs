@@ -165,7 +165,7 @@ pub fn authorise_new(who: &Who, spec: &VmSpec, disks: &[DiskSpec]) -> Result<(),
     }
 }
 
-pub(super) fn authorise_tagged(
+pub(crate) fn authorise_tagged(
     who: &Who,
     call: Call,
     machine: Option<&BTreeSet<Name>>,

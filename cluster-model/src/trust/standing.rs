@@ -181,6 +181,7 @@ impl ClusterState {
             });
         };
         match command {
+            Command::Operation(command) => command.authorize(self, who),
             Command::CreateVm { spec, disks, .. } => authorise_new(who, spec, disks),
             Command::DefineVm {
                 vm, spec, disks, ..
@@ -264,6 +265,7 @@ impl ClusterState {
                 let known = self.images.get(name);
                 change.is_carriers() && known.is_some_and(|image| image.through == me)
             }
+            Command::Operation(command) => command.is_runners(self, me),
             Command::Note { .. } => true,
             Command::LimitMigration { .. }
             | Command::GrowDisk { .. }
@@ -387,6 +389,7 @@ impl ClusterState {
             | Command::RetireRoot { .. }
             | Command::TrustCluster { .. }
             | Command::DistrustCluster { .. }
+            | Command::Operation(_)
             | Command::Note { .. } => None,
         }
     }
@@ -419,6 +422,7 @@ fn small_enough(node: &Node, envelope: &Envelope) -> Result<(), NotYours> {
 /// The call by which a person asks for a command; none for what only nodes and controllers ask for.
 fn call_of(command: &Command) -> Option<Call> {
     match command {
+        Command::Operation(command) => command.call(),
         Command::InitCluster { .. } => Some(Call::ClusterInit),
         Command::RemoveNode { .. } => Some(Call::NodeRemove),
         Command::HostOff { .. } => Some(Call::NodeConfirmOff),

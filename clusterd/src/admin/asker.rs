@@ -123,6 +123,11 @@ impl Asker {
         }
     }
 
+    /// The authenticated caller.
+    pub(super) fn who(&self) -> &Who {
+        &self.who
+    }
+
     /// What they showed, for the leader to look at.
     pub(super) fn credential(&self) -> Option<&str> {
         self.credential.as_deref()

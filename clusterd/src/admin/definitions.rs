@@ -64,7 +64,7 @@ impl AdminService {
     }
 
     /// All that a machine is to be. What is new in it is held to what a new machine is.
-    fn wanted(
+    pub(super) fn wanted(
         &self,
         asker: &Asker,
         (state, vm): (&ClusterState, &Vm),

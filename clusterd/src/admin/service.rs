@@ -69,7 +69,7 @@ impl AdminService {
 
     /// Authenticates and authorizes a call. A node that has just restarted, or lags, may not know a valid token yet,
     /// so a token is refused only on state that a quorum has confirmed.
-    fn asker<'a, T>(
+    pub(super) fn asker<'a, T>(
         &'a self,
         name: &'a str,
         request: &Request<T>,
@@ -106,7 +106,7 @@ impl AdminService {
     }
 
     /// For who asks that a call's answer be confirmed: when most voters were last heard, if they do not answer now.
-    async fn unconfirmed<T>(&self, name: &str, request: &Request<T>) -> Option<u64> {
+    pub(super) async fn unconfirmed<T>(&self, name: &str, request: &Request<T>) -> Option<u64> {
         if !request.metadata().contains_key(proto::confirm::ASKS) {
             return None;
         }
@@ -255,7 +255,7 @@ pub(super) fn migration_named<'s>(
 }
 
 /// An answer, with the word that no majority confirmed it, if none did.
-fn answer<T>(reply: T, unconfirmed_since_ms: Option<u64>) -> Response<T> {
+pub(super) fn answer<T>(reply: T, unconfirmed_since_ms: Option<u64>) -> Response<T> {
     let mut response = Response::new(reply);
     if let Some(since_ms) = unconfirmed_since_ms {
         response

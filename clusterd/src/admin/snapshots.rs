@@ -77,7 +77,7 @@ impl AdminService {
                     snapshot: snapshot()?,
                 },
                 SnapshotAction::Stay => SnapshotChange::Stay,
-                SnapshotAction::Unknown => {
+                SnapshotAction::Unknown | SnapshotAction::Measure => {
                     return Err(invalid("`action`: take, delete or revert a snapshot"));
                 }
             };

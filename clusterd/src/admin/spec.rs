@@ -342,6 +342,21 @@ pub fn of(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> wire::VmSpec {
     }
 }
 
+/// Removes what identifies a VM from its specification, so that a copy gets an identity of its own.
+#[allow(dead_code)]
+pub(super) fn forget_identity(spec: &mut wire::VmSpec) {
+    for nic in &mut spec.nics {
+        nic.mac.clear();
+    }
+    // A static address belongs to the original.
+    if let Some(wire::vm_spec::Boot::Disk(boot)) = &mut spec.boot
+        && let Some(cloud_init) = &mut boot.cloud_init
+    {
+        cloud_init.network_config.clear();
+    }
+    spec.witness = None;
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -319,6 +319,8 @@ pub fn snapshots(vm: &Vm) -> Vec<SnapshotView> {
         quiesced: known.quiesced,
         memory: known.memory.is_some(),
         changes_only: known.keeps == Keeps::Changes,
+        used_bytes: None,
+        deleting: false,
     });
     views.collect()
 }
@@ -328,11 +330,16 @@ pub fn volume_file(state: &ClusterState, volume: &Volume, disk: &ListedDisk) -> 
     let left = state.leftovers.get(&Leftover::key(volume.id, &disk.path));
     let user = state.disk_user(volume.id, &disk.path);
     let image = state.image_at(volume.id, &disk.path);
+    let operation = state.operation_at(volume.id, &disk.path);
     let (known, vm) = match (user, left) {
         (Some(vm), _) => (FileState::Disk, vm.name.to_string()),
         _ if image.is_some() => (
             FileState::Image,
             image.map_or_else(String::new, ToString::to_string),
+        ),
+        _ if operation.is_some() => (
+            FileState::Temporary,
+            operation.map_or_else(String::new, |id| id.to_string()),
         ),
         (None, Some(left)) if left.keep => (FileState::Kept, left.of.clone()),
         (None, Some(left)) => (FileState::Deleting, left.of.clone()),

@@ -46,24 +46,10 @@ impl AdminService {
             return self.vm_reply(id).await;
         }
         let vm_name = name(&request.name)?;
-        let state = self.cluster_state()?;
-        let mut spec = request
+        let spec = request
             .spec
             .ok_or_else(|| invalid("`spec` is missing: what the machine is"))?;
-        mac_addresses::assign(&state, &mut spec);
-        let needs_blank_disks = test_guest::needs_blank_disks(&spec);
-        let (spec, mut disks) = spec::parse(spec::with_revision(spec, &state, None))?;
-        spec::check_revision(&spec, &disks)?;
-        for disk in &mut disks {
-            self.measure(disk)?;
-        }
-        self.may_have(asker, (&spec, &disks), None)?;
-        if needs_blank_disks {
-            test_guest::require_blank(&state, &disks)?;
-        }
-        if request.start {
-            self.could_start(&spec)?;
-        }
+        let (spec, disks) = self.new_vm(asker, &vm_name, spec, request.start)?;
         let desired = if request.start {
             Desired::Running
         } else {
@@ -84,6 +70,32 @@ impl AdminService {
                 format!("creating a machine gave {other:?}"),
             )),
         }
+    }
+
+    /// Completes the specification of a new VM with defaults, and checks that the caller may create it.
+    pub(super) fn new_vm(
+        &self,
+        asker: &Asker,
+        _name: &cluster_model::Name,
+        mut spec: proto::admin::VmSpec,
+        start: bool,
+    ) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
+        let state = self.cluster_state()?;
+        mac_addresses::assign(&state, &mut spec);
+        let needs_blank_disks = test_guest::needs_blank_disks(&spec);
+        let (spec, mut disks) = spec::parse(spec::with_revision(spec, &state, None))?;
+        spec::check_revision(&spec, &disks)?;
+        for disk in &mut disks {
+            self.measure(disk)?;
+        }
+        self.may_have(asker, (&spec, &disks), None)?;
+        if needs_blank_disks {
+            test_guest::require_blank(&state, &disks)?;
+        }
+        if start {
+            self.could_start(&spec)?;
+        }
+        Ok((spec, disks))
     }
 
     /// Whether who asks may have a machine be so, with these new disks, and whether it can be. Files of the hosts that it named
@@ -177,7 +189,7 @@ impl AdminService {
 
     /// Refuses to start what this node, which stands for all of them here, has not got: a start would fail three times
     /// and then hold the machine.
-    fn could_start(&self, spec: &VmSpec) -> Result<(), Status> {
+    pub(super) fn could_start(&self, spec: &VmSpec) -> Result<(), Status> {
         let here = self.backend.name();
         if let Some(path) = kernels(spec)
             .into_iter()

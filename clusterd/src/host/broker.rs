@@ -195,6 +195,11 @@ impl Broker {
         }
     }
 
+    /// The socket on which the broker serves.
+    pub fn socket(&self) -> &Path {
+        &self.socket
+    }
+
     /// Starts the daemon if none answers on its socket.
     ///
     /// # Errors

@@ -9,6 +9,7 @@ mod create;
 mod device;
 pub(crate) mod dir;
 mod error;
+pub mod files;
 pub(crate) mod image;
 mod nfs;
 

@@ -97,6 +97,7 @@ fn rule(command: &Command) -> Rule {
         | Command::LeaveCopies { .. }
         | Command::ReportMigration { .. }
         | Command::FileGone { .. }
+        | Command::Operation(_)
         | Command::Note { .. } => Rule::Own,
         Command::AbortMigration { .. } => Rule::OwnOrMachine(Role::Operator),
         Command::Snapshot { change, .. } => match change {

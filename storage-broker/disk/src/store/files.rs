@@ -1,0 +1,1 @@
+//! Plain files on volumes.

@@ -1,0 +1,1 @@
+//! VM identity, server-side defaults and recovery.

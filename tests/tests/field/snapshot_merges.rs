@@ -1,0 +1,1 @@
+//! Merging, moving and reverting snapshots.
