@@ -41,5 +41,6 @@ pub mod recover;
 pub mod service;
 pub mod telemetry;
 pub mod trust;
+pub mod volume_files;
 
 pub use raft;

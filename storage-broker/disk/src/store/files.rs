@@ -1,1 +1,194 @@
-//! Plain files on volumes.
+//! Private files on a volume, such as VM backups. They lie in reserved directories, so no disk can share their paths, and
+//! only the cluster's broker uid may access them.
+
+mod directory;
+mod export;
+
+use std::fmt;
+
+use bytes::Bytes;
+use futures::Stream;
+
+use super::{Open, Store, VolumeError, VolumeRef};
+use crate::volume::{DiskPath, RESERVED_PREFIX};
+
+/// The longest read, in bytes.
+pub const READ_BYTES_MAX: u32 = 8 << 20;
+
+const FILE_MODE: u32 = 0o600;
+const DIRECTORY_MODE: u32 = 0o700;
+
+type Result<T> = std::result::Result<T, VolumeError>;
+
+/// The path of a private file or directory: a reserved directory, then up to two plain names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PrivatePath {
+    parts: Vec<String>,
+}
+
+/// A path that does not name a private file.
+#[derive(Debug, thiserror::Error)]
+#[error("`{0}` is not the path of a private file")]
+pub struct PrivatePathError(String);
+
+impl PrivatePath {
+    /// Parses a path such as `.baton-vm-backups/db/db-1.json`.
+    ///
+    /// # Errors
+    /// If the path is outside the reserved directories or too deep, or has unusual characters.
+    pub fn parse(text: &str) -> std::result::Result<PrivatePath, PrivatePathError> {
+        let is_plain = |part: &str| {
+            let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+            !matches!(part, "" | "." | "..") && part.len() <= 200 && part.bytes().all(allowed)
+        };
+        let parts: Vec<String> = text.split('/').map(str::to_owned).collect();
+        if text.starts_with(RESERVED_PREFIX)
+            && parts.len() <= 3
+            && parts.iter().all(|part| is_plain(part))
+        {
+            return Ok(PrivatePath { parts });
+        }
+        Err(PrivatePathError(text.chars().take(100).collect()))
+    }
+
+    /// Whether the path is inside a reserved directory, as a file's must be.
+    pub fn has_parent(&self) -> bool {
+        self.parts.len() > 1
+    }
+
+    /// The path of another file in the same directory.
+    ///
+    /// # Errors
+    /// If `name` is not a plain name.
+    pub fn sibling(&self, name: &str) -> std::result::Result<PrivatePath, PrivatePathError> {
+        let sibling = PrivatePath::parse(&format!("{}/{name}", self.parents().join("/")))?;
+        match sibling.parents() == self.parents() {
+            true => Ok(sibling),
+            false => Err(PrivatePathError(name.to_owned())),
+        }
+    }
+
+    fn parents(&self) -> &[String] {
+        self.parts.split_last().map_or(&[], |(_, parents)| parents)
+    }
+
+    fn name(&self) -> &str {
+        self.parts.last().map_or("", String::as_str)
+    }
+
+    fn not_found(&self, volume: &str) -> VolumeError {
+        match self.name().parse::<DiskPath>() {
+            Ok(path) => VolumeError::NotFound {
+                volume: volume.to_owned(),
+                path,
+            },
+            Err(error) => error.into(),
+        }
+    }
+}
+
+impl fmt::Display for PrivatePath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.parts.join("/"))
+    }
+}
+
+impl Store {
+    /// Lists the names and sizes in a directory. One that does not exist is empty.
+    ///
+    /// # Errors
+    /// See [`VolumeError`], as for all of these.
+    pub async fn list_files(
+        &self,
+        volume: &VolumeRef,
+        directory: &PrivatePath,
+    ) -> Result<Vec<(String, u64)>> {
+        let mut entries = match self.open(volume) {
+            Open::Nfs(open) => open.list_files(directory).await?,
+            Open::Dir(open) => open.list_files(directory.clone()).await?,
+            Open::Device(open) => return Err(open.no_files()),
+        };
+        entries.retain(|(name, _)| name != "." && name != "..");
+        entries.sort();
+        Ok(entries)
+    }
+
+    /// Reads up to [`READ_BYTES_MAX`]. The result is short only at the end of the file.
+    pub async fn read_file(
+        &self,
+        volume: &VolumeRef,
+        path: &PrivatePath,
+        offset: u64,
+        length: u32,
+    ) -> Result<Bytes> {
+        let length = length.min(READ_BYTES_MAX);
+        match self.open(volume) {
+            Open::Nfs(open) => open.read_file(path, offset, length).await,
+            Open::Dir(open) => open.read_file(path.clone(), offset, length).await,
+            Open::Device(open) => Err(open.no_files()),
+        }
+    }
+
+    /// Writes chunks, each at its offset, into a new file that replaces any other of that name, and syncs it.
+    /// A stalled earlier writer therefore reaches only the old file.
+    pub async fn write_file(
+        &self,
+        volume: &VolumeRef,
+        path: &PrivatePath,
+        chunks: impl Stream<Item = (u64, Bytes)> + Unpin,
+    ) -> Result<()> {
+        match self.open(volume) {
+            Open::Nfs(open) => open.write_file(path, chunks).await,
+            Open::Dir(open) => open.write_file(path.clone(), chunks).await,
+            Open::Device(open) => Err(open.no_files()),
+        }
+    }
+
+    /// Renames a file to a [sibling](PrivatePath::sibling).
+    pub async fn rename_file(
+        &self,
+        volume: &VolumeRef,
+        from: &PrivatePath,
+        to: &PrivatePath,
+    ) -> Result<()> {
+        match self.open(volume) {
+            Open::Nfs(open) => open.rename_file(from, to).await,
+            Open::Dir(open) => open.rename_file(from.clone(), to.clone()).await,
+            Open::Device(open) => Err(open.no_files()),
+        }
+    }
+
+    /// Removes a file, which may already be gone.
+    pub async fn remove_file(&self, volume: &VolumeRef, path: &PrivatePath) -> Result<()> {
+        match self.open(volume) {
+            Open::Nfs(open) => open.remove_file(path).await,
+            Open::Dir(open) => open.remove_file(path.clone()).await,
+            Open::Device(open) => Err(open.no_files()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_private_path_stays_inside_a_reserved_directory() {
+        let path = PrivatePath::parse(".baton-vm-backups/db/a.json").unwrap();
+        assert_eq!(
+            path.sibling("b.json").unwrap().to_string(),
+            ".baton-vm-backups/db/b.json"
+        );
+        for name in ["../b", "..", "", "a/b"] {
+            assert!(path.sibling(name).is_err(), "{name}");
+        }
+        for text in [
+            "db.raw",
+            "/.baton-a",
+            ".baton-a/../db.raw",
+            ".baton-a/b/c/d",
+        ] {
+            assert!(PrivatePath::parse(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! The client of the storage broker's `Files` service: private files on volumes, and bulk writes into new disks.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cluster_model::{ClusterState, Token, Volume};
+use proto::broker as wire;
+use proto::broker::broker_client::BrokerClient;
+use proto::broker::files_client::FilesClient;
+use proto::broker::write_file_request::Part;
+use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Code, Response, Status};
+
+use crate::host::broker::{self, Broker};
+
+/// How long the storage may take for anything but a stream of writes.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest reply: a read of 8 MiB, or the names of 100,000 files.
+const REPLY_BYTES_MAX: usize = 32 << 20;
+/// The size of one read of a small file.
+const SMALL_FILE_BYTES_MAX: u32 = 1 << 20;
+
+/// Data to write, each chunk with its offset.
+pub type Chunks = mpsc::Receiver<(u64, Bytes)>;
+
+/// The files of one volume, as this node reaches them. A private path begins with a directory named `.baton-*`.
+#[derive(Clone, Debug)]
+pub struct VolumeFiles {
+    broker: Broker,
+    channel: Channel,
+    volume: wire::Volume,
+}
+
+/// Whether the same request may succeed later.
+pub fn is_transient(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::TimedOut | io::ErrorKind::ConnectionAborted
+    )
+}
+
+fn to_error(status: Status) -> io::Error {
+    let kind = match status.code() {
+        Code::NotFound => io::ErrorKind::NotFound,
+        Code::ResourceExhausted => io::ErrorKind::StorageFull,
+        Code::PermissionDenied => io::ErrorKind::PermissionDenied,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::AlreadyExists => {
+            io::ErrorKind::Other
+        }
+        _ => io::ErrorKind::ConnectionAborted,
+    };
+    io::Error::new(kind, status.message().to_owned())
+}
+
+impl VolumeFiles {
+    /// The files of one of the cluster's volumes.
+    pub fn new(broker: &Broker, state: &ClusterState, volume: &Volume) -> VolumeFiles {
+        VolumeFiles::on(broker, broker::volume(state, volume, broker.relays()))
+    }
+
+    fn on(broker: &Broker, volume: wire::Volume) -> VolumeFiles {
+        VolumeFiles {
+            broker: broker.clone(),
+            channel: proto::unix::channel(broker.socket()),
+            volume,
+        }
+    }
+
+    /// The files of another cluster's volume, accessed under that cluster's uid.
+    ///
+    /// # Errors
+    /// If the URL is unreachable or was never a volume.
+    pub async fn foreign(
+        broker: &Broker,
+        state: &ClusterState,
+        url: &str,
+    ) -> io::Result<VolumeFiles> {
+        let cluster = state.cluster.as_ref();
+        let request = wire::ProbeVolumeRequest {
+            url: url.to_owned(),
+            cluster_id: cluster.map(|it| it.id.clone()).unwrap_or_default(),
+            broker_uid: cluster.map_or(0, |it| it.broker_uid),
+            ..Default::default()
+        };
+        let probe = broker.probe_volume(request).await;
+        let probe = probe.map_err(|error| io::Error::other(error.to_string()))?;
+        if probe.owner_cluster_id.is_empty() {
+            return Err(io::Error::other(match probe.error.as_str() {
+                "" => format!("{url} is not a volume of any cluster"),
+                error => error.to_owned(),
+            }));
+        }
+        let volume = wire::Volume {
+            url: url.to_owned(),
+            cluster_id: probe.owner_cluster_id,
+            broker_uid: probe.owner_uid,
+            ..Default::default()
+        };
+        Ok(VolumeFiles::on(broker, volume))
+    }
+
+    fn file(&self, path: &str) -> wire::File {
+        wire::File {
+            volume: Some(self.volume.clone()),
+            path: path.to_owned(),
+        }
+    }
+
+    async fn ensure_broker(&self) -> io::Result<()> {
+        let started = self.broker.ensure().await;
+        started.map_err(|error| io::Error::new(io::ErrorKind::ConnectionAborted, error.to_string()))
+    }
+
+    async fn client(&self) -> io::Result<FilesClient<Channel>> {
+        self.ensure_broker().await?;
+        Ok(FilesClient::new(self.channel.clone()).max_decoding_message_size(REPLY_BYTES_MAX))
+    }
+
+    async fn disk_client(&self) -> io::Result<BrokerClient<Channel>> {
+        self.ensure_broker().await?;
+        Ok(BrokerClient::new(self.channel.clone()).max_decoding_message_size(REPLY_BYTES_MAX))
+    }
+
+    /// Lists the names and sizes in a private directory. One that does not exist is empty.
+    ///
+    /// # Errors
+    /// If the storage fails, as for all of these. See [`is_transient`].
+    pub async fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>> {
+        let reply = in_time(self.client().await?.list(self.file(directory))).await?;
+        let entries = reply.entries.into_iter();
+        Ok(entries.map(|it| (it.name, it.size_bytes)).collect())
+    }
+
+    /// Reads up to 8 MiB of a private file. The result is short only at the end of the file.
+    pub async fn read(&self, path: &str, offset: u64, length: u32) -> io::Result<Bytes> {
+        let request = wire::ReadFileRequest {
+            file: Some(self.file(path)),
+            offset,
+            length,
+        };
+        Ok(in_time(self.client().await?.read(request)).await?.data)
+    }
+
+    /// Reads a private file of up to 1 MiB.
+    pub async fn read_small(&self, path: &str) -> io::Result<Bytes> {
+        self.read(path, 0, SMALL_FILE_BYTES_MAX).await
+    }
+
+    /// Replaces a private file with the chunks, and syncs it.
+    pub async fn write(&self, path: &str, chunks: Chunks) -> io::Result<()> {
+        self.stream(Part::File(self.file(path)), chunks).await
+    }
+
+    /// Atomically replaces a small private file.
+    pub async fn replace(&self, path: &str, data: Bytes) -> io::Result<()> {
+        let (send, chunks) = mpsc::channel(1);
+        let _ = send.try_send((0, data));
+        drop(send);
+        let temporary = format!("{path}.new");
+        let written = tokio::time::timeout(CALL_TIMEOUT, self.write(&temporary, chunks)).await;
+        written.map_err(|_| timed_out())??;
+        let name = path.rsplit('/').next().unwrap_or(path);
+        self.rename(&temporary, name).await
+    }
+
+    /// Renames a private file within its directory.
+    pub async fn rename(&self, path: &str, new_name: &str) -> io::Result<()> {
+        let request = wire::RenameFileRequest {
+            file: Some(self.file(path)),
+            new_name: new_name.to_owned(),
+        };
+        in_time(self.client().await?.rename(request))
+            .await
+            .map(drop)
+    }
+
+    /// Removes a private file, which may already be gone.
+    pub async fn remove(&self, path: &str) -> io::Result<()> {
+        let removed = in_time(self.client().await?.remove(self.file(path))).await;
+        removed.map(drop)
+    }
+
+    /// Creates a blank disk under `token`, unless it exists.
+    pub async fn create_disk(&self, path: &str, size_bytes: u64, token: Token) -> io::Result<()> {
+        let request = wire::CreateDiskRequest {
+            volume: Some(self.volume.clone()),
+            path: path.to_owned(),
+            size_bytes,
+            token: token.0,
+            ..Default::default()
+        };
+        let created = in_time(self.disk_client().await?.create_disk(request)).await;
+        created.map(drop)
+    }
+
+    /// The real size of a disk or snapshot file.
+    pub async fn disk_bytes(&self, path: &str) -> io::Result<u64> {
+        let request = wire::StatDisksRequest {
+            files: vec![self.file(path)],
+        };
+        let reply = in_time(self.disk_client().await?.stat_disks(request)).await?;
+        let stat = reply.stats.into_iter().next().unwrap_or_default();
+        match (stat.found, stat.error.is_empty()) {
+            (true, _) => Ok(stat.size_bytes),
+            (false, true) => Err(to_error(Status::not_found(format!("{path} is missing")))),
+            (false, false) => Err(to_error(Status::unavailable(stat.error))),
+        }
+    }
+
+    /// Reads the next part of a disk or snapshot file that nobody writes, as the node with that uid.
+    pub async fn read_disk(
+        &self,
+        (path, size_bytes): (&str, u64),
+        uid: u32,
+        offset: u64,
+    ) -> io::Result<wire::ReadDiskReply> {
+        let request = wire::ReadDiskRequest {
+            volume: Some(self.volume.clone()),
+            path: path.to_owned(),
+            uid,
+            disk_bytes: size_bytes,
+            offset,
+            bytes_max: 8 << 20,
+            ..Default::default()
+        };
+        in_time(self.disk_client().await?.read_disk(request)).await
+    }
+
+    /// Writes the chunks into a disk that no VM has, as the node with that uid, and flushes it.
+    pub async fn write_disk(
+        &self,
+        (path, token): (&str, Token),
+        uid: u32,
+        chunks: Chunks,
+    ) -> io::Result<()> {
+        let disk = wire::OpenedDisk {
+            file: Some(self.file(path)),
+            uid,
+            token: token.0,
+        };
+        self.stream(Part::Disk(disk), chunks).await
+    }
+
+    async fn stream(&self, target: Part, chunks: Chunks) -> io::Result<()> {
+        let chunks = ReceiverStream::new(chunks)
+            .map(|(offset, data)| Part::Chunk(wire::FileChunk { offset, data }));
+        let parts = tokio_stream::once(target).chain(chunks);
+        let requests = parts.map(|part| wire::WriteFileRequest { part: Some(part) });
+        let written = self.client().await?.write(requests).await;
+        written.map(drop).map_err(to_error)
+    }
+}
+
+fn timed_out() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, "the storage does not respond")
+}
+
+async fn in_time<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> io::Result<T> {
+    let reply = tokio::time::timeout(CALL_TIMEOUT, call).await;
+    let reply = reply.map_err(|_| timed_out())?;
+    reply.map(Response::into_inner).map_err(to_error)
+}

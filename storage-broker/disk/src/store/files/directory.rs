@@ -1,0 +1,140 @@
+//! Private files on a `dir:` volume.
+
+use std::fs::{DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
+use nix::fcntl::OFlag;
+use nix::sys::stat::Mode;
+
+use super::{DIRECTORY_MODE, FILE_MODE, PrivatePath, Result};
+use crate::disk::open_beneath;
+use crate::store::dir::{DirVolume, remove};
+
+/// Bounds the dirty data, which would otherwise delay the flushes of running VMs.
+const UNSYNCED_BYTES_MAX: usize = 256 << 20;
+
+impl DirVolume {
+    pub(super) async fn list_files(&self, directory: PrivatePath) -> Result<Vec<(String, u64)>> {
+        self.work("listing files", move |volume| {
+            volume.check_ours()?;
+            let failed = volume.failed("listing files");
+            let entries = match volume.place(&directory.to_string()).read_dir() {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+                entries => entries.map_err(&failed)?,
+            };
+            let mut files = Vec::new();
+            for entry in entries {
+                let entry = entry.map_err(&failed)?;
+                let name = entry.file_name().to_string_lossy().into_owned();
+                match entry.metadata() {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    metadata => files.push((name, metadata.map_err(&failed)?.len())),
+                }
+            }
+            Ok(files)
+        })
+        .await
+    }
+
+    pub(super) async fn read_file(
+        &self,
+        path: PrivatePath,
+        offset: u64,
+        length: u32,
+    ) -> Result<Bytes> {
+        self.work("reading a file", move |volume| {
+            let read = || -> io::Result<Bytes> {
+                let file = volume.open_private(&path, OFlag::O_RDONLY, Mode::empty())?;
+                let left = file.metadata()?.len().saturating_sub(offset);
+                let mut data = vec![0; left.min(length.into()) as usize];
+                file.read_exact_at(&mut data, offset)?;
+                Ok(data.into())
+            };
+            read().map_err(|error| match error.kind() {
+                io::ErrorKind::NotFound => path.not_found(&volume.label()),
+                _ => volume.failed("reading a file")(error),
+            })
+        })
+        .await
+    }
+
+    pub(super) async fn write_file(
+        &self,
+        path: PrivatePath,
+        mut chunks: impl Stream<Item = (u64, Bytes)> + Unpin,
+    ) -> Result<()> {
+        const WHAT: &str = "writing a file";
+        let created = path.clone();
+        let file = self.work(WHAT, move |volume| {
+            volume.check_ours()?;
+            volume.create_private(&created).map_err(volume.failed(WHAT))
+        });
+        let file = Arc::new(file.await?);
+        let mut unsynced_bytes = 0;
+        while let Some((offset, data)) = chunks.next().await {
+            unsynced_bytes += data.len();
+            let syncs = unsynced_bytes >= UNSYNCED_BYTES_MAX;
+            unsynced_bytes %= UNSYNCED_BYTES_MAX;
+            let file = file.clone();
+            self.work(WHAT, move |volume| {
+                let written = file.write_all_at(&data, offset);
+                let synced = written.and_then(|()| if syncs { file.sync_data() } else { Ok(()) });
+                synced.map_err(volume.failed(WHAT))
+            })
+            .await?;
+        }
+        self.work(WHAT, move |volume| {
+            let synced = file.sync_all().and_then(|()| volume.sync_parents(&path));
+            synced.map_err(volume.failed(WHAT))
+        })
+        .await
+    }
+
+    pub(super) async fn rename_file(&self, from: PrivatePath, to: PrivatePath) -> Result<()> {
+        self.work("renaming a file", move |volume| {
+            volume.check_ours()?;
+            let place = |path: &PrivatePath| volume.place(&path.to_string());
+            std::fs::rename(place(&from), place(&to))
+                .and_then(|()| volume.sync_parents(&to))
+                .map_err(volume.failed("renaming a file"))
+        })
+        .await
+    }
+
+    pub(super) async fn remove_file(&self, path: PrivatePath) -> Result<()> {
+        self.work("removing a file", move |volume| {
+            volume.check_ours()?;
+            remove(&volume.place(&path.to_string())).map_err(volume.failed("removing a file"))
+        })
+        .await
+    }
+
+    fn label(&self) -> String {
+        format!("dir:{}", self.place("").display())
+    }
+
+    fn open_private(&self, path: &PrivatePath, flags: OFlag, mode: Mode) -> io::Result<File> {
+        open_beneath(&self.place(""), &path.to_string(), flags, mode)
+    }
+
+    fn create_private(&self, path: &PrivatePath) -> io::Result<File> {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(DIRECTORY_MODE)
+            .create(self.place(&path.parents().join("/")))?;
+        remove(&self.place(&path.to_string()))?;
+        let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL;
+        self.open_private(path, flags, Mode::from_bits_truncate(FILE_MODE))
+    }
+
+    fn sync_parents(&self, path: &PrivatePath) -> io::Result<()> {
+        let parents = path.parents();
+        (0..=parents.len())
+            .rev()
+            .try_for_each(|depth| File::open(self.place(&parents[..depth].join("/")))?.sync_all())
+    }
+}
