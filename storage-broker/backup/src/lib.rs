@@ -1,0 +1,132 @@
+//! VM backups as files, in a local directory or on a volume.
+//!
+//! ```text
+//!  db-20261223020000123.json          manifest: the VM's specification, and each file's length and checksum
+//!  db-20261223020000123-disk0.qcow2   a full backup of disk 0
+//!  db-20261224020000456-disk0.qcow2   the blocks written since, with the previous file as its backing file
+//!  .db-20261225020000789.incomplete   marks a backup that is being written or removed
+//! ```
+//!
+//! A backup exists once its manifest does. The manifest is written last and removed first, so a crash leaves only marked
+//! files, which the next backup or prune removes.
+
+#![forbid(unsafe_code)]
+
+mod chain;
+mod directory;
+mod manifest;
+mod qcow2;
+mod repository;
+mod retention;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+
+use bytes::Bytes;
+
+pub use chain::Chain;
+pub use directory::{Directory, LocalDirectory};
+pub use manifest::{DiskBackup, Layer, Manifest, split_name};
+pub use repository::{DiskPlan, Listing, Plan, Repository};
+pub use retention::{Retention, Verdict};
+
+/// The most files that a restore of one disk needs. The next backup after that is a full one.
+pub const CHAIN_MAX: usize = 16;
+
+/// The unit in which backups are stored, in bytes. Snapshots use the same.
+pub const BLOCK_BYTES: u64 = 64 << 10;
+
+/// A range of a disk. It starts at a block boundary, and ends at one or at the end of the disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Extent {
+    /// Where it starts.
+    pub offset: u64,
+    /// Its length in bytes.
+    pub length: u64,
+    /// Its contents; empty if it is all zeroes.
+    pub data: Bytes,
+}
+
+/// Why a backup cannot be written or read.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// The storage failed.
+    #[error("cannot {action} {file}: {source}")]
+    Io {
+        /// What was attempted.
+        action: &'static str,
+        /// On which file.
+        file: String,
+        /// The cause.
+        source: io::Error,
+    },
+    /// There is no manifest of that name.
+    #[error("there is no backup {name}; list the backups with: clusterctl backup list")]
+    NotFound {
+        /// The backup's name.
+        name: String,
+    },
+    /// A manifest cannot be parsed.
+    #[error("{file} is not a backup manifest: {problem}")]
+    Manifest {
+        /// The file.
+        file: String,
+        /// What is wrong with it.
+        problem: String,
+    },
+    /// A file is missing, truncated or changed.
+    #[error(
+        "the backup file {file} is damaged: {problem}; use another backup or another copy of this file"
+    )]
+    Damaged {
+        /// The file.
+        file: String,
+        /// What is wrong with it.
+        problem: String,
+    },
+    /// Another program has rewritten a file in a format that Baton does not write.
+    #[error("the backup file {file} was converted by another program: {feature}")]
+    Converted {
+        /// The file.
+        file: String,
+        /// What differs.
+        feature: &'static str,
+    },
+    /// The extents of a disk are unaligned, out of order or out of range.
+    #[error("received an invalid disk range: {length} bytes at offset {offset}")]
+    Range {
+        /// Its offset.
+        offset: u64,
+        /// Its length.
+        length: u64,
+    },
+}
+
+impl BackupError {
+    /// The API's code for this error.
+    pub fn code(&self) -> &'static str {
+        match self {
+            BackupError::Io { .. } | BackupError::Range { .. } => "E-STORAGE",
+            BackupError::NotFound { .. } => "E-NOTFOUND",
+            BackupError::Manifest { .. }
+            | BackupError::Damaged { .. }
+            | BackupError::Converted { .. } => "E-DAMAGED",
+        }
+    }
+
+    fn io(action: &'static str, file: &str) -> impl FnOnce(io::Error) -> BackupError {
+        move |source| BackupError::Io {
+            action,
+            file: file.to_owned(),
+            source,
+        }
+    }
+
+    fn damaged(file: &str, problem: impl Into<String>) -> BackupError {
+        BackupError::Damaged {
+            file: file.to_owned(),
+            problem: problem.into(),
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The JSON file that describes a backup.
+
+use std::time::UNIX_EPOCH;
+
+use serde::{Deserialize, Serialize};
+
+use crate::BackupError;
+
+/// Describes one backup of one VM. Manifests of release 3007003 lack names, lengths and checksums.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Manifest {
+    /// Always [`Manifest::VERSION`].
+    pub version: u32,
+    /// The manifest's file name without `.json`: `VM-STAMP`.
+    #[serde(default)]
+    pub name: String,
+    /// The VM's name at the time.
+    pub vm: String,
+    /// When the backup was taken, in RFC 3339 format.
+    pub taken_at: String,
+    /// Whether the guest's file systems were frozen; absent if no freeze was attempted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quiesced: Option<bool>,
+    /// The schedule that created the backup, and may prune it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<String>,
+    /// The change tracker that records writes since this backup.
+    pub changes: String,
+    /// The VM's specification, as the API returns it.
+    pub spec: serde_json::Value,
+    /// The disks, in the order of the specification.
+    pub disks: Vec<DiskBackup>,
+}
+
+/// The backup of one disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskBackup {
+    /// This backup's own file.
+    #[serde(flatten)]
+    pub layer: Layer,
+    /// The disk's size.
+    pub size_bytes: u64,
+    /// Where the disk was, as `VOLUME:FILE`. A disk that has moved starts a new chain.
+    pub from: String,
+    /// How much data the file holds.
+    pub copied_bytes: u64,
+    /// The backing file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub based_on: Option<String>,
+    /// All files below this one, newest first, so that a restore needs no other manifest.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub bases: Vec<Layer>,
+}
+
+/// One qcow2 file of a chain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Layer {
+    /// Its name, in the manifest's directory.
+    pub file: String,
+    /// Its length.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_bytes: Option<u64>,
+    /// XXH3-128, in hex, of the number and contents of each block that the file defines.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checksum: Option<String>,
+}
+
+/// Splits a backup's name into the VM's name and the timestamp.
+pub fn split_name(name: &str) -> Option<(&str, &str)> {
+    let (vm, stamp) = name.rsplit_once('-')?;
+    let is_stamp = !stamp.is_empty() && stamp.bytes().all(|byte| byte.is_ascii_digit());
+    (is_stamp && is_plain(vm) && !vm.starts_with('.')).then_some((vm, stamp))
+}
+
+/// Whether a name stays inside the backup's directory.
+pub(crate) fn is_plain(name: &str) -> bool {
+    !matches!(name, "" | "." | "..") && !name.contains(['/', '\0'])
+}
+
+impl Manifest {
+    /// New fields are optional, so the version has never changed.
+    pub const VERSION: u32 = 1;
+
+    /// Parses the contents of the file with that name.
+    ///
+    /// # Errors
+    /// [`BackupError::Manifest`].
+    pub fn parse(file: &str, text: &[u8]) -> Result<Manifest, BackupError> {
+        let invalid = |problem: String| BackupError::Manifest {
+            file: file.to_owned(),
+            problem,
+        };
+        let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
+        let mut manifest: Manifest =
+            serde_json::from_slice(text).map_err(|error| invalid(error.to_string()))?;
+        if manifest.version != Manifest::VERSION {
+            let version = manifest.version;
+            return Err(invalid(format!("its version, {version}, is not supported")));
+        }
+        if !manifest.files().all(is_plain) {
+            return Err(invalid("it names a file outside its directory".into()));
+        }
+        manifest.name = file.strip_suffix(".json").unwrap_or(file).to_owned();
+        Ok(manifest)
+    }
+
+    /// The files that the manifest names: its own and their bases.
+    pub(crate) fn files(&self) -> impl Iterator<Item = &str> {
+        self.disks.iter().flat_map(|disk| {
+            let layers = disk.layers().map(|layer| layer.file.as_str());
+            layers.chain(disk.based_on.as_deref())
+        })
+    }
+
+    /// Whether the backup needs no other.
+    pub fn is_full(&self) -> bool {
+        self.disks.iter().all(|disk| disk.based_on.is_none())
+    }
+
+    /// Describes the backup in one line.
+    pub fn summary(&self) -> String {
+        let kind = if self.is_full() {
+            "full"
+        } else {
+            "incremental"
+        };
+        let copied_bytes: u64 = self.disks.iter().map(|disk| disk.copied_bytes).sum();
+        let mib = copied_bytes as f64 / f64::from(1 << 20);
+        format!("{}: {kind}, {mib:.1} MiB of data", self.name)
+    }
+
+    /// The space that this backup's own files occupy.
+    pub fn file_bytes(&self) -> u64 {
+        let bytes = |disk: &DiskBackup| disk.layer.file_bytes.unwrap_or(disk.copied_bytes);
+        self.disks.iter().map(bytes).fold(0, u64::saturating_add)
+    }
+
+    /// When the backup was taken, in milliseconds since the Unix epoch; 0 if the time is unreadable.
+    pub fn taken_at_ms(&self) -> u64 {
+        let time = humantime::parse_rfc3339_weak(&self.taken_at).ok();
+        let since = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        since.map_or(0, |since| since.as_millis() as u64)
+    }
+}
+
+impl DiskBackup {
+    /// This file and its recorded bases, newest first.
+    pub(crate) fn layers(&self) -> impl Iterator<Item = &Layer> {
+        std::iter::once(&self.layer).chain(&self.bases)
+    }
+}

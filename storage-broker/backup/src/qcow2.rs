@@ -1,0 +1,44 @@
+//! The subset of qcow2 that backups use: version 3, 64 KiB clusters, no compression (`docs/interop/qcow2.rst` in QEMU).
+//!
+//! General qcow2 libraries need a random-access file. Backups are streamed to and from the storage broker instead, and are
+//! checksummed in the same pass.
+
+mod reader;
+mod writer;
+
+use xxhash_rust::xxh3::Xxh3;
+
+pub(crate) use reader::{Cluster, LayerReader};
+pub(crate) use writer::LayerWriter;
+
+use crate::BLOCK_BYTES;
+
+const MAGIC: &[u8; 4] = b"QFI\xfb";
+const CLUSTER_BITS: u32 = BLOCK_BYTES.trailing_zeros();
+
+/// Entries in one L2 table, which therefore maps 512 MiB.
+pub(crate) const L2_ENTRIES: u64 = BLOCK_BYTES / 8;
+
+/// In an L1 or L2 entry: the cluster's reference count is exactly 1.
+const COPIED: u64 = 1 << 63;
+/// In an L2 entry.
+const COMPRESSED: u64 = 1 << 62;
+const ZERO: u64 = 1;
+const OFFSET_MASK: u64 = 0x00ff_ffff_ffff_fe00;
+
+/// The checksum of the blocks that one file defines, added in ascending order.
+#[derive(Default)]
+pub(crate) struct Checksum(Xxh3);
+
+impl Checksum {
+    /// Adds a block. `data` is empty for one that is marked as zeroes.
+    pub(crate) fn add(&mut self, block: u64, data: &[u8]) {
+        self.0.update(&block.to_be_bytes());
+        self.0.update(&[u8::from(!data.is_empty())]);
+        self.0.update(data);
+    }
+
+    pub(crate) fn hex(&self) -> String {
+        format!("{:032x}", self.0.digest128())
+    }
+}
