@@ -5,6 +5,8 @@
 
 #![forbid(unsafe_code)]
 
+mod truncation;
+
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -214,6 +216,9 @@ impl Beside {
             if u32::from_be_bytes(head) > L1_ENTRIES_MAX {
                 return Err(io::Error::other("its first table is larger than any"));
             }
+            truncation::check(&file).map_err(|error| {
+                io::Error::new(error.kind(), format!("{}: {error}", real.display()))
+            })?;
         }
         Ok(())
     }
