@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use proto::admin::admin_client::AdminClient;
+use proto::admin::operations_client::OperationsClient;
 use proto::admin::{Change, VersionRequest};
 use proto::token::AccessToken;
 use tonic::service::interceptor::InterceptedService;
@@ -92,6 +93,8 @@ pub type Connection = Client;
 pub struct Client {
     /// The generated client; its methods are the API.
     pub api: Api,
+    /// The API for operations, VM backups and schedules.
+    pub operations: OperationsClient<InterceptedService<Noted, Bearer>>,
     /// Every server that may be asked, and the token.
     endpoint: Endpoint,
 }
@@ -106,7 +109,9 @@ impl Client {
         let bearer = Bearer::of(endpoint.token.as_ref())?;
         let servers = Server::parse_all(&endpoint.servers)?;
         let several = servers.len() > 1;
-        let client = |channel| Client {
+        let client = |channel: Channel| Client {
+            operations: OperationsClient::with_interceptor(Noted(channel.clone()), bearer.clone())
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
             api: AdminClient::with_interceptor(Noted(channel), bearer.clone())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
             endpoint: endpoint.clone(),

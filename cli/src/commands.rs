@@ -1,6 +1,7 @@
 //! One noun, one file.
 
 pub mod audit;
+pub mod backup;
 pub mod balance;
 pub mod cluster;
 pub mod context;
@@ -11,6 +12,7 @@ pub mod lease;
 pub mod migration;
 pub mod network;
 pub mod node;
+pub mod operation;
 pub mod rule;
 pub mod token;
 pub mod vm;

@@ -4,11 +4,13 @@
 
 #![forbid(unsafe_code)]
 
+mod backup_directory;
 pub mod client;
 pub mod commands;
 pub mod contexts;
 pub mod demo;
 pub mod local;
+mod operations;
 pub mod output;
 pub mod private_file;
 mod prompt;
@@ -24,8 +26,8 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use client::{CliError, Connection, Endpoint, exit};
 use commands::{
-    audit, balance, cluster, context, dev, events, image, lease, migration, network, node, rule,
-    token, vm, volume, why,
+    audit, backup, balance, cluster, context, dev, events, image, lease, migration, network, node,
+    operation, rule, token, vm, volume, why,
 };
 use contexts::{Contexts, Given};
 use output::Format;
@@ -110,7 +112,7 @@ pub struct Args {
     /// Answer yes to every question.
     #[arg(long, short = 'y', global = true, help_heading = GLOBAL)]
     yes: bool,
-    /// Return as soon as the work is accepted; watch it with `migration watch` or `node show`.
+    /// Return as soon as the work is accepted; follow it with `operation wait`.
     #[arg(long, global = true, help_heading = GLOBAL)]
     no_wait: bool,
     /// How long to wait for the work: 90, 10m, 2h; a bare number is seconds.
@@ -152,6 +154,12 @@ enum Command {
     /// Images of disks, CDs and firmware: import, list, verify, delete.
     #[command(subcommand)]
     Image(image::Command),
+    /// List, verify, prune and schedule VM backups.
+    #[command(subcommand)]
+    Backup(backup::Command),
+    /// List, wait for and cancel clones, backups, restores, migrations and drains.
+    #[command(subcommand)]
+    Operation(operation::Command),
     /// Storage leases: who may write which disk, under which token.
     #[command(subcommand)]
     Lease(lease::Command),
@@ -385,6 +393,8 @@ async fn run(args: Args, output: Format) -> Result<ExitCode, CliError> {
         Command::Volume(command) => volume::run(c, command).await,
         Command::Network(command) => network::run(c, command).await,
         Command::Image(command) => image::run(c, command).await,
+        Command::Backup(command) => backup::run(c, command).await,
+        Command::Operation(command) => operation::run(c, command).await,
         Command::Lease(command) => lease::run(c, command).await,
         Command::Migration(command) => migration::run(c, command).await,
         Command::Rule(command) => rule::run(c, command).await,

@@ -1,5 +1,6 @@
 //! Brings a disk's content to a volume: from a file here, or from a machine's disk at a snapshot.
 
+mod disk_source;
 mod vmdk;
 
 use std::path::{Path, PathBuf};
@@ -13,12 +14,11 @@ use proto::admin::{
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+pub(crate) use self::disk_source::DiskSource;
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output;
 
-/// What is read and sent at a time.
-const PIECE_BYTES: u64 = 1 << 20;
 /// Disks are no smaller, and end with a sector.
 const DISK_BYTES_MIN: u64 = 64 << 10;
 const SECTOR_BYTES: u64 = 512;
@@ -211,42 +211,30 @@ pub async fn file(
     to: &To,
     local: Local,
 ) -> Result<ImageView, CliError> {
-    let size_bytes = local.disk_bytes();
-    let (send, parts) = mpsc::channel(4);
-    let _ = send.send(to.begins(c, size_bytes, None)).await;
-    let reading = tokio::task::spawn_blocking(move || read(&local, size_bytes, &send));
-    let put = put(connection, to, size_bytes, parts).await;
-    // Where the file cannot be read the node only sees that it broke off.
-    reading.await.map_err(std::io::Error::other)??;
-    put
+    source(c, connection, to, &DiskSource::File(local.into())).await
 }
 
-fn read(local: &Local, size_bytes: u64, to: &mpsc::Sender<ImagePart>) -> std::io::Result<()> {
-    let there = local.image.size_bytes();
-    for offset in (0..there).step_by(PIECE_BYTES as usize) {
-        let mut data = vec![0; (size_bytes - offset).min(PIECE_BYTES) as usize];
-        let length = data.len().min((there - offset) as usize);
-        local.image.read(&mut data[..length], offset)?;
-        if data.iter().all(|byte| *byte == 0) {
-            // That there is more to come is said all the same.
-            data.clear();
-        }
-        let part = ImagePart {
-            offset,
-            data,
-            ..ImagePart::default()
-        };
-        if to.blocking_send(part).is_err() {
-            // The node says why.
-            return Ok(());
-        }
-    }
-    let end = ImagePart {
-        end: true,
+async fn source(
+    c: &Context,
+    connection: &mut Connection,
+    to: &To,
+    source: &DiskSource,
+) -> Result<ImageView, CliError> {
+    let size_bytes = source.size_bytes();
+    let (send, parts) = mpsc::channel(4);
+    let _ = send.send(to.begins(c, size_bytes, None)).await;
+    let part = |chunk: proto::admin::DiskChunk| ImagePart {
+        offset: chunk.offset,
+        data: chunk.contents,
+        end: chunk.end,
         ..ImagePart::default()
     };
-    let _ = to.blocking_send(end);
-    Ok(())
+    let (read, put) = tokio::join!(
+        source.send(0, send, part),
+        put(connection, to, size_bytes, parts)
+    );
+    // If the file cannot be read, the node sees only an interrupted upload.
+    read.and(put)
 }
 
 /// Brings in what a machine's disk held at a snapshot, from node to volume.
@@ -328,12 +316,24 @@ pub async fn disks(
     vm: &str,
     from: impl Iterator<Item = (PathBuf, String)>,
 ) -> Result<Vec<ImageView>, CliError> {
+    let open = |(path, volume): (PathBuf, String)| {
+        Ok((DiskSource::File(Local::open(&path)?.into()), volume))
+    };
+    sources(c, connection, vm, from.map(open)).await
+}
+
+/// Uploads disks for a VM of that name, each to a volume. If one fails, none stays.
+pub(crate) async fn sources(
+    c: &Context,
+    connection: &mut Connection,
+    vm: &str,
+    from: impl Iterator<Item = Result<(DiskSource, String), CliError>>,
+) -> Result<Vec<ImageView>, CliError> {
     let mut disks = Vec::new();
-    for (number, (path, volume)) in from.enumerate() {
-        let to = To::disk(vm, number, &volume);
+    for (number, opened) in from.enumerate() {
         let brought = async {
-            let local = Local::open(&path)?;
-            file(c, connection, &to, local).await
+            let (disk, volume) = opened?;
+            source(c, connection, &To::disk(vm, number, &volume), &disk).await
         };
         match brought.await {
             Ok(disk) => disks.push(disk),

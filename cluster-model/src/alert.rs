@@ -99,6 +99,10 @@ impl Look<'_> {
         for node in state.nodes.keys() {
             kinds.extend([AlertKind::DiskFull(*node), AlertKind::OffNetworks(*node)]);
         }
+        for name in state.operations.schedules.keys() {
+            kinds.insert(AlertKind::VmBackupFailed(name.clone()));
+            kinds.insert(AlertKind::VmBackupOverdue(name.clone()));
+        }
         let tokens = state.trust.access_tokens.keys();
         kinds.extend(tokens.map(|id| AlertKind::TokenEnds(id.clone())));
         kinds
@@ -163,6 +167,14 @@ impl Look<'_> {
                 }))
             }
             AlertKind::BackupsFail => state.settings.backup_volume.is_empty().then_some(false),
+            AlertKind::VmBackupFailed(name) => {
+                let schedule = state.operations.schedules.get(name);
+                Some(schedule.is_some_and(|it| it.failed(state).next().is_some()))
+            }
+            AlertKind::VmBackupOverdue(name) => {
+                let schedule = state.operations.schedules.get(name);
+                Some(schedule.is_some_and(|it| it.overdue(state, self.now_ms).next().is_some()))
+            }
         }
     }
 
@@ -226,6 +238,12 @@ impl Look<'_> {
             AlertKind::BackupsFail => format!(
                 "for an hour no backup has reached volume {}: clusterctl cluster backup create says why",
                 state.settings.backup_volume
+            ),
+            AlertKind::VmBackupFailed(name) => format!(
+                "a backup of schedule {name} failed; see the VMs and errors: clusterctl backup schedule list"
+            ),
+            AlertKind::VmBackupOverdue(name) => format!(
+                "a backup of schedule {name} is overdue; see the VMs: clusterctl backup schedule list"
             ),
         }
     }

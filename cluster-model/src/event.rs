@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{LogIndex, MigrationId, NodeId, VmId, VolumeId};
+use crate::ids::{LogIndex, MigrationId, Name, NodeId, VmId, VolumeId};
 
 /// Alerts in the state at a time; of more an operator would read none.
 pub const ALERTS_MAX: usize = 256;
@@ -112,6 +112,10 @@ pub enum AlertKind {
     TokenEnds(String),
     /// Backups do not reach the volume that is set for them.
     BackupsFail,
+    /// The last backup of some VM of this schedule failed.
+    VmBackupFailed(Name),
+    /// Some VM of this schedule has lacked a backup for too long.
+    VmBackupOverdue(Name),
 }
 
 impl AlertKind {
@@ -125,6 +129,8 @@ impl AlertKind {
             AlertKind::RootEnds => "root-ends",
             AlertKind::TokenEnds(_) => "token-ends",
             AlertKind::BackupsFail => "backups-fail",
+            AlertKind::VmBackupFailed(_) => "vm-backup-failed",
+            AlertKind::VmBackupOverdue(_) => "vm-backup-overdue",
         }
     }
 
@@ -138,7 +144,11 @@ impl AlertKind {
             AlertKind::DiskFull(node) | AlertKind::OffNetworks(node) => {
                 vec![Object::Node(*node)]
             }
-            AlertKind::RootEnds | AlertKind::TokenEnds(_) | AlertKind::BackupsFail => {
+            AlertKind::RootEnds
+            | AlertKind::TokenEnds(_)
+            | AlertKind::BackupsFail
+            | AlertKind::VmBackupFailed(_)
+            | AlertKind::VmBackupOverdue(_) => {
                 vec![Object::Cluster]
             }
         }

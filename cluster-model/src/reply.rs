@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{LogIndex, MigrationId, NodeId, Token, VmId, VolumeId};
+use crate::ids::{LogIndex, MigrationId, NodeId, OperationId, Token, VmId, VolumeId};
 use crate::rejection::Rejection;
 
 /// What a command gave.
@@ -21,6 +21,8 @@ pub enum Outcome {
     Migration(MigrationId),
     /// A token granted.
     Token(Token),
+    /// The operation that was started or resumed.
+    Operation(OperationId),
 }
 
 /// The answer to an entry.

@@ -10,6 +10,8 @@
 //!  ├ controllers       what the leader does by itself
 //!  ├ check, join       whether this host is fit to be a node, before it joins and after
 //!  ├ backup            copies of the cluster's state, and what can be made of them
+//!  ├ operations        copies the data of clones, VM backups and restores
+//!  ├ volume_files      private files on volumes, through the storage broker
 //!  ├ chronicle         what happened, in the node's own log
 //!  ├ service           what the service manager hears of it
 //!  ├ peer_service      what other nodes ask
@@ -35,6 +37,7 @@ pub mod log;
 pub mod metrics;
 pub mod net;
 pub mod node;
+mod operations;
 pub mod own_daemon;
 pub mod peer_service;
 pub mod recover;

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser;
-use clusterd::admin::AdminService;
 use clusterd::config::{Action, Cli, Config, DEFAULT_FILE};
 use clusterd::host::watchdog::holder;
 use clusterd::node::{self, Node, NodeError};
@@ -132,10 +131,7 @@ async fn run(config: Config) -> anyhow::Result<ExitCode> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let ended = loop {
-        let node = Node::start(config.clone(), |handle, routes| {
-            routes.add_service(AdminService::of(handle.clone()))
-        })
-        .await?;
+        let node = Node::start(config.clone(), clusterd::admin::serve).await?;
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}

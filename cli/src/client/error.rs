@@ -153,6 +153,19 @@ impl CliError {
     }
 }
 
+impl From<vm_backup::BackupError> for CliError {
+    fn from(error: vm_backup::BackupError) -> CliError {
+        let code = match error.code() {
+            "E-DAMAGED" => "E-DAMAGED",
+            _ => return CliError::local(error),
+        };
+        CliError::Refused {
+            code: code.into(),
+            message: error.to_string(),
+        }
+    }
+}
+
 impl From<Status> for CliError {
     fn from(status: Status) -> CliError {
         let code = status

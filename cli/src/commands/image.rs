@@ -6,12 +6,14 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use proto::admin::{
-    ImageDeleteRequest, ImageKind, ImageListRequest, ImageVerifyRequest, ImageView,
+    ImageDeleteRequest, ImageImportRequest, ImageKind, ImageListRequest, ImageVerifyRequest,
+    ImageView,
 };
 
 use crate::client::{CliError, Connection};
+use crate::operations;
 use crate::output::{self, Format};
-use crate::upload::{self, Local, To};
+use crate::upload::{self, DiskSource, Local, To};
 use crate::{Context, commands::volume};
 
 /// What can be done with images.
@@ -77,6 +79,26 @@ async fn import(
         Some(volume) => volume.to_owned(),
         None => volume::only_one(&mut connection).await?,
     };
+    if operations::are_available(&mut connection).await? {
+        let about = file.metadata()?;
+        let identity = (file.canonicalize()?, about.len(), about.modified()?);
+        let request = ImageImportRequest {
+            change: c.change_of(&name),
+            client_key: operations::client_key(&(identity, &name, kind, &volume)),
+            name: name.clone(),
+            kind: kind.into(),
+            volume,
+            size_bytes: local.disk_bytes(),
+        };
+        let started = connection.operations.image_import(request).await?;
+        let disks = [DiskSource::File(local.into())];
+        operations::upload(c, &mut connection, started.into_inner(), &disks).await?;
+        let image = list(&mut connection)
+            .await?
+            .into_iter()
+            .find(|it| it.name == name);
+        return image.ok_or_else(|| CliError::Local(format!("image {name} was deleted meanwhile")));
+    }
     upload::file(
         c,
         &mut connection,

@@ -12,6 +12,7 @@ pub(crate) mod disk_files;
 mod export;
 mod import;
 mod power;
+mod restore;
 mod screen;
 mod set;
 mod show;
@@ -31,6 +32,7 @@ use proto::admin::{
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::migration;
+use crate::operations;
 use crate::output::{self, Format};
 
 pub use sizes::{parse_bytes, parse_mib};
@@ -80,8 +82,8 @@ pub enum Command {
     Shutdown {
         /// Its name.
         name: String,
-        /// Switch it off when that time is over.
-        #[arg(long, conflicts_with = "no_wait")]
+        /// Power the VM off after --timeout, even if this command has ended by then.
+        #[arg(long)]
         force: bool,
     },
     /// Ask its guest to shut down, and start it again: what waits for its next start holds then.
@@ -158,19 +160,19 @@ pub enum Command {
     /// What its disks held at some moments: take, list, delete, go back.
     #[command(subcommand)]
     Snapshot(snapshot::Command),
-    /// Copy its disks into files here, while it runs: qcow2, and after the first time only what has changed.
+    /// Back a VM up to a volume or a local directory; incremental after the first time.
     Backup(backup::BackupArgs),
     /// Let programs here have its disks, in place of its guest: copy them, look into them, repair them.
     Export(export::ExportArgs),
-    /// Make another machine, as one is now; it may run meanwhile.
+    /// Create a copy of a running or stopped VM.
     Clone(clone::CloneArgs),
     /// Make a machine that libvirt or Proxmox VE has, by the file that describes it and its disks' files; or one of an OVA.
     Import(import::ImportArgs),
-    /// Make a machine from a backup.
-    Restore(backup::RestoreArgs),
+    /// Create a VM from a backup.
+    Restore(restore::RestoreArgs),
     /// Move it to another node while it runs.
     Migrate(MigrateArgs),
-    /// Move a machine's disks to another volume while it runs; it stays on its node.
+    /// Move the disks and snapshots of a running or stopped VM to another volume.
     MoveStorage(MoveStorageArgs),
 }
 
@@ -390,7 +392,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Snapshot(command) => snapshot::run(c, command).await,
         Command::Backup(args) => backup::run(c, args).await,
         Command::Import(args) => import::run(c, args).await,
-        Command::Restore(args) => backup::restore(c, args).await,
+        Command::Restore(args) => restore::run(c, args).await,
         Command::Export(args) => export::run(c, args).await,
         Command::Migrate(args) => migrate(c, args).await,
         Command::MoveStorage(args) => move_storage(c, args).await,
@@ -527,13 +529,47 @@ async fn watch(
     }
 }
 
-async fn move_storage(c: &Context, args: MoveStorageArgs) -> Result<ExitCode, CliError> {
-    let vm = find(&mut c.connect().await?, &args.name).await?;
-    if vm.node.is_empty() {
+async fn move_stopped(
+    c: &Context,
+    connection: &mut Connection,
+    args: MoveStorageArgs,
+) -> Result<ExitCode, CliError> {
+    let MoveStorageArgs {
+        name,
+        to_volume,
+        bandwidth,
+        dry_run,
+    } = args;
+    if bandwidth != 0 {
         return Err(CliError::Local(format!(
-            "{} does not run, and its disks move with a running machine: clusterctl vm start {}",
-            vm.name, vm.name
+            "{name} is stopped, and --bandwidth applies only to a running VM"
         )));
+    }
+    let request = proto::admin::VmMoveDisksRequest {
+        change: c.change(),
+        vm: name.clone(),
+        volume: to_volume.clone(),
+        dry_run,
+    };
+    let started = connection
+        .operations
+        .vm_move_disks(request)
+        .await?
+        .into_inner();
+    if dry_run {
+        return c.tell(
+            &started,
+            format!("✔ the disks of {name} can move to {to_volume}"),
+        );
+    }
+    operations::conclude(c, connection, started).await
+}
+
+async fn move_storage(c: &Context, args: MoveStorageArgs) -> Result<ExitCode, CliError> {
+    let mut connection = c.connect().await?;
+    let vm = find(&mut connection, &args.name).await?;
+    if vm.state() == VmState::Stopped || vm.node.is_empty() {
+        return move_stopped(c, &mut connection, args).await;
     }
     let request = VmMigrateRequest {
         change: c.change(),

@@ -35,7 +35,7 @@ fn unknown(kind: &str, what: impl ToString) -> Rejection {
 }
 
 /// The file of an image: no other has its name.
-fn file_of(name: &Name, token: Token) -> String {
+pub(super) fn file_of(name: &Name, token: Token) -> String {
     format!("image-{name}-{token}.raw")
 }
 
@@ -72,42 +72,7 @@ impl ClusterState {
         size_bytes: u64,
         through: NodeId,
     ) -> Applied {
-        if self.images.contains_key(name) {
-            return Err(name_taken("image", name));
-        }
-        if self.images.len() >= IMAGES_MAX {
-            return Err(Rejection::TooLarge {
-                what: "images of a cluster".into(),
-                max: IMAGES_MAX as u64,
-            });
-        }
-        self.node(through)?;
-        let there = self.volumes.get(&volume);
-        let there = there.ok_or_else(|| unknown("volume", volume))?;
-        if there.is_device() {
-            return bad(format!(
-                "{} is a whole device, which holds no files",
-                there.name
-            ));
-        }
-        if !there.reaches(through) {
-            return Err(Rejection::VolumeUnreachable {
-                node: through,
-                volume,
-            });
-        }
-        if !DISK_BYTES.contains(&size_bytes) || !size_bytes.is_multiple_of(SECTOR_BYTES) {
-            return bad(format!(
-                "{size_bytes} bytes; a disk has {} to {}, in sectors of {SECTOR_BYTES}",
-                DISK_BYTES.start(),
-                DISK_BYTES.end()
-            ));
-        }
-        if kind == ImageKind::Firmware && size_bytes > FIRMWARE_BYTES_MAX {
-            return bad(format!(
-                "{size_bytes} bytes; a firmware has {FIRMWARE_BYTES_MAX} at most"
-            ));
-        }
+        self.check_new_image((name, kind), volume, size_bytes, Some(through))?;
         let token = self.take_token()?;
         let image = Image {
             kind,
@@ -123,6 +88,49 @@ impl ClusterState {
         Ok(Outcome::Token(token))
     }
 
+    pub(super) fn check_new_image(
+        &self,
+        (name, kind): (&Name, ImageKind),
+        volume: VolumeId,
+        size_bytes: u64,
+        through: Option<NodeId>,
+    ) -> Result<(), Rejection> {
+        if self.images.contains_key(name) {
+            return Err(name_taken("image", name));
+        }
+        if self.images.len() >= IMAGES_MAX {
+            return Err(Rejection::TooLarge {
+                what: "images of a cluster".into(),
+                max: IMAGES_MAX as u64,
+            });
+        }
+        through.map(|node| self.node(node)).transpose()?;
+        let there = self.volumes.get(&volume);
+        let there = there.ok_or_else(|| unknown("volume", volume))?;
+        if there.is_device() {
+            return bad(format!(
+                "{} is a whole device, which holds no files",
+                there.name
+            ));
+        }
+        if let Some(node) = through.filter(|node| !there.reaches(*node)) {
+            return Err(Rejection::VolumeUnreachable { node, volume });
+        }
+        if !DISK_BYTES.contains(&size_bytes) || !size_bytes.is_multiple_of(SECTOR_BYTES) {
+            return bad(format!(
+                "{size_bytes} bytes; a disk has {} to {}, in sectors of {SECTOR_BYTES}",
+                DISK_BYTES.start(),
+                DISK_BYTES.end()
+            ));
+        }
+        if kind == ImageKind::Firmware && size_bytes > FIRMWARE_BYTES_MAX {
+            return bad(format!(
+                "{size_bytes} bytes; a firmware has {FIRMWARE_BYTES_MAX} at most"
+            ));
+        }
+        Ok(())
+    }
+
     /// The image of that name that is on its way under that token.
     fn coming_image(&mut self, name: &Name, token: Token) -> Result<&mut Image, Rejection> {
         let known = self.images.get_mut(name);
@@ -130,7 +138,7 @@ impl ClusterState {
         known.ok_or_else(|| unknown("image", name))
     }
 
-    fn image_whole(
+    pub(super) fn image_whole(
         &mut self,
         entry: &mut Entry<'_>,
         name: &Name,

@@ -101,6 +101,26 @@ calls! {
     VmWish:          Operator, Machine, Changes;
     VmScreen:        Operator, Machine, Reads;
 
+    VmClone:         Operator, Machine, Changes;
+    VmApply:         Operator, Machine, Changes;
+    VmShutdown:      Operator, Machine, Changes;
+    VmMoveDisks:     Operator, Machine, Changes;
+    VmRestore:       Operator, Machine, Changes;
+    VmBackupCreate:  Operator, Machine, Changes;
+    VmBackupList:    Viewer,   Look,    Reads;
+    VmBackupVerify:  Operator, Cluster, Changes;
+    VmBackupPrune:   Operator, Cluster, Changes;
+    ImageImport:     Operator, Cluster, Changes;
+    ScheduleSet:     Operator, Cluster, Changes;
+    ScheduleList:    Viewer,   Look,    Reads;
+
+    OperationList:   Viewer,   Look,    Reads;
+    OperationWatch:  Viewer,   Look,    Reads;
+    OperationCancel: Operator, Machine, Changes;
+    OperationUpload: Operator, Machine, Changes;
+    OperationReport: Operator, Machine, Changes;
+    OperationRead:   Viewer,   Look,    Reads;
+
     NetworkSet:      Admin,    Cluster, Changes;
     NetworkList:     Viewer,   Look,    Reads;
 

@@ -1,8 +1,5 @@
 //! What a machine's disk held at a snapshot, read by whoever can.
 
-use std::time::Duration;
-
-use cluster_model::{ClusterState, NodeId, SnapshotId, Vm};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{VmBackupPart, VmBackupRequest};
 use tokio::sync::mpsc;
@@ -12,30 +9,10 @@ use super::asker::Asker;
 use super::backend::{BackendError, DiskParts, Wanted};
 use super::error::status;
 use crate::node::NodeHandle;
+use crate::operations::{Fault, Source, snapshot_reader};
 
 /// Parts that wait for a slow reader: some 16 MiB.
 const PARTS_MAX: usize = 16;
-
-/// A storage server that does not answer, or a disk that changes its owner, is asked again for so long...
-const TRIES_MAX: u32 = 60;
-/// ...with this pause.
-const TRY_PAUSE: Duration = Duration::from_millis(500);
-/// The node that reads a machine's disks: who writes them, since a directory that several hosts have mounted may show others
-/// something older; of a machine that is off, the first that reaches them.
-fn reader(state: &ClusterState, vm: &Vm, me: NodeId) -> Option<NodeId> {
-    let volumes = || vm.disks.iter().map(|disk| state.volumes.get(&disk.volume));
-    let reaches =
-        |node: NodeId| volumes().all(|volume| volume.is_some_and(|volume| volume.reaches(node)));
-    let on_servers = volumes().all(|volume| volume.is_some_and(|it| it.can_be_redirected()));
-    if on_servers && reaches(me) {
-        return Some(me);
-    }
-    let up = |node: &&cluster_model::Node| {
-        node.liveness == cluster_model::Liveness::Up && reaches(node.id)
-    };
-    let first = || state.nodes.values().find(up).map(|node| node.id);
-    vm.ownership.owner.or_else(first)
-}
 
 /// What a machine's disk held at a snapshot, from whoever can read it.
 pub(super) async fn disk_parts(
@@ -47,7 +24,7 @@ pub(super) async fn disk_parts(
     let member = node.member().ok_or(BackendError::NoCluster)?;
     let (state, me) = (member.state(), member.me.node);
     let vm = state.vms.get(&wanted.vm);
-    let reader = vm.and_then(|vm| reader(&state, vm, me));
+    let reader = vm.and_then(|vm| snapshot_reader::reader(&state, vm, me));
     let reader = reader.ok_or_else(|| {
         BackendError::Failed("no node that is up reaches the machine's disks".into())
     })?;
@@ -89,90 +66,50 @@ pub(super) async fn disk_parts(
     Ok(parts)
 }
 
-/// The snapshots that a disk is read through, where it lies, and under which record: what was read holds if this is still so
-/// afterwards.
-fn read_by(state: &ClusterState, wanted: &Wanted) -> Option<(Vec<SnapshotId>, String)> {
-    let vm = state.vms.get(&wanted.vm)?;
-    let through = vm.read_through(wanted.part.snapshot)?;
-    let disk = vm.disks.get(wanted.part.disk)?;
-    if let Some(since) = wanted.part.since {
-        vm.snapshot(since)?;
-    }
-    Some((
-        through.iter().map(|known| known.id).collect(),
-        disk.path.clone(),
-    ))
-}
-
+/// Ends without the last part if another node must read on: the client asks again.
 async fn read(
     node: &NodeHandle,
-    mut wanted: Wanted,
+    wanted: Wanted,
     send: &mpsc::Sender<Result<VmBackupPart, Status>>,
 ) -> Result<(), Status> {
-    let gone = || {
-        status(
-            Code::Aborted,
-            "E-SNAPSHOT",
-            "the snapshot was deleted, or the disk has moved",
-        )
-    };
-    let member = node.member().ok_or_else(gone)?;
-    let uid = |state: &ClusterState| {
-        let me = state.nodes.get(&member.me.node);
-        me.map_or(0, |node| node.uid)
-    };
-    let mut tries = 0;
+    let member = node.member().ok_or(BackendError::NoCluster)?;
+    let mut source = Source::spawn(move |extents| async move {
+        snapshot_reader::read(&member, wanted.vm, wanted.part, &extents).await
+    });
     loop {
-        let state = member.state();
-        let before = read_by(&state, &wanted).ok_or_else(gone)?;
-        let vm = state.vms.get(&wanted.vm).ok_or_else(gone)?;
-        if reader(&state, vm, member.me.node) != Some(member.me.node) {
+        let part = match source.next().await {
+            Ok(Some(extent)) => VmBackupPart {
+                offset: extent.offset,
+                length: extent.length as u32,
+                data: extent.data.into(),
+                end: false,
+            },
+            Ok(None) => VmBackupPart {
+                end: true,
+                ..VmBackupPart::default()
+            },
+            Err(Fault::Transient(_)) => return Ok(()),
+            Err(fault) => return Err(fault_status(fault)),
+        };
+        let ends = part.end;
+        if send.send(Ok(part)).await.is_err() || ends {
             return Ok(());
         }
-        let broker = &member.host.broker;
-        let read = broker
-            .read_disk(&state, vm, uid(&state), &wanted.part)
-            .await;
-        // Whoever began to keep something in another file meanwhile had the log say so first.
-        let confirmed = member.log.raft.read_index().await;
-        let after = read_by(&member.state(), &wanted).ok_or_else(gone)?;
-        let reply = match (read, confirmed) {
-            (Ok(reply), Ok(_)) if after == before => reply,
-            (Err(error), _) if !error.is_passing() || tries >= TRIES_MAX => {
-                return Err(status(Code::Unavailable, "E-STORAGE", error.to_string()));
-            }
-            (_, Err(error)) if tries >= TRIES_MAX => {
-                return Err(status(Code::Unavailable, "E-QUORUM", error.to_string()));
-            }
-            (Ok(_), Ok(_)) => continue,
-            _ => {
-                tries += 1;
-                tokio::time::sleep(TRY_PAUSE).await;
-                continue;
-            }
-        };
-        tries = 0;
-        for piece in reply.pieces {
-            let part = VmBackupPart {
-                offset: piece.offset,
-                length: piece.length,
-                data: piece.data,
-                end: false,
+    }
+}
+
+/// The API's error for a fault of the data path.
+pub(super) fn fault_status(fault: Fault) -> Status {
+    match fault {
+        Fault::Transient(error) => status(Code::Unavailable, "E-STORAGE", error),
+        Fault::Permanent(failure) => {
+            let (grpc, code) = match failure.code.as_str() {
+                "E-NOTFOUND" => (Code::NotFound, "E-NOTFOUND"),
+                "E-DAMAGED" => (Code::DataLoss, "E-DAMAGED"),
+                "E-SNAPSHOT" => (Code::Aborted, "E-SNAPSHOT"),
+                _ => (Code::FailedPrecondition, "E-STORAGE"),
             };
-            if send.send(Ok(part)).await.is_err() {
-                return Ok(());
-            }
-        }
-        match reply.next {
-            Some(next) => wanted.part.offset = next,
-            None => {
-                let end = VmBackupPart {
-                    end: true,
-                    ..VmBackupPart::default()
-                };
-                let _ = send.send(Ok(end)).await;
-                return Ok(());
-            }
+            status(grpc, code, failure.message)
         }
     }
 }

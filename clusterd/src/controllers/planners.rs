@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_model::operations::control::Controller;
 use cluster_model::paths::Paths;
 use cluster_model::paths::redirects::Redirects;
 use cluster_model::queue::Next;
@@ -28,6 +29,7 @@ pub async fn run(log: Log, leader: Leader, clock: Clock) {
     let mut leadership = log.raft.leadership();
     let mut led = 0;
     let mut supervisor = Supervisor::default();
+    let mut operations = Controller::default();
     let mut paths = Paths::default();
     let mut redirects = Redirects::default();
     // The first balance comes an interval after this node began to lead.
@@ -44,6 +46,7 @@ pub async fn run(log: Log, leader: Leader, clock: Clock) {
         if !leads(&log, &mut led).await {
             state.mark_unchanged();
             leadership.mark_unchanged();
+            operations = Controller::default();
             continue;
         }
         let now = state.borrow_and_update().clone();
@@ -62,6 +65,8 @@ pub async fn run(log: Log, leader: Leader, clock: Clock) {
         let changes = changes.into_iter().map(|change| change.command(ticket));
         let leave = redirects.leave(&now, &observed, steady_ms);
         due.extend(changes.chain(leave).map(|command| ("paths", command)));
+        let steps = operations.look(&now, &observed, wall_ms, steady_ms);
+        due.extend(steps.into_iter().map(|command| ("operations", command)));
         let alerts = alert::due(&now, &observed, wall_ms);
         due.extend(alerts.into_iter().map(|command| ("alerts", command)));
         let interval = Duration::from_secs(u64::from(now.settings.balance_interval_s));

@@ -8,7 +8,6 @@ use std::time::Duration;
 use clap::Parser;
 use cluster_model::trust::Sha256;
 use cluster_model::{ClusterState, Command, Name, NodeId, NodeRole, RequestId, Settings};
-use clusterd::admin::AdminService;
 use clusterd::config::{Cli, Config};
 use clusterd::node::{Node, NodeHandle};
 use clusterd::trust::RecoveryKey;
@@ -83,11 +82,9 @@ impl Rig {
 
     /// Starts node `number` (from 1).
     pub async fn start(&mut self, number: usize) -> NodeHandle {
-        let node = Node::start(self.config(number), |handle, routes| {
-            routes.add_service(AdminService::of(handle.clone()))
-        })
-        .await
-        .unwrap();
+        let node = Node::start(self.config(number), clusterd::admin::serve)
+            .await
+            .unwrap();
         let handle = node.handle();
         self.nodes
             .resize_with(self.nodes.len().max(number), || None);

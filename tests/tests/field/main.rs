@@ -1,8 +1,9 @@
 //! What goes wrong for operators in the first years of a cluster, and what it ends in here. Each of these happened to
-//! somebody, with another system; docs/operations.md says what to do about them.
+//! somebody, with another system; docs/troubleshooting.md says what to do about them.
 //!
 //! All is asked as a person would: by `clusterctl`, its exit codes and its words.
 
+mod backups;
 mod bridges;
 mod clocks;
 mod cloud_image;
@@ -21,6 +22,7 @@ mod knfsd;
 mod members;
 mod moves;
 mod nfs_exports;
+mod operations;
 mod post_copy;
 mod qemu;
 mod recovery;

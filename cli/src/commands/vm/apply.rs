@@ -4,17 +4,16 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use proto::admin::{Bus, LeaseView, VmResizeRequest, VmSetRequest, VmSpec, VmView};
+use proto::admin::{VmApplyRequest, VmSpec, VmView};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::changes::{self, Change};
-use super::devices::random_mac;
 use super::sizes::{parse_bytes, parse_mib};
-use super::{clone, find, power};
+use super::{clone, power};
 use crate::Context;
-use crate::client::{CliError, Connection};
-use crate::output;
+use crate::client::CliError;
+use crate::{operations, output};
 
 /// Many times the largest machine, with all that its cloud-init may be told.
 const FILE_BYTES_MAX: u64 = 256 << 10;
@@ -94,84 +93,9 @@ impl Document {
     }
 }
 
-/// Disks without a file and interfaces without an address are those that the machine `has`, in their order; beyond them they are new.
-fn recognise(spec: &mut VmSpec, has: &VmSpec) -> Result<(), CliError> {
-    let written = spec.clone();
-    let mut nics = has
-        .nics
-        .iter()
-        .filter(|nic| written.nics.iter().all(|it| it.mac != nic.mac));
-    for nic in spec.nics.iter_mut().filter(|nic| nic.mac.is_empty()) {
-        let known = nics.next();
-        nic.mac_generated = known.is_none();
-        nic.mac = known.map_or_else(random_mac, |known| known.mac.clone());
-    }
-    let mut free: Vec<_> = has
-        .disks
-        .iter()
-        .filter(|disk| {
-            written
-                .disks
-                .iter()
-                .all(|it| (&it.volume, &it.path) != (&disk.volume, &disk.path))
-        })
-        .collect();
-    for disk in spec.disks.iter_mut().filter(|disk| disk.path.is_empty()) {
-        let alike = free
-            .iter()
-            .position(|known| (known.bus() == Bus::Nvram) == (disk.bus() == Bus::Nvram));
-        let Some(known) = alike.map(|at| free.remove(at)) else {
-            continue;
-        };
-        if known.volume != disk.volume {
-            return Err(CliError::Local(format!(
-                "its disk {} is on {}, and the file says {}; move it (clusterctl vm move-storage), or take it away first (vm set --remove-disk)",
-                known.path, known.volume, disk.volume
-            )));
-        }
-        disk.path.clone_from(&known.path);
-    }
-    Ok(())
-}
-
-/// The disks that are to be larger than they are.
-fn growth<'v>(
-    spec: &VmSpec,
-    vm: &'v VmView,
-) -> Result<Vec<(&'v LeaseView, u64, Change)>, CliError> {
-    let mut grown = Vec::new();
-    for has in &vm.disks {
-        let written = spec
-            .disks
-            .iter()
-            .find(|disk| (&disk.volume, &disk.path) == (&has.volume, &has.path));
-        let Some(bytes) = written
-            .map(|disk| disk.size_bytes)
-            .filter(|bytes| ![0, has.size_bytes, has.grows_to].contains(bytes))
-        else {
-            continue;
-        };
-        let (from, to) = (output::bytes(has.size_bytes), output::bytes(bytes));
-        if bytes < has.size_bytes {
-            return Err(CliError::Local(format!(
-                "its disk {} has {from}, and the file says {to}; disks only grow",
-                has.path
-            )));
-        }
-        let change = Change {
-            what: format!("size of {}", has.path),
-            from: Some(from),
-            to: Some(to),
-            at_next_start: vm.node.is_empty(),
-        };
-        grown.push((has, bytes, change));
-    }
-    Ok(grown)
-}
-
-/// Does it.
+/// Creates or updates the VM, and prints what changed.
 pub(super) async fn run(c: &Context, args: ApplyArgs) -> Result<ExitCode, CliError> {
-    let Document { name, mut spec } = Document::read(&args.file).map_err(|why| {
+    let Document { name, spec } = Document::read(&args.file).map_err(|why| {
         CliError::Local(format!(
             "{} describes no machine: {why}; see how one does: clusterctl vm show NAME -o yaml",
             args.file.display()
@@ -179,94 +103,62 @@ pub(super) async fn run(c: &Context, args: ApplyArgs) -> Result<ExitCode, CliErr
     })?;
     super::require_name(&name, "set `name` in the file")?;
     let mut connection = c.connect().await?;
-    match find(&mut connection, &name).await {
-        Ok(before) => change(c, &mut connection, &before, spec, args.diff).await,
-        Err(CliError::Refused { code, .. }) if code == "E-NOTFOUND" => {
-            recognise(&mut spec, &VmSpec::default())?;
-            if args.diff {
-                let new = Change {
-                    what: "machine".into(),
-                    from: None,
-                    to: Some(name.clone()),
-                    at_next_start: false,
-                };
-                return c.tell(
-                    &[new],
-                    format!("there is no machine {name}: it would be made"),
-                );
-            }
-            clone::make(c, &mut connection, (&name, spec, !args.no_start), &[]).await
-        }
-        Err(error) => Err(error),
-    }
-}
-
-async fn change(
-    c: &Context,
-    connection: &mut Connection,
-    before: &VmView,
-    mut spec: VmSpec,
-    only_say: bool,
-) -> Result<ExitCode, CliError> {
-    super::is_understood(connection).await?;
-    recognise(&mut spec, &changes::wanted(before))?;
-    let (name, grown) = (&before.name, growth(&spec, before)?);
-    let request = |dry_run| VmSetRequest {
-        change: c.change_of(if dry_run { "diff" } else { "set" }),
+    let mut request = VmApplyRequest {
+        change: c.change_of("diff"),
         name: name.clone(),
-        spec: Some(spec.clone()),
-        defined: before.defined,
-        dry_run,
-        ..VmSetRequest::default()
+        spec: Some(spec),
+        start: !args.no_start && !args.diff,
+        dry_run: true,
+        defined: None,
     };
-    let mut after = connection
-        .api
-        .vm_set(request(true))
+    let mut reply = connection
+        .operations
+        .vm_apply(request.clone())
         .await?
-        .into_inner()
-        .vm
-        .unwrap_or_default();
-    if !only_say && changes::wanted(&after) != changes::wanted(before) {
-        for gone in changes::of(before, &after)
-            .iter()
-            .filter(|change| change.detaches())
-        {
-            if !output::confirm(
-                c.yes,
-                &format!("Take {} away from {name}? Its file is kept.", gone.what),
-            )? {
+        .into_inner();
+    (request.change, request.dry_run) = (c.change(), false);
+    let Some(before) = reply.before.clone() else {
+        if args.diff {
+            let new = Change {
+                what: "machine".into(),
+                from: None,
+                to: Some(name.clone()),
+                at_next_start: false,
+            };
+            return c.tell(
+                &[new],
+                format!("{name} does not exist, and would be created"),
+            );
+        }
+        connection.operations.vm_apply(request).await?;
+        return clone::show_created(c, &mut connection, &name, !args.no_start).await;
+    };
+    if !args.diff {
+        let planned = changes::of(&before, reply.after.as_ref().unwrap_or(&before));
+        for removed in planned.iter().filter(|change| change.detaches()) {
+            let question = format!("Remove {} from {name}? Its file is kept.", removed.what);
+            if !output::confirm(c.yes, &question)? {
                 return Ok(ExitCode::FAILURE);
             }
         }
-        after = connection
-            .api
-            .vm_set(request(false))
-            .await?
-            .into_inner()
-            .vm
-            .unwrap_or_default();
-        if after.wish_waits {
-            power::carried_out(c, connection, name).await?;
+        request.defined = Some(before.defined);
+        let applied = connection.operations.vm_apply(request).await?.into_inner();
+        if applied.after.as_ref().is_some_and(|after| after.wish_waits) {
+            power::carried_out(c, &mut connection, &name).await?;
         }
-    }
-    let mut all = changes::of(before, &after);
-    for (grows, size_bytes, change) in grown {
-        if let Some(disk) = after
-            .disks
-            .iter()
-            .position(|disk| (&disk.volume, &disk.path) == (&grows.volume, &grows.path))
-            .filter(|_| !only_say)
-        {
-            let request = VmResizeRequest {
-                change: c.change_of(&format!("grow-{disk}")),
-                name: name.clone(),
-                disk: disk as u32,
-                size_bytes,
-            };
-            connection.api.vm_resize(request).await?;
+        if let Some(operation) = applied.operation.clone().filter(|_| !c.no_wait) {
+            operations::wait(&mut connection, operation, Some(c.timeout)).await?;
         }
-        all.push(change);
+        reply = applied;
     }
+    let after = reply.after.unwrap_or_else(|| before.clone());
+    let mut all = changes::of(&before, &after);
+    all.extend(reply.growth.into_iter().map(|growth| Change {
+        what: format!("size of {}", growth.path),
+        from: Some(output::bytes(growth.from_bytes)),
+        to: Some(output::bytes(growth.to_bytes)),
+        at_next_start: before.node.is_empty(),
+    }));
     c.tell(&all, changes::in_words(&after, &all))
 }
 
@@ -297,20 +189,5 @@ spec:
         );
         let slip = Document::parse(&WEB.replace("vcpus", "cpus")).unwrap_err();
         assert!(slip.contains("unknown field `cpus`"), "{slip}");
-    }
-
-    #[test]
-    fn a_file_that_names_no_files_and_addresses_means_those_that_the_machine_has() {
-        let written = Document::parse(WEB).unwrap().spec;
-        let mut has = written.clone();
-        (has.disks[0].path, has.nics[0].mac) = ("web-7-0.raw".into(), "52:54:00:00:00:01".into());
-        let mut again = written.clone();
-        recognise(&mut again, &has).unwrap();
-        assert_eq!(again, has);
-        has.disks[0].volume = "b".into();
-        assert!(
-            recognise(&mut written.clone(), &has).is_err(),
-            "a disk that has moved is not replaced by a blank one"
-        );
     }
 }

@@ -1,37 +1,92 @@
-//! `clusterctl vm clone`: another machine, as one is now.
+//! `clusterctl vm clone`: creates a copy of a VM.
 
 use std::process::ExitCode;
 
-use proto::admin::{ImageView, SnapshotAction, VmBackupRequest, VmCreateRequest, VmState};
+use proto::admin::{
+    ImageView, OperationView, SnapshotAction, VmBackupRequest, VmCloneRequest, VmCreateRequest,
+    VmState,
+};
 
 use super::{create, find, settle, snapshot};
-use crate::Context;
 use crate::client::{CliError, Connection};
-use crate::output::{self, Format};
+use crate::output;
 use crate::upload::{self, To};
+use crate::{Context, operations};
 
 /// `vm clone`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  clusterctl vm clone web-1 web-2
+  clusterctl vm clone web-1 web-2 --volume vol-b --no-start")]
 pub struct CloneArgs {
-    /// The machine. It may run: its disks are copied as they are at one moment.
+    /// The VM to copy. It may be running.
     vm: String,
-    /// What the new one is to be called.
+    /// The name of the copy.
     name: String,
-    /// The volume for its disks. Left out: where the others are.
+    /// The volume for all disks. Default: each disk's own.
     #[arg(long, value_name = "VOLUME")]
     volume: Option<String>,
-    /// Only record it.
+    /// Do not start the copy.
     #[arg(long)]
     no_start: bool,
 }
 
-/// Does it.
+/// Clones the VM, and waits until the copy is running.
 ///
 /// # Errors
-/// What the node refused.
+/// If the cluster refuses the clone, or it fails.
 pub async fn run(c: &Context, args: CloneArgs) -> Result<ExitCode, CliError> {
     super::require_name(&args.name, "give one for the clone")?;
     let mut connection = c.connect().await?;
+    let has_disks = !find(&mut connection, &args.vm).await?.disks.is_empty();
+    if !has_disks || !operations::are_available(&mut connection).await? {
+        return clone_in_steps(c, connection, args).await;
+    }
+    let request = VmCloneRequest {
+        change: c.change(),
+        vm: args.vm,
+        name: args.name,
+        volume: args.volume.unwrap_or_default(),
+        start: !args.no_start,
+    };
+    let started = connection.operations.vm_clone(request).await?.into_inner();
+    await_creation(c, &mut connection, started, !args.no_start).await
+}
+
+/// Waits for an operation that creates a VM, and prints the VM.
+pub(super) async fn await_creation(
+    c: &Context,
+    connection: &mut Connection,
+    started: OperationView,
+    start: bool,
+) -> Result<ExitCode, CliError> {
+    if c.no_wait && started.transfer.is_none() && operations::is_open(&started) {
+        return c.tell(&started, operations::started(&started));
+    }
+    let ended = operations::wait(connection, started, operations::timeout(c)).await?;
+    show_created(c, connection, &ended.vm, start).await
+}
+
+pub(super) async fn show_created(
+    c: &Context,
+    connection: &mut Connection,
+    name: &str,
+    start: bool,
+) -> Result<ExitCode, CliError> {
+    if start {
+        return settle(c, connection, name, VmState::Running).await;
+    }
+    let words = format!("✔ created {name}; to start it: clusterctl vm start {name}");
+    c.tell(&find(connection, name).await?, words)
+}
+
+/// Clones a VM without disks, or on a cluster below format level 3.
+async fn clone_in_steps(
+    c: &Context,
+    mut connection: Connection,
+    args: CloneArgs,
+) -> Result<ExitCode, CliError> {
     let vm = find(&mut connection, &args.vm).await?;
     let mut spec = vm.spec.clone().unwrap_or_default();
     create::for_another(&mut spec);
@@ -122,21 +177,9 @@ pub async fn make(
         spec: Some(spec),
         start,
     };
-    let reply = match connection.api.vm_create(request).await {
-        Ok(reply) => reply.into_inner(),
-        Err(status) => {
-            upload::give_up(c, connection, disks).await;
-            return Err(status.into());
-        }
-    };
-    if start {
-        return settle(c, connection, name, VmState::Running).await;
+    if let Err(status) = connection.api.vm_create(request).await {
+        upload::give_up(c, connection, disks).await;
+        return Err(status.into());
     }
-    match c.output {
-        Format::Json => output::json(&reply.vm)?,
-        Format::Table => output::text(format!(
-            "✔ {name} is there, and off: clusterctl vm start {name}"
-        ))?,
-    }
-    Ok(ExitCode::SUCCESS)
+    show_created(c, connection, name, start).await
 }

@@ -2,11 +2,11 @@
 
 use std::process::ExitCode;
 
-use proto::admin::{VmState, VmView, VmWishRequest, Wish};
+use proto::admin::{VmShutdownRequest, VmState, VmView, VmWishRequest, Wish};
 
 use super::{find, stop, wait_for, watch};
-use crate::Context;
 use crate::client::{CliError, Connection};
+use crate::{Context, operations};
 
 /// Has a machine do that, and waits for it. With `force` a guest that has not shut down in time is switched off.
 pub(super) async fn run(
@@ -19,6 +19,14 @@ pub(super) async fn run(
     let before = find(&mut connection, name).await?;
     if wish == Wish::Shutdown && before.state() == VmState::Stopped {
         return c.tell(&before, format!("✔ {name} is stopped"));
+    }
+    if wish == Wish::Shutdown && operations::are_available(&mut connection).await? {
+        return shut_down_on_server(c, &mut connection, name, force).await;
+    }
+    if force && c.no_wait {
+        return Err(CliError::local(
+            "--force with --no-wait needs format level 3; see: clusterctl cluster upgrade status",
+        ));
     }
     let request = VmWishRequest {
         change: c.change(),
@@ -58,6 +66,34 @@ pub(super) async fn run(
         eprintln!("its changes still wait; see: clusterctl why vm/{name}");
     }
     c.tell(&vm, format!("✔ {name} {words}"))
+}
+
+/// The cluster enforces the timeout, so it holds even if this process ends.
+async fn shut_down_on_server(
+    c: &Context,
+    connection: &mut Connection,
+    name: &str,
+    force: bool,
+) -> Result<ExitCode, CliError> {
+    let request = VmShutdownRequest {
+        change: c.change(),
+        vm: name.to_owned(),
+        timeout_s: c.timeout.as_secs() as u32,
+        force,
+    };
+    let started = connection
+        .operations
+        .vm_shutdown(request)
+        .await?
+        .into_inner();
+    let words = if c.no_wait {
+        operations::started(&started)
+    } else {
+        eprintln!("asked the guest of {name} to shut down");
+        let ended = operations::wait(connection, started, None).await?;
+        format!("✔ {name} {}", ended.summary)
+    };
+    c.tell(&find(connection, name).await?, words)
 }
 
 /// Waits until the guest that ran `before` is gone.

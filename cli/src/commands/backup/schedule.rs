@@ -1,0 +1,245 @@
+//! `clusterctl backup schedule`: defines and lists backup schedules.
+
+use std::process::ExitCode;
+
+use proto::admin::{ScheduleListRequest, ScheduleSetRequest, ScheduleSpec, ScheduleView};
+
+use super::Keep;
+use crate::client::{CliError, Connection};
+use crate::output::{self, Format};
+use crate::{Context, span};
+
+const DAY_S: u32 = 86_400;
+const WEEK_S: u32 = 7 * DAY_S;
+
+/// From the Unix epoch on, which was a Thursday.
+const WEEKDAYS: [&str; 7] = [
+    "thursday",
+    "friday",
+    "saturday",
+    "sunday",
+    "monday",
+    "tuesday",
+    "wednesday",
+];
+
+/// `backup schedule`.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Create or replace a schedule.
+    #[command(
+        visible_alias = "add",
+        after_help = "\
+Examples:
+  clusterctl backup schedule set nightly --tag prod --to-volume backups --at 02:00 --keep-daily 7 --keep-weekly 4
+  clusterctl backup schedule set db --vm db --to-volume backups --every 1h --keep-last 24"
+    )]
+    Set(SetArgs),
+    /// List the schedules, and the VMs whose backups have failed or are overdue.
+    #[command(alias = "ls")]
+    List,
+    /// Remove a schedule. Its backups are kept.
+    #[command(alias = "rm")]
+    Remove {
+        /// The schedule.
+        name: String,
+    },
+}
+
+/// `backup schedule set`.
+#[derive(Debug, clap::Args)]
+pub struct SetArgs {
+    /// The schedule's name.
+    name: String,
+    /// Back up this VM. May be repeated.
+    #[arg(long, value_delimiter = ',', required_unless_present = "tag")]
+    vm: Vec<String>,
+    /// Back up every VM with this tag, including future ones. May be repeated.
+    #[arg(long, value_delimiter = ',')]
+    tag: Vec<String>,
+    /// The volume that receives the backups.
+    #[arg(long, visible_alias = "volume", value_name = "VOLUME")]
+    to_volume: String,
+    /// The interval, such as 6h. Default: 1d, or 7d with --on.
+    #[arg(long, value_name = "INTERVAL", value_parser = interval_s)]
+    every: Option<u32>,
+    /// The time of day, in UTC.
+    #[arg(long, value_name = "HH:MM", default_value = "00:00", value_parser = time_of_day_s)]
+    at: u32,
+    /// The day of the week, such as sun.
+    #[arg(long, value_name = "DAY", value_parser = weekday)]
+    on: Option<u32>,
+    #[command(flatten)]
+    keep: Keep,
+}
+
+fn interval_s(text: &str) -> Result<u32, String> {
+    let seconds = span::life_s(text.trim())?;
+    u32::try_from(seconds).map_err(|_| "the interval is at most 366d".to_owned())
+}
+
+fn time_of_day_s(text: &str) -> Result<u32, String> {
+    let parse = || {
+        let (hours, minutes) = text.trim().split_once(':')?;
+        let (hours, minutes): (u32, u32) = (hours.parse().ok()?, minutes.parse().ok()?);
+        (hours < 24 && minutes < 60).then(|| hours * 3_600 + minutes * 60)
+    };
+    parse().ok_or_else(|| "expected a time from 00:00 to 23:59, in UTC".to_owned())
+}
+
+fn weekday(text: &str) -> Result<u32, String> {
+    let text = text.trim().to_lowercase();
+    let day = WEEKDAYS
+        .iter()
+        .position(|day| text.len() >= 2 && day.starts_with(&text));
+    day.map(|day| day as u32)
+        .ok_or_else(|| "expected a day, such as mon or sunday".to_owned())
+}
+
+pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
+    let mut connection = c.connect().await?;
+    let (name, spec) = match command {
+        Command::List => return print(c, &list(&mut connection).await?),
+        Command::Remove { name } => (name, None),
+        Command::Set(args) => {
+            let every_s = args.every.unwrap_or(args.on.map_or(DAY_S, |_| WEEK_S));
+            if args.on.is_some() && !every_s.is_multiple_of(WEEK_S) {
+                return Err(CliError::local(
+                    "--on needs an interval of whole weeks, such as 7d",
+                ));
+            }
+            let spec = ScheduleSpec {
+                vms: args.vm,
+                tags: args.tag,
+                volume: args.to_volume,
+                every_s,
+                offset_s: args.on.unwrap_or(0) * DAY_S + args.at,
+                retention: Some(args.keep.retention()?),
+            };
+            (args.name, Some(spec))
+        }
+    };
+    let request = ScheduleSetRequest {
+        change: c.change(),
+        name: name.clone(),
+        spec,
+    };
+    let done = connection
+        .operations
+        .schedule_set(request)
+        .await?
+        .into_inner();
+    match list(&mut connection)
+        .await?
+        .iter()
+        .find(|it| it.name == name)
+    {
+        None => c.tell(
+            &done,
+            format!("✔ removed schedule {name}; its backups are kept"),
+        ),
+        Some(schedule) => {
+            let vms = output::counted(schedule.results.len() as u64, "VM");
+            let next = output::utc(schedule.next_at_ms);
+            c.tell(
+                schedule,
+                format!("✔ schedule {name} covers {vms}; next run: {next}"),
+            )
+        }
+    }
+}
+
+async fn list(connection: &mut Connection) -> Result<Vec<ScheduleView>, CliError> {
+    let reply = connection
+        .operations
+        .schedule_list(ScheduleListRequest {})
+        .await?;
+    Ok(reply.into_inner().schedules)
+}
+
+fn interval(seconds: u32) -> String {
+    let mut units = [(DAY_S, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
+    let (unit_s, unit) = units
+        .find(|(unit_s, _)| seconds.is_multiple_of(*unit_s))
+        .unwrap_or((1, 's'));
+    format!("{}{unit}", seconds / unit_s)
+}
+
+fn row(schedule: &ScheduleView) -> Vec<String> {
+    let spec = schedule.spec.clone().unwrap_or_default();
+    let tags = spec.tags.iter().map(|tag| format!("tag {tag}"));
+    let covers: Vec<String> = spec.vms.iter().cloned().chain(tags).collect();
+    let keep = spec.retention.unwrap_or_default();
+    let rules = [
+        (keep.last, "last"),
+        (keep.daily, "daily"),
+        (keep.weekly, "weekly"),
+        (keep.monthly, "monthly"),
+    ];
+    let rules = rules.iter().filter(|(count, _)| *count > 0);
+    let rules: Vec<String> = rules
+        .map(|(count, rule)| format!("{count} {rule}"))
+        .collect();
+    let good = schedule
+        .results
+        .iter()
+        .filter(|it| it.succeeded_at_ms > 0 && it.error.is_empty() && !it.overdue);
+    vec![
+        schedule.name.clone(),
+        covers.join(", "),
+        spec.volume,
+        interval(spec.every_s),
+        rules.join(", "),
+        output::utc(schedule.next_at_ms),
+        format!("{} of {}", good.count(), schedule.results.len()),
+    ]
+}
+
+fn print(c: &Context, schedules: &[ScheduleView]) -> Result<ExitCode, CliError> {
+    if c.output == Format::Json || schedules.is_empty() {
+        return c.tell(&schedules, "no schedules");
+    }
+    let header = [
+        "NAME",
+        "VMS",
+        "VOLUME",
+        "EVERY",
+        "KEEP",
+        "NEXT",
+        "BACKED UP",
+    ];
+    output::table_with(&header, &["KEEP"], schedules.iter().map(row).collect())?;
+    for schedule in schedules {
+        for result in &schedule.results {
+            let (name, vm) = (&schedule.name, &result.vm);
+            if !result.error.is_empty() {
+                output::text(format!(
+                    "! {name}: the backup of {vm} failed: {}",
+                    result.error
+                ))?;
+            }
+            if result.overdue {
+                output::text(format!("! {name}: the backup of {vm} is overdue"))?;
+            }
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_and_days_are_read_as_people_type_them() {
+        assert_eq!(time_of_day_s("2:30"), Ok(9_000));
+        assert_eq!(time_of_day_s(" 02:30 "), Ok(9_000));
+        assert!(
+            ["24:00", "2", "2:60", "-1:00"]
+                .iter()
+                .all(|it| time_of_day_s(it).is_err())
+        );
+        assert_eq!([weekday("Sun"), weekday("thursday")], [Ok(3), Ok(0)]);
+        assert!(["s", "", "sundae"].iter().all(|it| weekday(it).is_err()));
+    }
+}

@@ -1,0 +1,261 @@
+//! Writes a backup into a local directory. The cluster owns the snapshots; this process owns the files.
+
+use std::path::Path;
+
+use proto::admin::operation_report_request::Report;
+use proto::admin::{
+    BackedUpDisk, BackupFinished, ClientTransfer, OperationView, SnapshotAction,
+    VmBackupCreateRequest, VmBackupRequest, VmView,
+};
+use vm_backup::{DiskBackup, DiskPlan, Layer, Manifest, Repository};
+
+use super::BackupArgs;
+use super::download::Download;
+use crate::backup_directory::{self, Lock};
+use crate::client::{CliError, Connection};
+use crate::commands::vm::{find, snapshot};
+use crate::{Context, operations, output, span};
+
+pub(super) async fn back_up(
+    c: &Context,
+    connection: &mut Connection,
+    args: &BackupArgs,
+    directory: &Path,
+) -> Result<Manifest, CliError> {
+    let vm = find(connection, &args.vm).await?;
+    if vm.disks.is_empty() {
+        return Err(CliError::Local(format!(
+            "{} has no disks to back up",
+            vm.name
+        )));
+    }
+    let _lock = Lock::take(directory, &vm.name)?;
+    let repository = backup_directory::open(directory);
+    if !operations::are_available(connection).await? {
+        return back_up_in_steps(c, connection, (&repository, args.full), &vm).await;
+    }
+    // The lock proves that an open operation with this key has lost its client.
+    let request = VmBackupCreateRequest {
+        change: c.change(),
+        vm: vm.name,
+        volume: String::new(),
+        full: args.full,
+        client_key: operations::client_key(&directory.canonicalize()?),
+        resume: args.resume,
+    };
+    let started = connection
+        .operations
+        .vm_backup_create(request)
+        .await?
+        .into_inner();
+    let write = async |connection: &mut Connection| {
+        let operation = operations::watch(connection, started.clone(), |it| it.transfer.is_some());
+        let operation = operation.await?;
+        let Some(transfer) = &operation.transfer else {
+            // A repeated request ID: the backup is already there.
+            return Ok(repository.manifest(&operation.backup).await?);
+        };
+        let job = Job {
+            repository: &repository,
+            name: &operation.backup,
+            full: args.full,
+            transfer,
+            operation: Some(&operation),
+        };
+        let (manifest, replaces) = job.write(connection).await?;
+        let finished = BackupFinished {
+            summary: manifest.summary(),
+            replaces: replaces.unwrap_or_default(),
+        };
+        // The backup is complete even if the cluster never hears of it. The next one is then a full one.
+        if let Err(error) =
+            operations::report(connection, &operation, Report::Finished(finished)).await
+        {
+            eprintln!("the backup is complete, but its operation did not end normally: {error}");
+        }
+        Ok(manifest)
+    };
+    let result = operations::take_part(c, connection, &started, write).await;
+    if result
+        .as_ref()
+        .is_err_and(|error| !error.is_about_the_connection())
+    {
+        let _ = repository.clean_up(&started.backup).await;
+    }
+    result
+}
+
+/// Below format level 3, this process takes and deletes the snapshots itself.
+async fn back_up_in_steps(
+    c: &Context,
+    connection: &mut Connection,
+    (repository, full): (&Repository, bool),
+    vm: &VmView,
+) -> Result<Manifest, CliError> {
+    let now_ms = span::now_ms();
+    let digits: String = output::utc(now_ms).matches(char::is_numeric).collect();
+    let stamp = format!("{digits}{:03}", now_ms % 1_000);
+    let trackers = vm.snapshots.iter().filter(|it| it.changes_only && it.taken);
+    let transfer = ClientTransfer {
+        vm_id: vm.name.clone(),
+        snapshot: format!("backup-{stamp}"),
+        tracker: format!("changes-{stamp}"),
+        earlier_trackers: trackers.map(|tracker| tracker.name.clone()).collect(),
+        ..ClientTransfer::default()
+    };
+    let job = Job {
+        repository,
+        name: &format!("{}-{stamp}", vm.name),
+        full,
+        transfer: &transfer,
+        operation: None,
+    };
+    let write = async {
+        // The tracker comes first, so that the next backup misses no write.
+        snapshot::take(c, connection, &vm.name, &transfer.tracker, true).await?;
+        snapshot::take_temporary(c, connection, &vm.name, &transfer.snapshot).await?;
+        job.write(connection).await
+    };
+    let result = tokio::select! {
+        biased;
+        result = write => result,
+        signal = output::told_to_end() => {
+            signal.and(Err(CliError::Interrupted("cancelled the backup".into())))
+        }
+    };
+    let useless = match &result {
+        Ok((_, replaces)) => replaces.as_ref(),
+        Err(_) => {
+            let _ = repository.clean_up(job.name).await;
+            Some(&transfer.tracker)
+        }
+    };
+    let existing = find(connection, &vm.name)
+        .await
+        .map(|vm| vm.snapshots)
+        .unwrap_or_default();
+    for name in useless.into_iter().chain([&transfer.snapshot]) {
+        if existing.iter().any(|snapshot| snapshot.name == *name) {
+            snapshot::ask(c, connection, &vm.name, SnapshotAction::Delete, name).await?;
+        }
+    }
+    result.map(|(manifest, _)| manifest)
+}
+
+/// A backup whose snapshots exist.
+struct Job<'a> {
+    repository: &'a Repository,
+    name: &'a str,
+    full: bool,
+    transfer: &'a ClientTransfer,
+    operation: Option<&'a OperationView>,
+}
+
+impl Job<'_> {
+    /// Returns the manifest, and the change tracker that the backup replaces.
+    async fn write(
+        &self,
+        connection: &mut Connection,
+    ) -> Result<(Manifest, Option<String>), CliError> {
+        let transfer = self.transfer;
+        let (vm, snapshot) = self.find_snapshot(connection).await?;
+        let place = |disk: &proto::admin::LeaseView| {
+            (format!("{}:{}", disk.volume, disk.path), disk.size_bytes)
+        };
+        let places: Vec<_> = vm.disks.iter().map(place).collect();
+        let trackers = &transfer.earlier_trackers;
+        let plan = self
+            .repository
+            .plan((self.name, 1), &places, trackers, self.full)
+            .await?;
+        let mut disks: Vec<DiskBackup> = Vec::new();
+        for (disk, number) in plan.disks.iter().zip(0..) {
+            let download = Download {
+                request: VmBackupRequest {
+                    name: transfer.vm_id.clone(),
+                    snapshot: transfer.snapshot.clone(),
+                    since: plan.since.clone().unwrap_or_default(),
+                    disk: number,
+                    offset: 0,
+                },
+                operation: self.operation,
+                before_bytes: disks.iter().map(|disk| disk.size_bytes).sum(),
+            };
+            disks.push(match self.earlier_file(disk, number) {
+                Some(written) => written,
+                None => self.copy(connection, disk, download).await?,
+            });
+        }
+        let manifest = Manifest {
+            version: Manifest::VERSION,
+            name: self.name.to_owned(),
+            vm: self.operation.map_or(&vm.name, |it| &it.vm).clone(),
+            taken_at: output::utc(snapshot.at_ms),
+            quiesced: snapshot.quiesced,
+            schedule: None,
+            changes: transfer.tracker.clone(),
+            spec: serde_json::to_value(vm.spec.unwrap_or_default())?,
+            disks,
+        };
+        self.repository.publish(&manifest).await?;
+        Ok((manifest, plan.replaces))
+    }
+
+    async fn find_snapshot(
+        &self,
+        connection: &mut Connection,
+    ) -> Result<(VmView, proto::admin::SnapshotView), CliError> {
+        let vm = match find(connection, &self.transfer.vm_id).await {
+            Err(error) if error.is_about_the_connection() => {
+                operations::reconnect(connection).await?;
+                find(connection, &self.transfer.vm_id).await?
+            }
+            vm => vm?,
+        };
+        let snapshot = vm
+            .snapshots
+            .iter()
+            .find(|it| it.name == self.transfer.snapshot)
+            .cloned();
+        let snapshot =
+            snapshot.ok_or_else(|| CliError::local("the backup's snapshot was deleted"))?;
+        Ok((vm, snapshot))
+    }
+
+    /// The file of an interrupted run, if it has the base that this one has chosen.
+    fn earlier_file(&self, plan: &DiskPlan, number: u32) -> Option<DiskBackup> {
+        let earlier = self
+            .transfer
+            .backed_up
+            .iter()
+            .find(|it| it.disk == number)?;
+        let layer = Layer {
+            file: plan.file.clone(),
+            file_bytes: Some(earlier.file_bytes),
+            checksum: Some(earlier.checksum.clone()),
+        };
+        Some(plan.written(layer, earlier.copied_bytes)).filter(|it| it.based_on == earlier.based_on)
+    }
+
+    async fn copy(
+        &self,
+        connection: &mut Connection,
+        plan: &DiskPlan,
+        download: Download<'_>,
+    ) -> Result<DiskBackup, CliError> {
+        let disk = download.request.disk;
+        let written = download.write(connection, self.repository, plan).await?;
+        if let Some(operation) = self.operation {
+            let backed_up = BackedUpDisk {
+                disk,
+                file: written.layer.file.clone(),
+                file_bytes: written.layer.file_bytes.unwrap_or_default(),
+                copied_bytes: written.copied_bytes,
+                checksum: written.layer.checksum.clone().unwrap_or_default(),
+                based_on: written.based_on.clone(),
+            };
+            operations::report(connection, operation, Report::BackedUp(backed_up)).await?;
+        }
+        Ok(written)
+    }
+}

@@ -1,0 +1,243 @@
+//! The log commands of operations and schedules, and who may propose them.
+
+use serde::{Deserialize, Serialize};
+
+use super::{BackedUpDisk, Ending, Failure, Repository, ScheduleSpec, Task};
+use crate::ids::{Name, NodeId, OperationId, VmId};
+use crate::state::ClusterState;
+use crate::trust::{Call, Denied, Sha256, Who, authorise_new, authorise_tagged};
+
+/// A change to an operation or a schedule.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OperationCommand {
+    /// A user starts an operation.
+    Start {
+        /// What it does.
+        task: Box<Task>,
+        /// If the same user has an open operation with this key, that one is returned or replaced.
+        client_key: Option<String>,
+        /// Whether to return that operation instead of replacing it.
+        resume: bool,
+    },
+    /// A user cancels an operation.
+    Cancel {
+        /// The operation.
+        id: OperationId,
+    },
+    /// A user adds, replaces or removes a backup schedule.
+    SetSchedule {
+        /// Its name.
+        name: Name,
+        /// `None` removes it.
+        spec: Option<ScheduleSpec>,
+    },
+    /// The leader starts a scheduled backup. A refusal is recorded in the schedule.
+    RunSchedule {
+        /// The schedule.
+        name: Name,
+        /// The VM.
+        vm: VmId,
+    },
+    /// The leader fixes the moment that an operation copies.
+    Prepare {
+        /// The operation.
+        id: OperationId,
+    },
+    /// The leader chooses a runner.
+    Assign {
+        /// The operation.
+        id: OperationId,
+        /// The attempt that this one follows.
+        after: u32,
+        /// The runner.
+        node: NodeId,
+    },
+    /// The leader powers off a VM whose shutdown has timed out.
+    PowerOff {
+        /// The operation.
+        id: OperationId,
+    },
+    /// The leader ends an operation that has no work left, or cannot continue.
+    End {
+        /// The operation.
+        id: OperationId,
+        /// How it ends.
+        ending: Ending,
+    },
+    /// The runner reports.
+    Report {
+        /// The operation.
+        id: OperationId,
+        /// The runner's attempt.
+        attempt: u32,
+        /// What happened.
+        report: Report,
+    },
+}
+
+/// What a runner reports.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Report {
+    /// Progress that cannot be resumed from.
+    Progress {
+        /// Disk bytes covered so far.
+        done_bytes: u64,
+        /// Disk bytes in all.
+        total_bytes: u64,
+    },
+    /// A target file is on stable storage up to an offset.
+    Checkpoint {
+        /// Its index in [`super::Operation::files`].
+        file: u32,
+        /// The offset.
+        offset: u64,
+        /// Whether the file is complete.
+        complete: bool,
+    },
+    /// One disk of a backup is on stable storage.
+    BackedUp {
+        /// Its number.
+        disk: u32,
+        /// Its file.
+        file: BackedUpDisk,
+    },
+    /// A transient error: the leader assigns the operation again.
+    Retry(String),
+    /// A permanent error.
+    Fail(Failure),
+    /// All data is copied.
+    Finish {
+        /// The result, for the user.
+        summary: String,
+        /// The change tracker of the backup that this one follows.
+        replaces: Option<Name>,
+        /// The checksum of an image.
+        content: Option<Sha256>,
+    },
+    /// The files of an unsuccessful backup are removed.
+    CleanedUp,
+}
+
+impl Task {
+    fn call(&self) -> Call {
+        match self {
+            Task::Clone { .. } => Call::VmClone,
+            Task::Backup { .. } => Call::VmBackupCreate,
+            Task::Restore { .. } => Call::VmRestore,
+            Task::Verify { .. } => Call::VmBackupVerify,
+            Task::Prune { .. } => Call::VmBackupPrune,
+            Task::ImportImage { .. } => Call::ImageImport,
+            Task::MoveDisks { .. } => Call::VmMoveDisks,
+            Task::Shutdown { .. } => Call::VmShutdown,
+            Task::Apply { .. } => Call::VmApply,
+        }
+    }
+
+    fn authorize(&self, state: &ClusterState, who: &Who) -> Result<(), Denied> {
+        if let Some((_, repository)) = self.backup_read() {
+            repository.authorize(who)?;
+        }
+        let own_tags = match self {
+            Task::Restore { target, .. } | Task::Apply { target, .. } => Some(&target.spec.tags),
+            _ => None,
+        };
+        let tags = self.vm().map_or(own_tags, |vm| state.tags_of(vm));
+        authorise_tagged(who, self.call(), tags)?;
+        match self {
+            Task::Clone { target, .. }
+            | Task::Restore { target, .. }
+            | Task::Apply { target, .. } => {
+                let disks = match self {
+                    Task::Apply {
+                        existing: Some((vm, _)),
+                        ..
+                    } => state.new_disks(*vm, &target.disks),
+                    _ => target.disks.clone(),
+                };
+                authorise_new(who, &target.spec, &disks)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Repository {
+    /// Checks that the caller may make a node open this repository.
+    ///
+    /// # Errors
+    /// If it is foreign, and the caller could not add a volume either.
+    pub fn authorize(&self, who: &Who) -> Result<(), Denied> {
+        match self {
+            Repository::Volume(_) => Ok(()),
+            Repository::Foreign { .. } => authorise_tagged(who, Call::VolumeAdd, None),
+        }
+    }
+}
+
+impl OperationCommand {
+    /// What the command is about, for the audit log.
+    pub(crate) fn object(&self, state: &ClusterState) -> String {
+        match self {
+            OperationCommand::Start { task, .. } => match &**task {
+                Task::ImportImage { name, .. } => format!("image/{name}"),
+                Task::Restore { target, .. } | Task::Apply { target, .. } => {
+                    format!("vm/{}", target.name)
+                }
+                Task::Verify { vm, .. } | Task::Prune { vm, .. } => format!("vm/{vm}"),
+                Task::Clone { source: vm, .. }
+                | Task::Backup { vm, .. }
+                | Task::MoveDisks { vm, .. }
+                | Task::Shutdown { vm, .. } => format!("vm/{}", state.vm_label(*vm)),
+            },
+            OperationCommand::SetSchedule { name, .. }
+            | OperationCommand::RunSchedule { name, .. } => format!("schedule/{name}"),
+            OperationCommand::Cancel { id }
+            | OperationCommand::Prepare { id }
+            | OperationCommand::Assign { id, .. }
+            | OperationCommand::PowerOff { id }
+            | OperationCommand::End { id, .. }
+            | OperationCommand::Report { id, .. } => format!("operation/{id}"),
+        }
+    }
+
+    /// Whether it is a report of that node about an operation assigned to it.
+    pub(crate) fn is_runners(&self, state: &ClusterState, node: NodeId) -> bool {
+        let OperationCommand::Report { id, .. } = self else {
+            return false;
+        };
+        let operation = state.operations.records.get(id);
+        operation.is_some_and(|operation| operation.runner == Some(node))
+    }
+
+    /// The API call that proposes it; `None` if only the cluster does.
+    pub(crate) fn call(&self) -> Option<Call> {
+        match self {
+            OperationCommand::Start { task, .. } => Some(task.call()),
+            OperationCommand::Cancel { .. } => Some(Call::OperationCancel),
+            OperationCommand::SetSchedule { .. } => Some(Call::ScheduleSet),
+            OperationCommand::RunSchedule { .. }
+            | OperationCommand::Prepare { .. }
+            | OperationCommand::Assign { .. }
+            | OperationCommand::PowerOff { .. }
+            | OperationCommand::End { .. }
+            | OperationCommand::Report { .. } => None,
+        }
+    }
+
+    /// Checks that a user may propose it.
+    ///
+    /// # Errors
+    /// The role or tag that the user lacks.
+    pub fn authorize(&self, state: &ClusterState, who: &Who) -> Result<(), Denied> {
+        match self {
+            OperationCommand::Start { task, .. } => task.authorize(state, who),
+            OperationCommand::Cancel { id } => {
+                let tags = state.operations.records.get(id).map(|it| &it.tags);
+                authorise_tagged(who, Call::OperationCancel, tags)
+            }
+            _ => authorise_tagged(who, Call::ScheduleSet, None),
+        }
+    }
+}

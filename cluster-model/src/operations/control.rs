@@ -1,0 +1,326 @@
+//! The leader's decisions about operations: what to start, who runs it, and when to give up.
+
+use std::collections::BTreeMap;
+
+use super::{
+    Ending, Failure, OPEN_MAX, Operation, OperationCommand, Repository, SourceFiles, Task,
+};
+use crate::command::Command;
+use crate::fleet::Observed;
+use crate::ids::{NodeId, NodeRole, OperationId, VolumeId};
+use crate::state::{ClusterState, Desired, Liveness, Node, Vm};
+
+/// An operation fails after this long without progress, unless it is only waiting for its turn.
+pub const STALL_MS: u64 = 600_000;
+
+/// Copies that one node runs at a time, so that they leave bandwidth for its VMs.
+const COPIES_PER_NODE_MAX: usize = 2;
+
+/// Scheduled backups that are open at a time. Each holds a snapshot, so the others wait without one.
+const SCHEDULED_MAX: usize = 8;
+
+/// Ends an operation that makes some progress in each attempt and then starts over.
+const ATTEMPTS_MAX: u32 = 200;
+
+/// Decides the next steps of all operations.
+///
+/// Timeouts are measured on the leader's monotonic clock, so a wrong wall clock never ends anything early, and a new leader
+/// counts from zero.
+#[derive(Debug, Default)]
+pub struct Controller {
+    /// Each open operation's progress, and since when it has been that.
+    seen: BTreeMap<OperationId, (u64, u64)>,
+}
+
+/// What an operation needs now.
+enum Next {
+    Do(OperationCommand),
+    End(Ending),
+    /// It should be making progress; the text says what it waits for.
+    Progress(&'static str),
+    /// It has a timeout of its own.
+    Wait,
+    /// Other operations occupy the nodes that could run it.
+    Turn,
+}
+
+fn failed(code: &str, message: impl Into<String>) -> Next {
+    Next::End(Ending::Failed(Failure::new(code, message)))
+}
+
+impl Controller {
+    /// Returns the commands that are due.
+    pub fn look(
+        &mut self,
+        state: &ClusterState,
+        observed: &Observed,
+        wall_ms: u64,
+        steady_ms: u64,
+    ) -> Vec<Command> {
+        let mut look = Look {
+            state,
+            observed,
+            copies: BTreeMap::new(),
+        };
+        for operation in state.open_operations().filter(|it| !it.task.needs_client()) {
+            if let Some(runner) = operation.runner {
+                *look.copies.entry(runner).or_default() += 1;
+            }
+        }
+        let mut commands = scheduled(state, wall_ms);
+        let mut seen = BTreeMap::new();
+        for operation in state.operations.records.values() {
+            let id = operation.id;
+            if !operation.is_open() {
+                if operation.needs_cleanup
+                    && let Next::Do(command) = look.run(operation)
+                {
+                    commands.push(command);
+                }
+                continue;
+            }
+            let before = self.seen.get(&id);
+            let before = before.filter(|(done_bytes, _)| *done_bytes == operation.done_bytes);
+            let mut since_ms = before.map_or(steady_ms, |(_, since_ms)| *since_ms);
+            let waited_ms = steady_ms.saturating_sub(since_ms);
+            match look.next(operation, waited_ms) {
+                Next::Do(OperationCommand::Assign { .. }) if operation.attempt >= ATTEMPTS_MAX => {
+                    let cause = operation
+                        .last_error
+                        .as_deref()
+                        .unwrap_or("its node was lost");
+                    let message = format!("gave up after {ATTEMPTS_MAX} attempts: {cause}");
+                    let ending = Ending::Failed(Failure::new("E-FAILED", message));
+                    commands.push(OperationCommand::End { id, ending });
+                }
+                Next::Progress(waits) if waited_ms >= STALL_MS => {
+                    commands.push(stalled(operation, waits));
+                }
+                Next::Progress(_) | Next::Wait => {}
+                Next::Do(command) => commands.push(command),
+                Next::End(ending) => commands.push(OperationCommand::End { id, ending }),
+                Next::Turn => since_ms = steady_ms,
+            }
+            seen.insert(id, (operation.done_bytes, since_ms));
+        }
+        self.seen = seen;
+        let commands = commands.into_iter().map(Box::new);
+        commands.map(Command::Operation).collect()
+    }
+}
+
+fn stalled(operation: &Operation, waits: &str) -> OperationCommand {
+    let cause = operation.last_error.as_deref().unwrap_or(waits);
+    let message = format!("no progress for {} minutes: {cause}", STALL_MS / 60_000);
+    OperationCommand::End {
+        id: operation.id,
+        ending: Ending::Failed(Failure::new("E-TIMEOUT", message)),
+    }
+}
+
+/// The scheduled backups to start, those that have waited longest first.
+fn scheduled(state: &ClusterState, wall_ms: u64) -> Vec<OperationCommand> {
+    let mut due = Vec::new();
+    for (name, schedule) in &state.operations.schedules {
+        for vm in schedule
+            .vms(state)
+            .filter(|vm| schedule.is_due(vm.id, wall_ms))
+        {
+            let is_busy = vm.saving().is_some()
+                || state
+                    .backup_writer(&vm.name, schedule.spec.volume)
+                    .is_some();
+            if !is_busy {
+                let last_ms = schedule.runs.get(&vm.id).map(|run| run.started_at_ms);
+                due.push((last_ms, vm.id, name));
+            }
+        }
+    }
+    due.sort();
+    let running = state.open_operations().filter(|it| it.schedule.is_some());
+    let room = SCHEDULED_MAX.saturating_sub(running.count());
+    let room = room.min(OPEN_MAX.saturating_sub(state.open_operations().count()));
+    let mut started = std::collections::BTreeSet::new();
+    // Two backups of a VM in the same millisecond would have the same name.
+    let due = due.into_iter().filter(|(_, vm, _)| started.insert(*vm));
+    let run = |(_, vm, name): (_, _, &crate::Name)| OperationCommand::RunSchedule {
+        name: name.clone(),
+        vm,
+    };
+    due.take(room).map(run).collect()
+}
+
+struct Look<'s> {
+    state: &'s ClusterState,
+    observed: &'s Observed,
+    /// Copies by runner, including those assigned in this look.
+    copies: BTreeMap<NodeId, usize>,
+}
+
+impl Look<'_> {
+    fn next(&mut self, operation: &Operation, waited_ms: u64) -> Next {
+        let Some(vm) = operation.task.vm() else {
+            return self.run(operation);
+        };
+        let Some(vm) = self.state.vms.get(&vm) else {
+            return failed("E-NOTFOUND", "the VM was deleted");
+        };
+        match &operation.task {
+            Task::Shutdown {
+                timeout_s, force, ..
+            } => shutdown(operation, vm, (*timeout_s, *force), waited_ms),
+            Task::Apply { .. } => {
+                let grows = vm.disks.iter().any(|disk| disk.grows_to.is_some());
+                match grows && vm.ownership.owner.is_some() {
+                    true => Next::Progress("a disk has not grown yet; the resize continues"),
+                    false => Next::End(Ending::Succeeded("updated".into())),
+                }
+            }
+            Task::MoveDisks { .. } if vm.desired == Desired::Running => failed(
+                "E-FAILED",
+                "the VM was started; its disks stay where they were",
+            ),
+            Task::MoveDisks { .. } if vm.ownership.owner.is_some() => {
+                Next::Progress("the VM has not stopped")
+            }
+            Task::MoveDisks { .. } if operation.source != Some(SourceFiles::of(vm)) => {
+                Next::Do(OperationCommand::Prepare { id: operation.id })
+            }
+            Task::MoveDisks { .. } => self.run(operation),
+            _ => self.copy_snapshot(operation, vm),
+        }
+    }
+
+    fn copy_snapshot(&mut self, operation: &Operation, vm: &Vm) -> Next {
+        for id in operation.tracker.into_iter().chain(operation.snapshot) {
+            match vm.snapshot(id).filter(|snapshot| !snapshot.deleted) {
+                None => return failed("E-SNAPSHOT", "its snapshot was deleted, or a disk changed"),
+                Some(snapshot) if !snapshot.taken => {
+                    return Next::Progress("its snapshot was not taken; see: clusterctl status");
+                }
+                Some(_) => {}
+            }
+        }
+        match operation.snapshot {
+            Some(_) => self.run(operation),
+            None if vm.saving().is_some() => Next::Progress("the VM's memory is being saved"),
+            // The tracker is active by now, so the next backup misses no write after this moment.
+            None => Next::Do(OperationCommand::Prepare { id: operation.id }),
+        }
+    }
+
+    /// Keeps the operation assigned to a live node that reaches the volumes that it writes.
+    fn run(&mut self, operation: &Operation) -> Next {
+        let state = self.state;
+        let is_up = |node: &&Node| node.liveness == Liveness::Up && node.role != NodeRole::Witness;
+        let runner = operation.runner.and_then(|node| state.nodes.get(&node));
+        if runner.filter(is_up).is_some() {
+            return Next::Progress(match operation.task.needs_client() {
+                true => "the client stopped transferring data",
+                false => "the storage does not respond",
+            });
+        }
+        let Some(volumes) = self.volumes(operation) else {
+            return failed("E-NOTFOUND", "its volume was removed");
+        };
+        let only = match &operation.task {
+            Task::Verify {
+                from: Repository::Foreign { node, .. },
+                ..
+            } => Some(*node),
+            _ => None,
+        };
+        let reaches = |node: &&Node| {
+            let mut volumes = volumes.iter().filter_map(|id| state.volumes.get(id));
+            only.is_none_or(|only| only == node.id) && volumes.all(|it| it.reaches(node.id))
+        };
+        let able: Vec<&Node> = state.nodes.values().filter(is_up).filter(reaches).collect();
+        if able.is_empty() {
+            return Next::Progress("no node that is up reaches its volumes");
+        }
+        let is_copy = operation.is_open() && !operation.task.needs_client();
+        let copies = |node: &Node| self.copies.get(&node.id).copied().unwrap_or(0);
+        let has_room = |node: &&Node| !is_copy || copies(node) < COPIES_PER_NODE_MAX;
+        let owner = state
+            .vm_of_operation(operation)
+            .and_then(|vm| vm.ownership.owner);
+        let rank = |node: &&Node| {
+            let load = self.observed.nodes.get(&node.id);
+            let is_cut_off = |volume| load.is_some_and(|load| load.volumes_down.contains(volume));
+            (
+                volumes.iter().any(is_cut_off),
+                state.drains.contains_key(&node.id),
+                // Only the same node can resume a file on a volume without a fence.
+                operation.last_runner != Some(node.id),
+                owner != Some(node.id),
+                copies(node),
+                node.id,
+            )
+        };
+        let Some(node) = able.into_iter().filter(has_room).min_by_key(rank) else {
+            return Next::Turn;
+        };
+        *self.copies.entry(node.id).or_default() += usize::from(is_copy);
+        Next::Do(OperationCommand::Assign {
+            id: operation.id,
+            after: operation.attempt,
+            node: node.id,
+        })
+    }
+
+    /// The volumes that the runner must reach; `None` if one no longer exists.
+    fn volumes(&self, operation: &Operation) -> Option<Vec<VolumeId>> {
+        let volumes = match &operation.task {
+            Task::Clone { target, .. } | Task::Restore { target, .. } => {
+                let named =
+                    |disk: &crate::DiskSpec| Some(self.state.volume_named(&disk.volume)?.id);
+                target.disks.iter().map(named).collect::<Option<_>>()?
+            }
+            Task::Backup { to, .. } => to.iter().copied().collect(),
+            Task::Verify {
+                from: Repository::Volume(volume),
+                ..
+            }
+            | Task::Prune { volume, .. }
+            | Task::ImportImage { volume, .. }
+            | Task::MoveDisks { to: volume, .. } => vec![*volume],
+            Task::Verify { .. } | Task::Shutdown { .. } | Task::Apply { .. } => Vec::new(),
+        };
+        let exist = volumes.iter().all(|id| self.state.volumes.contains_key(id));
+        exist.then_some(volumes)
+    }
+}
+
+fn shutdown(
+    operation: &Operation,
+    vm: &Vm,
+    (timeout_s, force): (u32, bool),
+    waited_ms: u64,
+) -> Next {
+    let name = &vm.name;
+    if vm.desired == Desired::Stopped && vm.ownership.owner.is_none() {
+        let summary = match operation.forced {
+            true => "did not shut down in time, and was powered off",
+            false => "shut down",
+        };
+        return Next::End(Ending::Succeeded(summary.into()));
+    }
+    if vm.started != operation.guest_started {
+        return failed(
+            "E-FAILED",
+            format!("{name} was restarted meanwhile, and keeps running"),
+        );
+    }
+    match (waited_ms >= u64::from(timeout_s) * 1_000, force) {
+        (true, true) if !operation.forced => {
+            Next::Do(OperationCommand::PowerOff { id: operation.id })
+        }
+        (true, false) => failed(
+            "E-TIMEOUT",
+            format!(
+                "the guest of {name} has not shut down within {timeout_s} s, and keeps running; see its screen: clusterctl vm screenshot {name}, or power it off: clusterctl vm stop {name} --force"
+            ),
+        ),
+        _ => Next::Wait,
+    }
+}

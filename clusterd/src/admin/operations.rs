@@ -1,0 +1,190 @@
+//! The `Operations` gRPC service: authenticates each call and passes it to its handler.
+
+mod apply;
+mod backups;
+mod copies;
+mod schedules;
+mod status;
+mod transfers;
+
+use std::sync::Arc;
+
+use cluster_model::operations::{Operation, OperationCommand, Task};
+use cluster_model::{ClusterState, Command, NodeId, OperationId, Outcome, Vm};
+use proto::admin::operations_client::OperationsClient;
+use proto::admin::operations_server::{Operations, OperationsServer};
+use proto::admin::*;
+use tonic::service::Routes;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Response, Status, Streaming};
+
+use super::error::status;
+use super::service::{Answers, Asked, answer};
+use super::{AdminService, Asker, BackendError, NodeBackend, views};
+use crate::node::{Member, NodeHandle};
+
+/// Adds the node's API to its routes, and starts the task that runs its operations.
+pub fn serve(node: &NodeHandle, routes: Routes) -> Routes {
+    node.spawn(crate::operations::run(node.clone(), describe));
+    let operations = OperationsService {
+        admin: AdminService::new(Arc::new(NodeBackend::new(node.clone()))),
+        node: node.clone(),
+        uploads: Default::default(),
+    };
+    routes
+        .add_service(AdminService::of(node.clone()))
+        .add_service(OperationsServer::new(operations))
+}
+
+/// A VM's current specification, as `vm show` reports it.
+fn spec_of(state: &ClusterState, vm: &Vm) -> VmSpec {
+    let view = views::vm(state, &Default::default(), vm);
+    view.spec.unwrap_or_default()
+}
+
+fn describe(state: &ClusterState, vm: &Vm) -> serde_json::Value {
+    serde_json::to_value(spec_of(state, vm)).unwrap_or_default()
+}
+
+#[derive(Clone)]
+struct OperationsService {
+    admin: AdminService,
+    node: NodeHandle,
+    uploads: transfers::Uploads,
+}
+
+fn denied(denied: cluster_model::Denied) -> Status {
+    status(Code::PermissionDenied, "E-DENIED", denied.to_string())
+}
+
+/// A request that another node answers in the caller's name.
+fn forwarded<T>(asker: &Asker, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    asker.hand_on(request.metadata_mut());
+    request
+}
+
+impl OperationsService {
+    fn member(&self) -> Result<Arc<Member>, Status> {
+        Ok(self.node.member().ok_or(BackendError::NoCluster)?)
+    }
+
+    fn client_of(&self, node: NodeId) -> Result<OperationsClient<Channel>, Status> {
+        let channel = self.node.node_channel(node);
+        let channel = channel.map_err(|error| BackendError::Failed(error.to_string()))?;
+        Ok(OperationsClient::new(channel))
+    }
+
+    fn record(&self, id: OperationId) -> Result<Arc<Operation>, Status> {
+        let record = self.admin.state().operations.records.get(&id).cloned();
+        record.ok_or_else(|| status::unknown(&id.to_string()))
+    }
+
+    fn view(&self, id: OperationId) -> Result<OperationView, Status> {
+        Ok(status::view(&self.admin.state(), &*self.record(id)?))
+    }
+
+    /// The operation that this very request started before, if it is a repetition.
+    fn started_before(&self, change: &Asked<'_>) -> Result<Option<OperationView>, Status> {
+        match self.admin.answered(change)? {
+            Some((_, Outcome::Operation(id))) => self.view(id).map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    async fn propose(
+        &self,
+        change: &Asked<'_>,
+        command: OperationCommand,
+    ) -> Result<(cluster_model::LogIndex, Outcome), Status> {
+        let authorized = command.authorize(&self.admin.state(), change.asker.who());
+        authorized.map_err(denied)?;
+        let command = Command::Operation(Box::new(command));
+        self.admin.propose(change, command).await
+    }
+
+    async fn start(&self, change: &Asked<'_>, task: Task) -> Result<OperationView, Status> {
+        self.start_or_resume(change, task, "", false).await
+    }
+
+    async fn start_or_resume(
+        &self,
+        change: &Asked<'_>,
+        task: Task,
+        client_key: &str,
+        resume: bool,
+    ) -> Result<OperationView, Status> {
+        let command = OperationCommand::Start {
+            client_key: (task.needs_client() && !client_key.is_empty()).then(|| client_key.into()),
+            task: Box::new(task),
+            resume,
+        };
+        match self.propose(change, command).await? {
+            (_, Outcome::Operation(id)) => self.view(id),
+            (_, other) => Err(status(
+                Code::Internal,
+                "E-INTERNAL",
+                format!("starting an operation returned {other:?}"),
+            )),
+        }
+    }
+}
+
+/// Implements the service. Each request message is named after its call.
+macro_rules! handlers {
+    ($($method:ident($request:ty) -> $reply:ty;)*) => {
+        #[tonic::async_trait]
+        impl Operations for OperationsService {
+            $(
+                async fn $method(&self, request: Request<$request>) -> Result<Response<$reply>, Status> {
+                    let name = stringify!($request).trim_end_matches("Request");
+                    let asker = self.admin.asker(name, &request).await?.with_content(request.get_ref());
+                    let since = self.admin.unconfirmed(name, &request).await;
+                    let reply = OperationsService::$method(self, &asker, request.into_inner()).await?;
+                    Ok(answer(reply, since))
+                }
+            )*
+
+            type OperationWatchStream = Answers<OperationView>;
+            type OperationReadStream = Answers<DiskChunk>;
+
+            // Never marked as unconfirmed: the stream catches up, and an operation's end is final.
+            async fn operation_watch(
+                &self,
+                request: Request<OperationWatchRequest>,
+            ) -> Result<Response<Self::OperationWatchStream>, Status> {
+                let asker = self.admin.asker("OperationWatch", &request).await?;
+                let views = OperationsService::operation_watch(self, &asker, request.into_inner()).await?;
+                Ok(Response::new(views))
+            }
+
+            async fn operation_upload(
+                &self,
+                request: Request<Streaming<OperationUploadRequest>>,
+            ) -> Result<Response<OperationView>, Status> {
+                let asker = self.admin.asker("OperationUpload", &request).await?;
+                let view = OperationsService::operation_upload(self, &asker, request.into_inner()).await?;
+                Ok(Response::new(view))
+            }
+        }
+    };
+}
+
+handlers! {
+    vm_clone(VmCloneRequest) -> OperationView;
+    vm_apply(VmApplyRequest) -> VmApplyReply;
+    vm_shutdown(VmShutdownRequest) -> OperationView;
+    vm_move_disks(VmMoveDisksRequest) -> OperationView;
+    vm_restore(VmRestoreRequest) -> OperationView;
+    vm_backup_create(VmBackupCreateRequest) -> OperationView;
+    vm_backup_list(VmBackupListRequest) -> VmBackupListReply;
+    vm_backup_verify(VmBackupVerifyRequest) -> OperationView;
+    vm_backup_prune(VmBackupPruneRequest) -> OperationView;
+    image_import(ImageImportRequest) -> OperationView;
+    schedule_set(ScheduleSetRequest) -> Done;
+    schedule_list(ScheduleListRequest) -> ScheduleListReply;
+    operation_list(OperationListRequest) -> OperationListReply;
+    operation_cancel(OperationCancelRequest) -> OperationView;
+    operation_report(OperationReportRequest) -> OperationView;
+    operation_read(OperationReadRequest) -> Answers<DiskChunk>;
+}

@@ -1,0 +1,326 @@
+//! Creates, lists, verifies, prunes and restores VM backups.
+
+use cluster_model::operations::{Repository, Retention, Task};
+use cluster_model::{ClusterState, Name, parse_mac};
+use proto::admin::operations_client::OperationsClient;
+use proto::admin::vm_spec::Boot;
+use proto::admin::{
+    self as wire, OperationView, VmBackupCreateRequest, VmBackupListReply, VmBackupListRequest,
+    VmBackupPruneRequest, VmBackupVerifyRequest, VmBackupView, VmRestoreRequest, VmSpec,
+};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+use vm_backup::{BackupError, Listing, Manifest};
+
+use super::{OperationsService, denied, forwarded};
+use crate::admin::disk_parts::fault_status;
+use crate::admin::error::{invalid, status};
+use crate::admin::service::{asked, name, vm_named, volume_named};
+use crate::admin::{Asker, spec};
+use crate::operations::repository;
+use crate::volume_files::VolumeFiles;
+
+/// A page of backups ends with the VM at which it reaches this many.
+const PAGE_MIN: usize = 1_000;
+
+pub(super) fn retention(retention: Option<wire::Retention>) -> Retention {
+    let retention = retention.unwrap_or_default();
+    Retention {
+        last: retention.last,
+        daily: retention.daily,
+        weekly: retention.weekly,
+        monthly: retention.monthly,
+    }
+}
+
+fn backup_status(error: BackupError) -> Status {
+    fault_status(error.into())
+}
+
+/// A backup's name, which may be given with `.json`, and the name of its VM.
+fn parse_backup(text: &str) -> Result<(&str, Name), Status> {
+    let backup = text.strip_suffix(".json").unwrap_or(text);
+    let vm = vm_backup::split_name(backup).and_then(|(vm, _)| Name::new(vm).ok());
+    let vm = vm.ok_or_else(|| {
+        invalid(format!("`{text}` is not the name of a backup, such as db-20261224020000123; list them: clusterctl backup list"))
+    })?;
+    Ok((backup, vm))
+}
+
+fn may_see(asker: &Asker, manifest: &Manifest) -> bool {
+    let tags = manifest.spec["tags"].as_array().into_iter().flatten();
+    let mut tags = tags.filter_map(|tag| Name::new(tag.as_str()?).ok());
+    asker
+        .narrowed_to()
+        .is_none_or(|own| tags.any(|tag| own.contains(&tag)))
+}
+
+fn views(asker: &Asker, listing: &Listing, request: &VmBackupListRequest) -> Vec<VmBackupView> {
+    let retention = repository::retention(retention(request.retention));
+    let verdicts = retention.judge(&listing.backups, |_| true);
+    let judged = listing.backups.iter().zip(verdicts);
+    let visible = judged.filter(|(backup, _)| may_see(asker, backup));
+    let readable = visible.map(|(backup, verdict)| VmBackupView {
+        name: backup.name.clone(),
+        vm: backup.vm.clone(),
+        taken_at_ms: backup.taken_at_ms(),
+        full: backup.is_full(),
+        file_bytes: backup.file_bytes(),
+        quiesced: backup.quiesced,
+        schedule: backup.schedule.clone().unwrap_or_default(),
+        problem: listing.problem(backup).unwrap_or_default(),
+        verdict: request
+            .retention
+            .map_or("", |_| verdict.as_str())
+            .to_owned(),
+        manifest_json: match request.backup.as_str() {
+            "" => String::new(),
+            _ => serde_json::to_string(backup).unwrap_or_default(),
+        },
+    });
+    let unreadable = listing
+        .unreadable
+        .iter()
+        .filter(|_| asker.narrowed_to().is_none());
+    let unreadable = unreadable.map(|(name, error)| VmBackupView {
+        name: name.clone(),
+        problem: error.to_string(),
+        ..VmBackupView::default()
+    });
+    readable.chain(unreadable).collect()
+}
+
+/// Where a request about a repository is answered.
+enum Place {
+    Here(Repository, Box<VolumeFiles>),
+    Elsewhere(OperationsClient<Channel>),
+}
+
+impl OperationsService {
+    async fn locate(&self, asker: &Asker, from: &str) -> Result<Place, Status> {
+        let (member, state) = (self.member()?, self.admin.cluster_state()?);
+        let me = member.me.node;
+        let repository = if from.contains(':') {
+            let url = from.to_owned();
+            Repository::Foreign { url, node: me }
+        } else {
+            let volume = volume_named(&state, from)?;
+            match repository::node_reaching(&state, volume, me) {
+                Some(node) if node == me => Repository::Volume(volume.id),
+                Some(node) => return self.client_of(node).map(Place::Elsewhere),
+                None => {
+                    let message = format!("no node that is up reaches {from}");
+                    return Err(status(Code::Unavailable, "E-STORAGE", message));
+                }
+            }
+        };
+        repository.authorize(asker.who()).map_err(denied)?;
+        let files = repository::files(&member, &repository).await;
+        Ok(Place::Here(repository, files.map_err(fault_status)?.into()))
+    }
+
+    pub(super) async fn vm_backup_create(
+        &self,
+        asker: &Asker,
+        request: VmBackupCreateRequest,
+    ) -> Result<OperationView, Status> {
+        let (change, state) = (asked(asker, request.change)?, self.admin.cluster_state()?);
+        if let Some(operation) = self.started_before(&change)? {
+            return Ok(operation);
+        }
+        let volume = Some(request.volume.as_str()).filter(|name| !name.is_empty());
+        let volume = volume.map(|name| volume_named(&state, name)).transpose()?;
+        let task = Task::Backup {
+            vm: vm_named(asker, &state, &request.vm)?.id,
+            to: volume.map(|volume| volume.id),
+            full: request.full,
+        };
+        self.start_or_resume(&change, task, &request.client_key, request.resume)
+            .await
+    }
+
+    pub(super) async fn vm_backup_list(
+        &self,
+        asker: &Asker,
+        request: VmBackupListRequest,
+    ) -> Result<VmBackupListReply, Status> {
+        let files = match self.locate(asker, &request.from).await? {
+            Place::Here(_, files) => *files,
+            Place::Elsewhere(mut client) => {
+                let reply = client.vm_backup_list(forwarded(asker, request)).await?;
+                return Ok(reply.into_inner());
+            }
+        };
+        let mut reply = VmBackupListReply::default();
+        if !request.backup.is_empty() {
+            let (backup, vm) = parse_backup(&request.backup)?;
+            let repository = repository::of_vm(files, vm.as_str());
+            let mut listing = repository.files().await.map_err(backup_status)?;
+            listing.backups = vec![repository.manifest(backup).await.map_err(backup_status)?];
+            reply.backups = views(asker, &listing, &request);
+            return Ok(reply);
+        }
+        let vms = match request.vm.as_str() {
+            "" => repository::vm_names(&files).await.map_err(fault_status)?,
+            vm => vec![name(vm)?.to_string()],
+        };
+        for vm in vms.into_iter().filter(|vm| *vm >= request.page) {
+            if reply.backups.len() >= PAGE_MIN {
+                reply.next_page = vm;
+                break;
+            }
+            let listing = repository::of_vm(files.clone(), &vm).list(Some(&vm)).await;
+            reply
+                .backups
+                .extend(views(asker, &listing.map_err(backup_status)?, &request));
+        }
+        Ok(reply)
+    }
+
+    pub(super) async fn vm_backup_verify(
+        &self,
+        asker: &Asker,
+        request: VmBackupVerifyRequest,
+    ) -> Result<OperationView, Status> {
+        let change = asked(asker, request.change.clone())?;
+        let from = match self.locate(asker, &request.from).await? {
+            Place::Here(from, _) => from,
+            Place::Elsewhere(mut client) => {
+                let reply = client.vm_backup_verify(forwarded(asker, request)).await?;
+                return Ok(reply.into_inner());
+            }
+        };
+        let (backup, vm) = parse_backup(&request.backup)?;
+        let backup = backup.to_owned();
+        self.start(&change, Task::Verify { vm, backup, from }).await
+    }
+
+    pub(super) async fn vm_backup_prune(
+        &self,
+        asker: &Asker,
+        request: VmBackupPruneRequest,
+    ) -> Result<OperationView, Status> {
+        let change = asked(asker, request.change)?;
+        let retention = retention(request.retention);
+        if retention == Retention::default() {
+            return Err(invalid("`retention` must keep some backups"));
+        }
+        let task = Task::Prune {
+            vm: name(&request.vm)?,
+            volume: volume_named(&*self.admin.cluster_state()?, &request.volume)?.id,
+            retention,
+        };
+        self.start(&change, task).await
+    }
+
+    pub(super) async fn vm_restore(
+        &self,
+        asker: &Asker,
+        request: VmRestoreRequest,
+    ) -> Result<OperationView, Status> {
+        let change = asked(asker, request.change.clone())?;
+        if let Some(operation) = self.started_before(&change)? {
+            return Ok(operation);
+        }
+        let (from, manifest) = if request.from.is_empty() {
+            let manifest = Manifest::parse(&request.backup, request.manifest_json.as_bytes());
+            (None, manifest.map_err(backup_status)?)
+        } else {
+            match self.locate(asker, &request.from).await? {
+                Place::Here(from, files) => (
+                    Some(from),
+                    checked_manifest(asker, *files, &request.backup).await?,
+                ),
+                Place::Elsewhere(mut client) => {
+                    return Ok(client
+                        .vm_restore(forwarded(asker, request))
+                        .await?
+                        .into_inner());
+                }
+            }
+        };
+        let name = name(
+            Some(&request.name)
+                .filter(|it| !it.is_empty())
+                .unwrap_or(&manifest.vm),
+        )?;
+        let (spec, warnings) = restored_spec(&*self.admin.cluster_state()?, &manifest, &name)?;
+        let task = Task::Restore {
+            backup: manifest.name,
+            from,
+            target: self.copy_of(asker, (name, spec), &request.volume, request.start)?,
+        };
+        let operation = self
+            .start_or_resume(&change, task, &request.client_key, true)
+            .await?;
+        Ok(OperationView {
+            warnings,
+            ..operation
+        })
+    }
+}
+
+/// Reads a manifest, and checks that its files are there with the right lengths.
+async fn checked_manifest(
+    asker: &Asker,
+    files: VolumeFiles,
+    backup: &str,
+) -> Result<Manifest, Status> {
+    let (backup, vm) = parse_backup(backup)?;
+    let repository = repository::of_vm(files, vm.as_str());
+    let manifest = repository.manifest(backup).await.map_err(backup_status)?;
+    if !may_see(asker, &manifest) {
+        let name = backup.to_owned();
+        return Err(backup_status(BackupError::NotFound { name }));
+    }
+    let files = repository.files().await.map_err(backup_status)?;
+    files.check_files(&manifest).map_err(backup_status)?;
+    Ok(manifest)
+}
+
+/// The saved specification, adapted to this cluster, and what had to change.
+fn restored_spec(
+    state: &ClusterState,
+    manifest: &Manifest,
+    name: &Name,
+) -> Result<(VmSpec, Vec<String>), Status> {
+    let unreadable = |problem: String| {
+        let file = format!("{}.json", manifest.name);
+        backup_status(BackupError::Manifest { file, problem })
+    };
+    let spec = serde_json::from_value(manifest.spec.clone());
+    let mut spec: VmSpec = spec.map_err(|error| unreadable(error.to_string()))?;
+    if spec.disks.len() != manifest.disks.len() {
+        return Err(unreadable("its specification lists other disks".into()));
+    }
+    for (disk, saved) in spec.disks.iter_mut().zip(&manifest.disks) {
+        disk.size_bytes = saved.size_bytes;
+    }
+    let mut warnings = Vec::new();
+    let macs: Vec<_> = spec.nics.iter().map(|nic| parse_mac(&nic.mac)).collect();
+    let original = state.vms.values().find(|vm| {
+        let mut nics = vm.spec.nics.iter();
+        vm.name != *name && nics.any(|nic| macs.contains(&parse_mac(&nic.mac)))
+    });
+    if name.as_str() != manifest.vm {
+        spec::forget_identity(&mut spec);
+    } else if let Some(original) = original {
+        spec::forget_identity(&mut spec);
+        warnings.push(format!(
+            "{} has the identity saved in this backup, so {name} gets a new UUID and new MAC addresses",
+            original.name
+        ));
+    }
+    if let Some(Boot::Disk(boot)) = &mut spec.boot {
+        boot.cdroms.retain(|image| {
+            let exists = Name::new(image).is_ok_and(|it| state.images.contains_key(&it));
+            if !exists {
+                warnings.push(format!(
+                    "the CD image {image} does not exist, and is ejected"
+                ));
+            }
+            exists
+        });
+    }
+    Ok((spec, warnings))
+}

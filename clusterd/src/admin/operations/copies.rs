@@ -1,0 +1,141 @@
+//! Starts clones, image imports, moves of stopped VMs, and shutdowns.
+
+use cluster_model::operations::{NewVm, OperationCommand, Task};
+use cluster_model::{Command, Desired, Envelope, LogIndex, Name, RequestId};
+use proto::admin::vm_spec::Boot;
+use proto::admin::{
+    ImageImportRequest, OperationView, VmCloneRequest, VmMoveDisksRequest, VmShutdownRequest,
+    VmSpec,
+};
+use tonic::Status;
+
+use super::{OperationsService, spec_of};
+use crate::admin::error::rejected;
+use crate::admin::service::{asked, name, vm_named, volume_named};
+use crate::admin::{Asker, spec};
+
+pub(super) fn desired(start: bool) -> Desired {
+    match start {
+        true => Desired::Running,
+        false => Desired::Stopped,
+    }
+}
+
+impl OperationsService {
+    /// Turns the specification of an existing or saved VM into that of a new one whose disks the operation fills.
+    pub(super) fn copy_of(
+        &self,
+        asker: &Asker,
+        (name, mut spec): (Name, VmSpec),
+        volume: &str,
+        start: bool,
+    ) -> Result<NewVm, Status> {
+        for disk in &mut spec.disks {
+            disk.path.clear();
+            disk.image.clear();
+            disk.existing = false;
+            if !volume.is_empty() {
+                volume.clone_into(&mut disk.volume);
+            }
+        }
+        // A specification from before hardware revisions describes revision 1.
+        if let Some(Boot::Disk(boot)) = &mut spec.boot {
+            boot.hardware_revision.get_or_insert(1);
+        }
+        let (spec, disks) = self.admin.new_vm(asker, &name, spec, start)?;
+        Ok(NewVm {
+            name,
+            spec,
+            disks,
+            desired: desired(start),
+        })
+    }
+
+    pub(super) async fn vm_clone(
+        &self,
+        asker: &Asker,
+        request: VmCloneRequest,
+    ) -> Result<OperationView, Status> {
+        let change = asked(asker, request.change)?;
+        if let Some(operation) = self.started_before(&change)? {
+            return Ok(operation);
+        }
+        let state = self.admin.cluster_state()?;
+        let source = vm_named(asker, &state, &request.vm)?;
+        let mut spec = spec_of(&state, source);
+        spec::forget_identity(&mut spec);
+        let copy = (name(&request.name)?, spec);
+        let task = Task::Clone {
+            source: source.id,
+            target: self.copy_of(asker, copy, &request.volume, request.start)?,
+        };
+        self.start(&change, task).await
+    }
+
+    pub(super) async fn image_import(
+        &self,
+        asker: &Asker,
+        request: ImageImportRequest,
+    ) -> Result<OperationView, Status> {
+        let change = asked(asker, request.change.clone())?;
+        let task = Task::ImportImage {
+            name: name(&request.name)?,
+            kind: request.kind().into(),
+            volume: volume_named(&*self.admin.cluster_state()?, &request.volume)?.id,
+            size_bytes: request.size_bytes,
+        };
+        self.start_or_resume(&change, task, &request.client_key, true)
+            .await
+    }
+
+    pub(super) async fn vm_move_disks(
+        &self,
+        asker: &Asker,
+        request: VmMoveDisksRequest,
+    ) -> Result<OperationView, Status> {
+        let (change, state) = (asked(asker, request.change)?, self.admin.cluster_state()?);
+        let task = Task::MoveDisks {
+            vm: vm_named(asker, &state, &request.vm)?.id,
+            to: volume_named(&state, &request.volume)?.id,
+        };
+        if request.dry_run {
+            return self.try_start(task).map(|()| OperationView::default());
+        }
+        self.start(&change, task).await
+    }
+
+    /// Checks whether a task would be accepted, on a copy of the state.
+    pub(super) fn try_start(&self, task: Task) -> Result<(), Status> {
+        let mut state = (*self.admin.cluster_state()?).clone();
+        let envelope = Envelope {
+            request: RequestId(format!("dry-run/{}", uuid::Uuid::new_v4())),
+            actor: String::new(),
+            at_ms: self.admin.backend.wall_ms(),
+            asked: None,
+            command: Command::Operation(Box::new(OperationCommand::Start {
+                task: Box::new(task),
+                client_key: None,
+                resume: false,
+            })),
+        };
+        let reply = state.apply(LogIndex(state.applied.0 + 1), &envelope);
+        reply
+            .into_result()
+            .map(drop)
+            .map_err(|why| rejected(&state, &why))
+    }
+
+    pub(super) async fn vm_shutdown(
+        &self,
+        asker: &Asker,
+        request: VmShutdownRequest,
+    ) -> Result<OperationView, Status> {
+        let change = asked(asker, request.change)?;
+        let task = Task::Shutdown {
+            vm: vm_named(asker, &*self.admin.cluster_state()?, &request.vm)?.id,
+            timeout_s: request.timeout_s,
+            force: request.force,
+        };
+        self.start(&change, task).await
+    }
+}

@@ -1,0 +1,104 @@
+//! Defines and lists backup schedules.
+
+use cluster_model::operations::{OperationCommand, Schedule, ScheduleSpec};
+use cluster_model::{ClusterState, Name};
+use proto::admin::{
+    self as wire, Done, ScheduleListReply, ScheduleListRequest, ScheduleResult, ScheduleSetRequest,
+    ScheduleView,
+};
+use tonic::Status;
+
+use super::OperationsService;
+use super::backups::retention;
+use crate::admin::asker::{Asker, tags};
+use crate::admin::service::{asked, name, vm_named, volume_named};
+
+fn parse(
+    asker: &Asker,
+    state: &ClusterState,
+    spec: wire::ScheduleSpec,
+) -> Result<ScheduleSpec, Status> {
+    let vms = spec.vms.iter().map(|vm| Ok(vm_named(asker, state, vm)?.id));
+    Ok(ScheduleSpec {
+        vms: vms.collect::<Result<_, Status>>()?,
+        tags: tags(&spec.tags)?,
+        volume: volume_named(state, &spec.volume)?.id,
+        every_s: spec.every_s,
+        offset_s: spec.offset_s,
+        retention: retention(spec.retention),
+    })
+}
+
+fn view(
+    asker: &Asker,
+    state: &ClusterState,
+    (name, schedule): (&Name, &Schedule),
+    now_ms: u64,
+) -> ScheduleView {
+    let spec = &schedule.spec;
+    let overdue: Vec<_> = schedule.overdue(state, now_ms).map(|vm| vm.id).collect();
+    let results = schedule.vms(state).filter(|vm| asker.sees(vm)).map(|vm| {
+        let run = schedule.runs.get(&vm.id).cloned().unwrap_or_default();
+        ScheduleResult {
+            vm: vm.name.to_string(),
+            succeeded_at_ms: run.succeeded_at_ms,
+            error: run.error.unwrap_or_default(),
+            overdue: overdue.contains(&vm.id),
+        }
+    });
+    let vms = spec.vms.iter().filter_map(|vm| state.vms.get(vm));
+    ScheduleView {
+        name: name.to_string(),
+        spec: Some(wire::ScheduleSpec {
+            vms: vms
+                .filter(|vm| asker.sees(vm))
+                .map(|vm| vm.name.to_string())
+                .collect(),
+            tags: spec.tags.iter().map(Name::to_string).collect(),
+            volume: state.volume_label(spec.volume),
+            every_s: spec.every_s,
+            offset_s: spec.offset_s,
+            retention: Some(wire::Retention {
+                last: spec.retention.last,
+                daily: spec.retention.daily,
+                weekly: spec.retention.weekly,
+                monthly: spec.retention.monthly,
+            }),
+        }),
+        next_at_ms: schedule.next_after(now_ms),
+        results: results.collect(),
+    }
+}
+
+impl OperationsService {
+    pub(super) async fn schedule_set(
+        &self,
+        asker: &Asker,
+        request: ScheduleSetRequest,
+    ) -> Result<Done, Status> {
+        let (change, state) = (asked(asker, request.change)?, self.admin.cluster_state()?);
+        let command = OperationCommand::SetSchedule {
+            name: name(&request.name)?,
+            spec: request
+                .spec
+                .map(|spec| parse(asker, &state, spec))
+                .transpose()?,
+        };
+        let (index, _) = self.propose(&change, command).await?;
+        Ok(Done { log_index: index.0 })
+    }
+
+    pub(super) async fn schedule_list(
+        &self,
+        asker: &Asker,
+        _: ScheduleListRequest,
+    ) -> Result<ScheduleListReply, Status> {
+        let (state, now_ms) = (self.admin.cluster_state()?, self.admin.backend.wall_ms());
+        let schedules = state.operations.schedules.iter();
+        let views = schedules.map(|(name, schedule)| view(asker, &state, (name, schedule), now_ms));
+        let visible = views.filter(|it| asker.narrowed_to().is_none() || !it.results.is_empty());
+        Ok(ScheduleListReply {
+            schedules: visible.collect(),
+        })
+    }
+}

@@ -1,0 +1,328 @@
+//! Lists, watches and cancels operations. Migrations and drains appear among them.
+
+use cluster_model::operations::{Ending, Operation, OperationCommand, Repository, Task};
+use cluster_model::{Call, ClusterState, Drain, Migration, MigrationState, OperationId, Who};
+use proto::admin::{
+    BackedUpDisk, ClientTransfer, MigrationCancelRequest, NodeUncordonRequest,
+    OperationCancelRequest, OperationListReply, OperationListRequest, OperationView,
+    OperationWatchRequest, UploadedDisk,
+};
+use tonic::{Code, Status};
+
+use super::{OperationsService, denied};
+use crate::admin::Asker;
+use crate::admin::error::{invalid, status};
+use crate::admin::service::{Answers, asked};
+
+const DRAIN_PREFIX: &str = "drain-";
+
+pub(super) fn unknown(id: &str) -> Status {
+    let message = format!("there is no operation {id}; list them: clusterctl operation list");
+    status(Code::NotFound, "E-NOTFOUND", message)
+}
+
+/// Accepts `op-12`, `operation/op-12` and `12`.
+pub(super) fn parse_id(text: &str) -> Option<OperationId> {
+    let text = text.strip_prefix("operation/").unwrap_or(text);
+    let number = text.strip_prefix("op-").unwrap_or(text);
+    number.parse().ok().map(OperationId)
+}
+
+fn description(state: &ClusterState, operation: &Operation) -> String {
+    let place = |repository: Option<&Repository>| match repository {
+        Some(Repository::Volume(volume)) => state.volume_label(*volume),
+        Some(Repository::Foreign { url, .. }) => url.clone(),
+        None => "the client".to_owned(),
+    };
+    let subject = &operation.subject;
+    match &operation.task {
+        Task::Clone { source, .. } => format!("clone {} as {subject}", state.vm_label(*source)),
+        Task::Backup { to, .. } => {
+            let to = place(to.map(Repository::Volume).as_ref());
+            format!("back up {subject} to {to}")
+        }
+        Task::Restore { backup, from, .. } => {
+            format!(
+                "restore {backup} from {} as {subject}",
+                place(from.as_ref())
+            )
+        }
+        Task::Verify { backup, from, .. } => format!("verify {backup} on {}", place(Some(from))),
+        Task::Prune { volume, .. } => {
+            format!(
+                "prune the backups of {subject} on {}",
+                state.volume_label(*volume)
+            )
+        }
+        Task::ImportImage { volume, .. } => {
+            format!("import image {subject} to {}", state.volume_label(*volume))
+        }
+        Task::MoveDisks { to, .. } => {
+            format!("move the disks of {subject} to {}", state.volume_label(*to))
+        }
+        Task::Shutdown { timeout_s, .. } => format!("shut down {subject} within {timeout_s} s"),
+        Task::Apply { existing: None, .. } => format!("create {subject}"),
+        Task::Apply { .. } => format!("update {subject}"),
+    }
+}
+
+fn transfer(state: &ClusterState, operation: &Operation) -> ClientTransfer {
+    let uploads = operation.files.iter().map(|file| UploadedDisk {
+        checkpoint: file.checkpoint,
+        complete: file.complete,
+    });
+    let backed_up = operation.backed_up.iter().map(|(disk, it)| BackedUpDisk {
+        disk: *disk,
+        file: it.file.clone(),
+        file_bytes: it.file_bytes,
+        copied_bytes: it.copied_bytes,
+        checksum: it.checksum.clone(),
+        based_on: it.based_on.clone(),
+    });
+    let snapshot = state.snapshot_of_operation(operation);
+    let trackers = state.earlier_trackers(operation).into_iter();
+    ClientTransfer {
+        uploads: uploads.collect(),
+        vm_id: operation
+            .task
+            .vm()
+            .map(|vm| vm.to_string())
+            .unwrap_or_default(),
+        snapshot: snapshot.map(|it| it.name.to_string()).unwrap_or_default(),
+        tracker: operation
+            .tracker
+            .map(|_| operation.tracker_name())
+            .unwrap_or_default(),
+        earlier_trackers: trackers.map(|it| it.name.to_string()).collect(),
+        backed_up: backed_up.collect(),
+    }
+}
+
+pub(super) fn view(state: &ClusterState, operation: &Operation) -> OperationView {
+    let task = &operation.task;
+    let runner = operation.runner.filter(|_| operation.is_open());
+    let mut view = OperationView {
+        id: operation.id.to_string(),
+        kind: task.kind().to_owned(),
+        vm: match task {
+            Task::ImportImage { .. } => String::new(),
+            _ => operation.subject.to_string(),
+        },
+        description: description(state, operation),
+        actor: operation.actor.clone(),
+        node: runner
+            .map(|node| state.node_label(node))
+            .unwrap_or_default(),
+        started_at_ms: operation.started_at_ms,
+        ended_at_ms: operation.ended_at_ms,
+        done_bytes: operation.done_bytes,
+        total_bytes: operation.total_bytes,
+        attempts: operation.attempt,
+        error: operation.last_error.clone().unwrap_or_default(),
+        backup: match task {
+            Task::Backup { .. } => operation.backup_name(),
+            Task::Restore { backup, .. } | Task::Verify { backup, .. } => backup.clone(),
+            _ => String::new(),
+        },
+        transfer: runner
+            .filter(|_| task.needs_client())
+            .map(|_| transfer(state, operation)),
+        ..OperationView::default()
+    };
+    let has_begun =
+        operation.attempt > 0 || matches!(task, Task::Shutdown { .. } | Task::Apply { .. });
+    view.state = match &operation.ending {
+        None if has_begun => "running",
+        None => "queued",
+        Some(Ending::Succeeded(summary)) => {
+            view.summary.clone_from(summary);
+            "succeeded"
+        }
+        Some(Ending::Failed(failure)) => {
+            (view.error, view.error_code) = (failure.message.clone(), failure.code.clone());
+            "failed"
+        }
+        Some(Ending::Cancelled(reason)) => {
+            view.error.clone_from(reason);
+            "cancelled"
+        }
+    }
+    .to_owned();
+    view
+}
+
+fn migration_view(state: &ClusterState, migration: &Migration) -> OperationView {
+    let vm = state.vm_label(migration.vm);
+    let (from, to) = (
+        state.node_label(migration.from),
+        state.node_label(migration.to),
+    );
+    let (word, error, error_code) = match &migration.state {
+        MigrationState::Queued => ("queued", "", ""),
+        MigrationState::Active { .. } => ("running", "", ""),
+        MigrationState::CutOver { .. } => ("succeeded", "", ""),
+        MigrationState::Aborted { reason, .. } if reason.starts_with("cancelled") => {
+            ("cancelled", reason.as_str(), "")
+        }
+        MigrationState::Aborted { reason, .. } => ("failed", reason.as_str(), "E-MIGRATION"),
+    };
+    OperationView {
+        id: migration.id.to_string(),
+        kind: "migration".into(),
+        state: word.into(),
+        description: format!("migrate {vm} from {from} to {to}"),
+        actor: migration.actor.clone(),
+        node: if migration.is_open() {
+            from
+        } else {
+            String::new()
+        },
+        started_at_ms: migration.queued_at_ms,
+        ended_at_ms: migration.ended_at_ms,
+        error: error.into(),
+        error_code: error_code.into(),
+        vm,
+        ..OperationView::default()
+    }
+}
+
+fn drain_view(state: &ClusterState, drain: &Drain) -> OperationView {
+    let node = state.node_label(drain.node);
+    let (word, error, error_code) = match (drain.ended_at_ms, drain.stuck.len()) {
+        (0, _) => ("running", String::new(), ""),
+        (_, 0) => ("succeeded", String::new(), ""),
+        (_, stuck) => {
+            let stuck = cluster_model::counted(stuck, "VM");
+            let error = format!("{stuck} could not move; see: clusterctl node show {node}");
+            ("failed", error, "E-DRAIN")
+        }
+    };
+    OperationView {
+        id: format!("{DRAIN_PREFIX}{node}"),
+        kind: "drain".into(),
+        state: word.into(),
+        description: format!("drain {node}"),
+        actor: drain.actor.clone(),
+        started_at_ms: drain.started_at_ms,
+        ended_at_ms: drain.ended_at_ms,
+        error,
+        error_code: error_code.into(),
+        ..OperationView::default()
+    }
+}
+
+fn sees(who: &Who, operation: &Operation) -> bool {
+    who.narrowed_to()
+        .is_none_or(|tags| !tags.is_disjoint(&operation.tags))
+}
+
+fn migrations_and_drains(state: &ClusterState, asker: &Asker) -> Vec<OperationView> {
+    let migrations = state.migrations.values();
+    let migrations = migrations.filter(|it| asker.sees_what_is_of(state.vms.get(&it.vm)));
+    let drains = state
+        .drains
+        .values()
+        .filter(|_| asker.narrowed_to().is_none());
+    let migrations = migrations.map(|it| migration_view(state, it));
+    migrations
+        .chain(drains.map(|it| drain_view(state, it)))
+        .collect()
+}
+
+fn find(state: &ClusterState, asker: &Asker, id: &str) -> Result<OperationView, Status> {
+    let found = match parse_id(id) {
+        Some(id) => {
+            let operation = state.operations.records.get(&id);
+            operation
+                .filter(|it| sees(asker.who(), it))
+                .map(|it| view(state, it))
+        }
+        None => migrations_and_drains(state, asker)
+            .into_iter()
+            .find(|it| it.id == id),
+    };
+    found.ok_or_else(|| unknown(id))
+}
+
+fn is_open(view: &OperationView) -> bool {
+    matches!(view.state.as_str(), "queued" | "running")
+}
+
+impl OperationsService {
+    pub(super) async fn operation_list(
+        &self,
+        asker: &Asker,
+        _: OperationListRequest,
+    ) -> Result<OperationListReply, Status> {
+        let state = self.admin.cluster_state()?;
+        let records = state.operations.records.values();
+        let visible = records.filter(|it| sees(asker.who(), it));
+        let mut operations: Vec<_> = visible.map(|it| view(&state, it)).collect();
+        operations.extend(migrations_and_drains(&state, asker));
+        operations.sort_by_key(|operation| operation.started_at_ms);
+        Ok(OperationListReply { operations })
+    }
+
+    pub(super) async fn operation_watch(
+        &self,
+        asker: &Asker,
+        request: OperationWatchRequest,
+    ) -> Result<Answers<OperationView>, Status> {
+        // The operation may have been started through another node a moment ago.
+        if find(&*self.admin.cluster_state()?, asker, &request.id).is_err() {
+            self.admin.backend.confirm().await?;
+            find(&self.admin.state(), asker, &request.id)?;
+        }
+        let watch = (self.admin.backend.state(), None, asker.clone(), request.id);
+        let views =
+            futures::stream::try_unfold(watch, |(mut states, last, asker, id)| async move {
+                loop {
+                    if last.as_ref().is_some_and(|last| !is_open(last)) {
+                        return Ok(None);
+                    }
+                    let state = states.borrow_and_update().clone();
+                    let view = find(&state, &asker, &id)?;
+                    if last.as_ref() != Some(&view) {
+                        return Ok(Some((view.clone(), (states, Some(view), asker, id))));
+                    }
+                    if states.changed().await.is_err() {
+                        return Ok(None);
+                    }
+                }
+            });
+        Ok(Box::pin(views))
+    }
+
+    pub(super) async fn operation_cancel(
+        &self,
+        asker: &Asker,
+        request: OperationCancelRequest,
+    ) -> Result<OperationView, Status> {
+        let (change, state) = (request.change, self.admin.cluster_state()?);
+        let before = find(&state, asker, &request.id)?;
+        if let Some(id) = parse_id(&request.id) {
+            let command = OperationCommand::Cancel { id };
+            self.propose(&asked(asker, change)?, command).await?;
+        } else if let Some(node) = request.id.strip_prefix(DRAIN_PREFIX) {
+            cluster_model::authorise(asker.who(), Call::NodeUncordon, None).map_err(denied)?;
+            if !is_open(&before) {
+                return Err(invalid(format!(
+                    "the drain has ended; to use the node again: clusterctl uncordon {node}"
+                )));
+            }
+            let uncordon = NodeUncordonRequest {
+                change,
+                node: node.to_owned(),
+                failback: false,
+            };
+            self.admin.node_uncordon(asker, uncordon).await?;
+            let state = "cancelled".to_owned();
+            return Ok(OperationView { state, ..before });
+        } else {
+            let migration = request.id.clone();
+            let cancel = MigrationCancelRequest { change, migration };
+            self.admin.migration_cancel(asker, cancel).await?;
+        }
+        find(&self.admin.state(), asker, &request.id)
+    }
+}

@@ -1,0 +1,178 @@
+//! Creates, verifies and prunes VM backups on a volume.
+
+use cluster_model::operations::{BackedUpDisk, Report, Repository, Retention, Task};
+use cluster_model::{Name, SnapshotId, VolumeId, counted};
+use proto::failpoint;
+use tokio::sync::mpsc;
+use vm_backup::{DiskBackup, DiskPlan, Layer, Manifest};
+
+use super::attempt::files_of;
+use super::{Attempt, Describe, Fault, repository, source};
+
+/// Extents that wait for slow storage.
+const QUEUED_MAX: usize = 4;
+
+fn repository_on(attempt: &Attempt, volume: VolumeId) -> Result<vm_backup::Repository, Fault> {
+    let files = files_of(&attempt.member, volume)?;
+    Ok(repository::of_vm(files, attempt.operation.subject.as_str()))
+}
+
+pub(super) async fn create(
+    attempt: &Attempt,
+    volume: VolumeId,
+    full: bool,
+    describe: Describe,
+) -> Result<Report, Fault> {
+    let (operation, state) = (attempt.current()?, attempt.member.state());
+    let vm = state.vm_of_operation(&operation);
+    let snapshot = state.snapshot_of_operation(&operation);
+    let (vm, snapshot) = vm.zip(snapshot).ok_or_else(Fault::superseded)?;
+    let (repository, name) = (repository_on(attempt, volume)?, operation.backup_name());
+    let trackers = state.earlier_trackers(&operation);
+    let tracker_names: Vec<String> = trackers.iter().map(|it| it.name.to_string()).collect();
+    let place = |disk: &cluster_model::Disk| {
+        let from = format!("{}:{}", state.volume_label(disk.volume), disk.path);
+        (from, disk.size_bytes)
+    };
+    let places: Vec<_> = vm.disks.iter().map(place).collect();
+    let plan = repository.plan((&name, operation.attempt), &places, &tracker_names, full);
+    let plan = plan.await?;
+    let since = trackers
+        .iter()
+        .find(|it| Some(it.name.as_str()) == plan.since.as_deref());
+    let since = since.map(|tracker| tracker.id);
+    let mut disks: Vec<DiskBackup> = Vec::new();
+    for (number, disk) in plan.disks.iter().enumerate() {
+        let earlier = operation.backed_up.get(&(number as u32));
+        let before_bytes = disks.iter().map(|disk| disk.size_bytes).sum();
+        disks.push(match earlier.and_then(|earlier| reuse(disk, earlier)) {
+            Some(written) => written,
+            None => copy(attempt, &repository, (number, disk), since, before_bytes).await?,
+        });
+    }
+    let manifest = Manifest {
+        version: Manifest::VERSION,
+        name,
+        vm: operation.subject.to_string(),
+        taken_at: proto::instant::utc(snapshot.at_ms),
+        quiesced: snapshot.quiesced,
+        schedule: operation
+            .schedule
+            .as_ref()
+            .map(|(name, _)| name.to_string()),
+        changes: operation.tracker_name(),
+        spec: describe(&state, vm),
+        disks,
+    };
+    repository.publish(&manifest).await?;
+    let mut summary = manifest.summary();
+    if let Some((schedule, retention)) = &operation.schedule {
+        // The backup is good even if older ones cannot be removed.
+        let pruned = prune(attempt, volume, *retention, Some(schedule)).await;
+        let pruned = pruned.unwrap_or_else(|fault| format!("pruning failed: {fault}"));
+        summary = format!("{summary}; {pruned}");
+    }
+    Ok(Report::Finish {
+        summary,
+        replaces: plan.replaces.and_then(|name| Name::new(name).ok()),
+        content: None,
+    })
+}
+
+/// The file of an earlier attempt, if it has the base that this one has chosen.
+fn reuse(plan: &DiskPlan, earlier: &BackedUpDisk) -> Option<DiskBackup> {
+    let layer = Layer {
+        file: earlier.file.clone(),
+        file_bytes: Some(earlier.file_bytes),
+        checksum: Some(earlier.checksum.clone()),
+    };
+    Some(plan.written(layer, earlier.copied_bytes)).filter(|it| it.based_on == earlier.based_on)
+}
+
+async fn copy(
+    attempt: &Attempt,
+    repository: &vm_backup::Repository,
+    (number, plan): (usize, &DiskPlan),
+    since: Option<SnapshotId>,
+    before_bytes: u64,
+) -> Result<DiskBackup, Fault> {
+    let mut source = source::open(attempt, number, since, 0);
+    let (send, extents) = mpsc::channel(QUEUED_MAX);
+    let feed = async move {
+        while let Some(extent) = source.next().await? {
+            attempt.set_progress(before_bytes + extent.offset + extent.length);
+            source::send(&send, extent).await?;
+        }
+        Ok(())
+    };
+    let write = async { Ok::<_, Fault>(repository.write_disk(plan, extents).await?) };
+    // The writer comes first, so that its error is the one reported.
+    let (written, ()) = tokio::try_join!(biased; write, feed)?;
+    let file = BackedUpDisk {
+        file: written.layer.file.clone(),
+        file_bytes: written.layer.file_bytes.unwrap_or_default(),
+        copied_bytes: written.copied_bytes,
+        checksum: written.layer.checksum.clone().unwrap_or_default(),
+        based_on: written.based_on.clone(),
+    };
+    let disk = number as u32;
+    attempt.report(Report::BackedUp { disk, file }).await?;
+    failpoint::reach("operation.after_disk").await?;
+    Ok(written)
+}
+
+/// Removes what an unsuccessful backup has written.
+pub(super) async fn clean_up(attempt: &Attempt) -> Result<(), Fault> {
+    if let Task::Backup {
+        to: Some(volume), ..
+    } = attempt.operation.task
+    {
+        let name = attempt.operation.backup_name();
+        repository_on(attempt, volume)?.clean_up(&name).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn verify(
+    attempt: &Attempt,
+    from: &Repository,
+    vm: &Name,
+    backup: &str,
+) -> Result<String, Fault> {
+    let files = repository::files(&attempt.member, from).await?;
+    let repository = repository::of_vm(files, vm.as_str());
+    let manifest = repository.manifest(backup).await?;
+    let sizes = manifest.disks.iter().map(|disk| disk.size_bytes);
+    attempt.set_total(sizes.fold(0, u64::saturating_add));
+    let progress = |bytes| attempt.set_progress(bytes);
+    Ok(repository.verify(&manifest, progress).await?.to_owned())
+}
+
+/// Applies a retention to the backups of one schedule, or to all. Backups that are being read stay.
+pub(super) async fn prune(
+    attempt: &Attempt,
+    volume: VolumeId,
+    retention: Retention,
+    schedule: Option<&Name>,
+) -> Result<String, Fault> {
+    let (repository, vm) = (
+        repository_on(attempt, volume)?,
+        attempt.operation.subject.as_str(),
+    );
+    let listing = repository.list(Some(vm)).await?;
+    let state = attempt.member.state();
+    let read = state
+        .open_operations()
+        .filter_map(|it| it.task.backup_read());
+    let read: Vec<&str> = read.map(|(backup, _)| backup).collect();
+    let may_expire = |backup: &Manifest| {
+        let is_ours = schedule.is_none_or(|it| backup.schedule.as_deref() == Some(it.as_str()));
+        is_ours && !read.contains(&backup.name.as_str())
+    };
+    let verdicts = repository::retention(retention).judge(&listing.backups, may_expire);
+    let removed = repository.prune(vm, &listing, &verdicts).await?;
+    Ok(format!(
+        "removed {}",
+        counted(removed.len(), "expired backup")
+    ))
+}
