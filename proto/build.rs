@@ -28,8 +28,10 @@ const WORDS: [(&str, &str); 24] = [
     ("JoinTokenView.state", "join_token_state"),
 ];
 /// Messages that people write as JSON: what they leave out has its usual value, and what is not known is refused.
-const WRITTEN: [&str; 9] = [
+const WRITTEN: [&str; 11] = [
     "CloudInit",
+    "CloudInitOptions",
+    "OsDefaults",
     "VmSpec",
     "DiskBoot",
     "SelfCheckBoot",
@@ -41,7 +43,11 @@ const WRITTEN: [&str; 9] = [
 ];
 
 /// Fields of those messages that JSON omits when unset, so that older releases can read the file.
-const OMITTED_IF_UNSET: [&str; 5] = [
+const OMITTED_IF_UNSET: [&str; 9] = [
+    "CloudInit.options",
+    "DiskSpec.slot",
+    "VmSpec.os_defaults",
+    "VmSpec.uuid",
     "DiskBoot.hardware_revision",
     "DiskBoot.flash_kib",
     "DiskBoot.shutdown_timeout_s",
@@ -136,6 +142,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "#[serde(skip_serializing_if = \"std::ops::Not::not\")]",
         );
     }
+    config = config.field_attribute(
+        ".baton.admin.v1.VmSpec.nic_slots",
+        "#[serde(skip_serializing_if = \"Vec::is_empty\")]",
+    );
     for message in WRITTEN {
         config = config.message_attribute(
             format!(".baton.admin.v1.{message}"),

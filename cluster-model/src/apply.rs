@@ -9,6 +9,7 @@ mod audit;
 mod certified;
 mod cluster;
 mod definitions;
+mod disk_sizes;
 mod drains;
 mod exports;
 mod failback;
@@ -16,6 +17,7 @@ mod fencing;
 mod files;
 pub(crate) mod growth;
 mod history;
+mod identity;
 mod images;
 mod level0;
 mod migrations;
@@ -183,6 +185,9 @@ impl ClusterState {
         if self.cluster.is_none() && !matches!(command, Command::InitCluster { .. }) {
             return Err(Rejection::NotInitialised);
         }
+        if self.level >= crate::level::LOSSLESS_RECOVERY {
+            self.check_sizes_for(command)?;
+        }
         match command {
             Command::InitCluster {
                 id,
@@ -311,6 +316,13 @@ impl ClusterState {
                 on,
             } => self.set_desired(entry, *vm, *desired, *forced, *on),
             Command::StopVm { vm, timeout_s } => self.stop_vm(entry, *vm, *timeout_s),
+            Command::VolumeMeasured { volume, larger } => {
+                self.volume_measured(entry, *volume, larger)
+            }
+            Command::EndExport { vm, export } => match self.vm(*vm)?.export == Some(*export) {
+                true => self.end_export(entry, *vm),
+                false => Ok(Outcome::Nothing),
+            },
             Command::ExportDisks { vm, ends: true, .. } => self.end_export(entry, *vm),
             Command::ExportDisks { vm, on, .. } => self.export_disks(entry, *vm, *on),
             Command::StartVm {

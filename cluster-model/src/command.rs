@@ -2,7 +2,7 @@
 
 mod object;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -329,6 +329,13 @@ pub enum Command {
         /// The newest token that it could be under: another that was left there since is another file.
         token: Token,
     },
+    /// Reports the real sizes of a volume's files after a recovery.
+    VolumeMeasured {
+        /// The volume.
+        volume: VolumeId,
+        /// The files that are larger than recorded, and their sizes in bytes.
+        larger: BTreeMap<String, u64>,
+    },
     /// Says whether a machine should run. Asking for `running` lifts a hold.
     SetDesired {
         /// Which.
@@ -357,6 +364,13 @@ pub enum Command {
         on: Option<NodeId>,
         /// That is over; a machine that runs by now runs on.
         ends: bool,
+    },
+    /// Ends one export of a VM's disks; a later export continues.
+    EndExport {
+        /// The VM.
+        vm: VmId,
+        /// See [`crate::Vm::export`].
+        export: LogIndex,
     },
     /// Gives a machine that nobody owns to a node, to start it there.
     StartVm {

@@ -15,9 +15,10 @@ mod guests;
 mod range;
 
 pub use self::range::{
-    ASKS_FOR_DISKS, CPU_FEATURES, DAILY_VERBS, DEVICES, DISCARDS, DISK_BOOTS, EXPORTS, FENCING,
-    FIRST, FREE_PAGES, GROWTH, GUEST_ANNOUNCES, GUEST_TIMEOUTS, HARDWARE_REVISIONS, HOT_GUESTS,
-    IMAGES, LEVELS, Levels, MIGRATION_SUPPORT, OPERATIONS, POST_COPY, REDIRECTS, RETAINED_EVENTS,
+    ASKS_FOR_DISKS, CPU_FEATURES, DAILY_VERBS, DEVICES, DISCARDS, DISK_BOOTS, EXCLUSIVE_EXPORTS,
+    EXPORTS, FENCING, FIRST, FREE_PAGES, GROWTH, GUEST_ANNOUNCES, GUEST_TIMEOUTS,
+    HARDWARE_REVISIONS, HOT_GUESTS, IDENTITY, IMAGES, LEVELS, LOSSLESS_RECOVERY, Levels,
+    MIGRATION_SUPPORT, OPERATIONS, PENDING_DISKS_FOLLOW, POST_COPY, REDIRECTS, RETAINED_EVENTS,
     SNAPSHOT_MERGES, SNAPSHOTS, STORAGE_MOVES, TEMPORARY_SNAPSHOTS, TRANSPORTS, UNIQUE_FILE_NAMES,
     WATCHDOGS,
 };
@@ -35,6 +36,13 @@ impl Command {
         }
         match self {
             Command::Operation(_) => OPERATIONS,
+            Command::VolumeMeasured { .. } => LOSSLESS_RECOVERY,
+            Command::EndExport { .. } => EXCLUSIVE_EXPORTS,
+            Command::CreateVm { spec, disks, .. } | Command::DefineVm { spec, disks, .. }
+                if spec.uuid.is_some() || disks.iter().any(|disk| disk.slot.is_some()) =>
+            {
+                IDENTITY
+            }
             Command::Snapshot { change, .. } => change.level(),
             Command::RegisterNode { facts, .. } if facts.migration_support.is_some() => {
                 MIGRATION_SUPPORT
@@ -130,8 +138,9 @@ impl ClusterState {
     /// Whether every node can read that command.
     ///
     /// # Errors
-    /// [`Rejection::TooNew`].
+    /// [`Rejection::TooNew`], or a refusal that `apply` cannot make at an older level.
     pub fn may_write(&self, command: &Command) -> Result<(), Rejection> {
+        self.check_sizes_for(command)?;
         let mut needs = command.level();
         // Older entries must replay unchanged, so the collision is refused here instead of in `apply`.
         if self.level < UNIQUE_FILE_NAMES && self.would_share_a_file(command) {

@@ -81,7 +81,7 @@ pub use state::{
     ImageKind, Keeps, Lease, Leftover, Liveness, Migration, MigrationCause, MigrationOptions,
     MigrationState, Network, NicModel, NicSpec, Node, NodeFacts, NodeRole, OnEnd, OnIsolation, Os,
     Ownership, OwnershipCause, Pc, Qemu, QemuFacts, QemuVersion, Rule, Snapshot, SnapshotChange,
-    Vm, VmChange, VmSpec, Volume, Wish, Wishes,
+    Vm, VmChange, VmSpec, VmUuid, Volume, Wish, Wishes,
 };
 pub use summary::MigrationSummary;
 pub use trust::{

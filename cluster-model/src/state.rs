@@ -5,6 +5,7 @@
 
 mod disks;
 mod hardware;
+mod identity;
 mod images;
 mod machines;
 mod moves;
@@ -27,6 +28,7 @@ pub use self::disks::{
     own_file,
 };
 pub use self::hardware::{CpuExtras, HardwareFacts, HardwareRevision, UnknownRevision};
+pub use self::identity::{InvalidUuid, VmUuid};
 pub use self::images::{Image, ImageChange, ImageKind};
 pub use self::machines::{
     Boot, Definition, Desired, Lease, NicSpec, OnEnd, OnIsolation, Ownership, OwnershipCause,
@@ -118,6 +120,9 @@ pub struct ClusterState {
     /// Files on volumes that belong to no machine, by [`Leftover::key`].
     #[serde(default)]
     pub leftovers: BTreeMap<String, Leftover>,
+    /// Volumes whose files may be larger than recorded, because the cluster was recovered from an older log.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unmeasured_volumes: BTreeSet<VolumeId>,
     /// Images, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<Name, Image>,
@@ -273,6 +278,18 @@ impl ClusterState {
     /// Machines that a node owns.
     pub fn owned_by(&self, node: NodeId) -> impl Iterator<Item = &Vm> + '_ {
         self.vms.owned_by(node)
+    }
+
+    /// VMs without an owner that have a disk which only this node reaches.
+    pub fn stranded_without(&self, node: NodeId) -> impl Iterator<Item = &Vm> + '_ {
+        let is_local = move |disk: &Disk| {
+            self.volumes.get(&disk.volume).is_some_and(|volume| {
+                let members = volume.nodes.iter().filter(|id| self.nodes.contains_key(id));
+                members.eq([&node])
+            })
+        };
+        let stopped = self.vms.values().filter(|vm| vm.ownership.owner.is_none());
+        stopped.filter(move |vm| vm.disks.iter().any(is_local))
     }
 
     /// Memory (MiB) and virtual processors spoken for on a node: its machines, and those on their way to it.

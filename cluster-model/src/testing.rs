@@ -41,6 +41,7 @@ pub(crate) fn disk(label: &str) -> DiskSpec {
         size_bytes: 1 << 20,
         source: DiskSource::Blank,
         bus: Default::default(),
+        slot: None,
     }
 }
 
@@ -65,6 +66,7 @@ pub(crate) fn spec(memory_mib: u64) -> VmSpec {
         cpu_model: Default::default(),
         witness: None,
         tags: BTreeSet::new(),
+        uuid: None,
     }
 }
 
@@ -295,6 +297,36 @@ impl World {
     pub(crate) fn volume(&self) -> VolumeId {
         let volumes = self.state.volumes.keys();
         volumes.copied().next().expect("a volume")
+    }
+
+    /// Adds a directory that only this node reaches.
+    pub(crate) fn add_local_volume(&mut self, label: &str, node: NodeId) -> VolumeId {
+        self.done(Command::AddVolume {
+            name: name(label),
+            url: format!("dir:/{label}"),
+            uuid: label.into(),
+            fence: FenceClass::None,
+            settle_ms: 0,
+            size_bytes: 1 << 40,
+            nodes: BTreeSet::from([node]),
+            tls_ca: None,
+        });
+        VolumeId(self.state.applied.0)
+    }
+
+    /// Begins to move a running VM to a node, and all its disks to a volume.
+    pub(crate) fn move_storage(&mut self, vm: VmId, to: NodeId, volume: VolumeId) -> MigrationId {
+        let token = self.token(vm);
+        self.done(Command::DisksMade { vm, token });
+        let mut command = World::queue_command(vm, to, MigrationCause::Asked);
+        if let Command::QueueMigration { options, .. } = &mut command {
+            let volume = Some(volume);
+            options.storage = Some(crate::storage_move::StorageMove { volume });
+        }
+        self.done(command);
+        let migration = MigrationId(self.state.applied.0);
+        self.done(self.start_command(migration));
+        migration
     }
 
     /// A machine with one disk.

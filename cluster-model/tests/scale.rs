@@ -80,6 +80,7 @@ fn cluster(nodes: u64) -> ClusterState {
         size_bytes: 1 << 30,
         source: DiskSource::Blank,
         bus: Default::default(),
+        slot: None,
     };
     let spec = |number: u64| VmSpec {
         vcpus: 2,
@@ -100,6 +101,7 @@ fn cluster(nodes: u64) -> ClusterState {
         cpu_model: Default::default(),
         witness: None,
         tags: BTreeSet::new(),
+        uuid: None,
     };
     apply(Command::CreateVm {
         name: name("first".into()),

@@ -31,12 +31,14 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 pub mod address;
 pub mod clock;
+pub mod cloud_init;
 pub mod confirm;
 pub mod core_dump;
 pub mod failpoint;
 pub mod guests;
 pub mod instant;
 pub mod machine_file;
+pub mod os_profile;
 pub mod pages;
 mod pc;
 pub mod pipe;

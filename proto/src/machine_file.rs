@@ -16,7 +16,9 @@ use std::path::PathBuf;
 
 use cluster_model::cpu::CpuFeatures;
 use cluster_model::ids::{MigrationId, NodeId, SnapshotId, Token, VmId};
-use cluster_model::state::{Boot, Bus, CpuExtras, Keeps, NicModel, OnEnd, OnIsolation, Wishes};
+use cluster_model::state::{
+    Boot, Bus, CpuExtras, Keeps, NicModel, OnEnd, OnIsolation, VmUuid, Wishes,
+};
 use serde::{Deserialize, Serialize};
 
 /// The version that is written of most machines, and the newest that is read.
@@ -31,6 +33,9 @@ pub const VERSION_OF_EXPORTS: u32 = 3;
 /// Of a machine on QEMU, in a VLAN, or paused: a monitor that knew nothing of that would give it other hardware, another network,
 /// or let it run.
 pub const VERSION_OF_PCS: u32 = 4;
+
+/// Of a VM with a recorded UUID: an older monitor would give the guest another identity.
+pub const VERSION_WITH_UUID: u32 = 5;
 
 /// The file's contents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,6 +130,12 @@ pub struct MachineQemu {
     pub firmware: Option<MachineImage>,
     /// The memory that it goes on with, in place of a boot.
     pub memory: Option<MachineImage>,
+    /// The guest's UUID; `None`: derived from the VM's number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uuid: Option<VmUuid>,
+    /// The VM generation ID, from hardware revision 2 on; `None`: QEMU picks a random one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation_id: Option<VmUuid>,
 }
 
 /// A file that a machine only reads.
@@ -213,6 +224,9 @@ pub struct MachineDisk {
     pub fence_class: String,
     /// Bytes, as the log has it; the file must have as many.
     pub size_bytes: u64,
+    /// The file must not be larger either, because the log was recovered and may have missed a resize.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub exact_size: bool,
     /// The certificates (PEM) that vouch for the volume's server; with them the disk is reached under TLS only.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub tls_ca: String,
@@ -325,7 +339,7 @@ pub enum ReadMachineFileError {
     Malformed(#[from] serde_json::Error),
     /// Another version wrote it.
     #[error(
-        "of version {found}, and this monitor reads versions up to {VERSION_OF_PCS}: let `clusterd` and its monitors be of one release"
+        "of version {found}, and this monitor reads versions up to {VERSION_WITH_UUID}: let `clusterd` and its monitors be of one release"
     )]
     Version {
         /// The version that it says.
@@ -345,7 +359,7 @@ impl MachineFile {
             version: u32,
         }
         let Versioned { version } = serde_json::from_slice(text)?;
-        if !(VERSION..=VERSION_OF_PCS).contains(&version) {
+        if !(VERSION..=VERSION_WITH_UUID).contains(&version) {
             return Err(ReadMachineFileError::Version { found: version });
         }
         Ok(serde_json::from_slice(text)?)

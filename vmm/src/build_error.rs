@@ -20,7 +20,7 @@ pub enum BuildError {
     Disk(#[from] OpenError),
     /// A disk is not the one that the log has.
     #[error(
-        "disk {index} has {found} bytes and should have {expected}: another file lies in its place"
+        "disk {index} has {found} bytes and should have {expected}: it was resized after the state that the cluster was recovered from, or another file is in its place; below level 3, adopt a larger size with `clusterctl cluster upgrade finalize`"
     )]
     DiskSize {
         /// Which.

@@ -281,7 +281,12 @@ fn check_disk(file: &MachineFile, index: usize, disk: &MachineDisk) -> Result<Di
     Ok(DiskSpec {
         tls,
         relay: relay.transpose()?,
-        size_bytes_max: disk.size_bytes,
+        // Without the limit, opening the disk notices a larger file.
+        size_bytes_max: if disk.exact_size {
+            u64::MAX
+        } else {
+            disk.size_bytes
+        },
         arrives: file.incoming.is_some(),
         ..DiskSpec::new(volume, path, file.node_uid, file.token)
     })

@@ -83,6 +83,7 @@ impl Host {
                 dirty_mib_s,
             },
             disks: vec![MachineDisk {
+                exact_size: false,
                 snapshots: Vec::new(),
                 volume: format!("dir:{}", self.folder.path().display()),
                 path: DISK.into(),

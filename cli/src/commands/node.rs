@@ -50,6 +50,9 @@ pub enum Command {
     Remove {
         /// Its name.
         name: String,
+        /// Remove it even if stopped VMs have disks that only this node reaches.
+        #[arg(long)]
+        force: bool,
     },
     /// Move every machine off a node, live; it takes none until it is uncordoned.
     Drain(DrainArgs),
@@ -110,7 +113,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             }
             Ok(ExitCode::SUCCESS)
         }
-        Command::Remove { name } => {
+        Command::Remove { name, force } => {
             if !output::confirm(c.yes, &format!("Take node {name} out of the cluster?"))? {
                 return Ok(ExitCode::FAILURE);
             }
@@ -121,6 +124,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 .node_remove(NodeRemoveRequest {
                     change: c.change(),
                     node: name.clone(),
+                    force,
                 })
                 .await?
                 .into_inner();

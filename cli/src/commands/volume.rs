@@ -87,7 +87,11 @@ pub(super) async fn files(
 ) -> Result<Vec<VolumeFile>, CliError> {
     proto::pages::all(async |page| {
         let name = volume.to_owned();
-        let request = VolumeFilesRequest { name, page };
+        let request = VolumeFilesRequest {
+            name,
+            page,
+            definitions: false,
+        };
         let reply = connection.api.volume_files(request).await?.into_inner();
         Ok((reply.files, reply.next_page))
     })

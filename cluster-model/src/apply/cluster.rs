@@ -316,6 +316,9 @@ impl ClusterState {
             });
         }
         self.level = to;
+        if to == crate::level::LOSSLESS_RECOVERY && self.last_recovery().is_some() {
+            self.distrust_disk_sizes();
+        }
         if to == crate::memory::OVERHEAD_LEVEL {
             self.overhead_since = Some(entry.index);
         }

@@ -14,11 +14,12 @@ use super::specs::bad;
 use super::{Applied, Entry, name_taken};
 use crate::event::{Object, Severity};
 use crate::ids::{LogIndex, Name, VmId};
+use crate::level::PENDING_DISKS_FOLLOW;
 use crate::placement;
 use crate::rejection::Rejection;
 use crate::reply::Outcome;
 use crate::state::{
-    ClusterState, Definition, Disk, DiskSpec, LEFTOVERS_MAX, OwnershipCause, Vm, VmSpec,
+    ClusterState, Definition, Disk, DiskSpec, LEFTOVERS_MAX, OwnershipCause, Vm, VmSpec, own_ending,
 };
 
 fn are_same_disks(one: &[Disk], other: &[Disk]) -> bool {
@@ -191,6 +192,31 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
+    /// A disk that has no file yet joins the VM's other disks if those have moved out of reach of its volume.
+    fn relocate_new_disks(&self, vm: &Vm, disks: &mut [Disk]) {
+        let has_host = |disks: &[Disk]| {
+            placement::possible_owners(self, vm.id, disks)
+                .next()
+                .is_some()
+        };
+        let mut volumes = vm
+            .disks
+            .iter()
+            .filter_map(|disk| self.volumes.get(&disk.volume));
+        let Some(volume) = volumes.find(|volume| !volume.is_device()) else {
+            return;
+        };
+        for disk in disks {
+            // Only a generated name is known to be free on every volume.
+            let is_movable = !disk.made
+                && disk.path.ends_with(&own_ending(disk.id))
+                && vm.disks.iter().all(|known| known.id != disk.id);
+            if is_movable && !has_host(&[&vm.disks[..], std::slice::from_ref(disk)].concat()) {
+                disk.volume = volume.id;
+            }
+        }
+    }
+
     /// A machine that nothing runs becomes what it is to be.
     pub(super) fn take_up_pending(&mut self, entry: &mut Entry<'_>, vm: VmId) {
         let Some(known) = self
@@ -200,7 +226,10 @@ impl ClusterState {
         else {
             return;
         };
-        let Definition { spec, disks } = known.wanted();
+        let Definition { spec, mut disks } = known.wanted();
+        if self.level >= PENDING_DISKS_FOLLOW {
+            self.relocate_new_disks(known, &mut disks);
+        }
         let other_disks = !are_same_disks(&disks, &known.disks);
         if other_disks && let Some(why) = self.keeps_its_disks(known, &disks) {
             let detail = format!(

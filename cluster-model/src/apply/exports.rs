@@ -9,6 +9,7 @@
 use super::{Applied, Entry};
 use crate::event::{Object, Severity};
 use crate::ids::{NodeId, VmId};
+use crate::level::EXCLUSIVE_EXPORTS;
 use crate::rejection::Rejection;
 use crate::reply::Outcome;
 use crate::state::{ClusterState, Desired, Vm};
@@ -16,6 +17,7 @@ use crate::state::{ClusterState, Desired, Vm};
 impl Vm {
     /// It has no owner any more: whatever its disks were served for is over.
     pub(super) fn is_released(&mut self) {
+        self.export = None;
         if std::mem::take(&mut self.exported) {
             self.desired = Desired::Stopped;
         }
@@ -39,9 +41,13 @@ impl ClusterState {
         if let Some(node) = on {
             self.node(node)?;
         }
+        let is_exclusive = self.level >= EXCLUSIVE_EXPORTS;
         let known = self.vm_mut(vm)?;
         if known.exported {
-            return Ok(Outcome::Nothing);
+            return match is_exclusive {
+                true => Err(Rejection::Exported { vm }),
+                false => Ok(Outcome::Nothing),
+            };
         }
         if let Some(owner) = known.ownership.owner {
             return Err(Rejection::Owned { vm, owner });
@@ -58,6 +64,7 @@ impl ClusterState {
             });
         }
         known.exported = true;
+        known.export = is_exclusive.then_some(entry.index);
         // Programs may change what that memory remembers.
         known.resumes_from = None;
         known.is_wanted(on);
@@ -105,8 +112,7 @@ mod tests {
         world.desire(vm, Desired::Stopped);
         release(world, vm, node);
         world.done(export(vm));
-        // Asked twice is asked once.
-        world.done(export(vm));
+        assert_eq!(world.refused(export(vm)), Rejection::Exported { vm });
         world.start(vm, node);
         world.activate(vm);
         vm
@@ -176,6 +182,20 @@ mod tests {
         release(&mut world, vm, NodeId(1));
         world.done(export(vm));
         world.desire(vm, Desired::Stopped);
+        assert!(!world.vm(vm).exported);
+    }
+
+    #[test]
+    fn a_late_end_request_does_not_end_the_next_export() {
+        let mut world = World::new(1, 1_024);
+        let vm = exported(&mut world, "db", NodeId(1));
+        let first = world.vm(vm).export.unwrap();
+        world.desire(vm, Desired::Stopped);
+        release(&mut world, vm, NodeId(1));
+        world.done(export(vm));
+        world.done(Command::EndExport { vm, export: first });
+        let export = world.vm(vm).export.expect("the second export continues");
+        world.done(Command::EndExport { vm, export });
         assert!(!world.vm(vm).exported);
     }
 }

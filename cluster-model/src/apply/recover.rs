@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Applied, Entry, clip};
 use crate::event::{Object, Severity, counted};
 use crate::ids::{NodeId, Token, VmId};
-use crate::level::ASKS_FOR_DISKS;
+use crate::level::{ASKS_FOR_DISKS, LOSSLESS_RECOVERY};
 use crate::recovery::{Heir, TOKENS_LEFT_OUT, Unheard};
 use crate::reply::Outcome;
 use crate::safeguards::Safeguard;
@@ -72,6 +72,10 @@ impl ClusterState {
             0 => String::new(),
             count => format!("; {} could not be relied on", counted(count, "snapshot")),
         };
+        if self.level >= LOSSLESS_RECOVERY {
+            self.keep_every_file(entry);
+            self.distrust_disk_sizes();
+        }
         self.alerts.clear();
         let id = NodeId(entry.index.0);
         let outcome = match heir {
@@ -103,6 +107,27 @@ impl ClusterState {
             None,
         );
         Ok(outcome)
+    }
+
+    /// The lost voters may have completed a storage move that this log aborts. Its copies are then the only disks left.
+    fn keep_every_file(&mut self, entry: &mut Entry<'_>) {
+        let moves = self
+            .migrations
+            .values()
+            .filter(|known| !known.disks.is_empty());
+        for (id, vm) in moves.map(|known| (known.id, known.vm)).collect::<Vec<_>>() {
+            if self.leave_copies(entry, id).is_ok() {
+                let detail = format!(
+                    "the recovery keeps the copies that {id} made of the disks of {}, because they may be the newest ones; see: clusterctl volume files",
+                    self.vm_label(vm)
+                );
+                let objects = vec![Object::Migration(id), Object::Vm(vm)];
+                self.note(entry, Severity::Warn, objects, "file.kept", detail, None);
+            }
+        }
+        for left in self.leftovers.values_mut() {
+            left.keep = true;
+        }
     }
 }
 
@@ -177,6 +202,20 @@ mod tests {
             .map(|left| left.keep)
             .collect();
         assert_eq!(kept, [true, false]);
+    }
+
+    #[test]
+    fn the_copies_of_an_unfinished_storage_move_are_kept() {
+        let mut world = World::new(3, 1_024);
+        let target = world.add_local_volume("target", NodeId(3));
+        let vm = world.running("db", 64, NodeId(2));
+        let migration = world.move_storage(vm, NodeId(3), target);
+        world.done(recover(&[NodeId(1), NodeId(2)], None));
+        // The surviving destination reports the end of its part.
+        world.done(Command::LeaveCopies { migration });
+        let files = world.state.leftovers.values();
+        let files: Vec<_> = files.map(|file| (file.volume, file.keep)).collect();
+        assert_eq!(files, [(target, true)]);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! its machine type.
 
 use crate::ids::{DiskId, LogIndex, Name, Token, VmId};
+use crate::level::IDENTITY;
 use crate::limits::{self, NVRAM_BYTES, VLANS};
 use crate::rejection::Rejection;
 use crate::state::{
@@ -44,6 +45,9 @@ impl ClusterState {
             spec: spec.clone(),
             disks: disks.collect::<Result<_, _>>()?,
         };
+        if self.level >= IDENTITY {
+            self.identify(vm, &mut wanted, &asked)?;
+        }
         self.pin(vm, &mut wanted);
         Ok(wanted)
     }
@@ -87,6 +91,7 @@ impl ClusterState {
             size_bytes: NVRAM_BYTES,
             source: DiskSource::Blank,
             bus: Bus::Nvram,
+            slot: None,
         });
         Ok(disks)
     }
@@ -117,7 +122,10 @@ impl ClusterState {
         }
         for nic in &mut wanted.spec.nics {
             let had = nics.iter().zip(0..).find(|(known, _)| known.mac == nic.mac);
-            nic.slot = had.map(|(known, number)| known.slot.unwrap_or(number));
+            let stated = nic.slot.filter(|_| self.level >= IDENTITY);
+            nic.slot = had
+                .map(|(known, number)| known.slot.unwrap_or(number))
+                .or(stated);
         }
         give_slots(wanted.spec.nics.iter_mut().map(|nic| &mut nic.slot));
         let mut seen: Vec<&mut Disk> = wanted

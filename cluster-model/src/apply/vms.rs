@@ -7,6 +7,7 @@ use super::{Applied, Entry, name_taken};
 use crate::command::ReleaseReason;
 use crate::event::{Object, Severity, Why, counted};
 use crate::ids::{Name, NodeId, Token, VmId};
+use crate::level::IDENTITY;
 use crate::limits;
 use crate::placement;
 use crate::qemu;
@@ -92,6 +93,8 @@ impl ClusterState {
                 failed_on: BTreeSet::new(),
                 stop_forced: false,
                 exported: false,
+                export: None,
+                generation: None,
                 reboots: 0,
                 leaves: false,
                 cpu: Default::default(),
@@ -329,6 +332,11 @@ impl ClusterState {
         }
         known.home = known.home.filter(|home| *home != node);
         let token = self.change_owner(entry, vm, Some(node), OwnershipCause::Start, settle)?;
+        let has_generations = self.level >= IDENTITY;
+        let known = self.vm_mut(vm)?;
+        if has_generations && known.reverts_to.or(known.resumes_from).is_some() {
+            known.generation = Some(token);
+        }
         let detail = format!(
             "{} is started on {} under {token}",
             self.vm_label(vm),

@@ -240,6 +240,7 @@ mod tests {
             size_bytes: 0,
             source: DiskSource::Blank,
             bus: Default::default(),
+            slot: None,
         };
         disk(&mut asked);
         Command::CreateVm {

@@ -49,6 +49,7 @@ impl Command {
             Command::LeaveFile { volume, path, .. } | Command::FileGone { volume, path, .. } => {
                 format!("{}/{path}", named_volume(state, *volume))
             }
+            Command::VolumeMeasured { volume, .. } => named_volume(state, *volume),
             Command::Image { name, .. } => format!("image/{name}"),
             Command::CreateVm { name, .. } => format!("vm/{name}"),
             Command::DeleteVm { vm, .. }
@@ -58,6 +59,7 @@ impl Command {
             | Command::StopVm { vm, .. }
             | Command::SetDesired { vm, .. }
             | Command::ExportDisks { vm, .. }
+            | Command::EndExport { vm, .. }
             | Command::StartVm { vm, .. }
             | Command::DisksMade { vm, .. }
             | Command::Activated { vm, .. }

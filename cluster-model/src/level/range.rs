@@ -23,6 +23,18 @@ pub const UNIQUE_FILE_NAMES: u32 = 3;
 /// Clones, backups, restores and other workflows run as [operations](crate::operations).
 pub const OPERATIONS: u32 = 3;
 
+/// VMs record their UUID and generation, and a specification can state device slots.
+pub const IDENTITY: u32 = 3;
+
+/// A recovery keeps every file, and adopts the real sizes of disks.
+pub const LOSSLESS_RECOVERY: u32 = 3;
+
+/// A VM has one export at a time, which only its own client ends.
+pub const EXCLUSIVE_EXPORTS: u32 = 3;
+
+/// A pending new disk follows a VM that has moved away from its volume.
+pub const PENDING_DISKS_FOLLOW: u32 = 3;
+
 /// Deleted snapshots are merged, and snapshots move with their disks.
 pub const SNAPSHOT_MERGES: u32 = 3;
 

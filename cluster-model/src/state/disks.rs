@@ -149,6 +149,9 @@ pub struct DiskSpec {
     /// How the guest reaches it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub bus: Bus,
+    /// See [`Disk::slot`]; `None`: the slot that the disk has, or the lowest free one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub slot: Option<u8>,
 }
 
 impl DiskSpec {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::disks::{Disk, first_path, own_ending};
 use super::hardware::CpuExtras;
+use super::identity::VmUuid;
 use super::pc::{NicModel, Pc, is_default};
 use super::wishes::Wishes;
 use super::{Leftover, Snapshot};
@@ -141,6 +142,9 @@ pub struct VmSpec {
     /// What access tokens are narrowed by: who may only touch one of these tags may touch this machine.
     #[serde(default)]
     pub tags: BTreeSet<Name>,
+    /// Its identity, which never changes. `None`: see [`Vm::uuid`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uuid: Option<VmUuid>,
 }
 
 impl VmSpec {
@@ -347,6 +351,9 @@ pub struct Vm {
     /// Whether its disks are served to programs in place of its guest, until it has no owner any more.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exported: bool,
+    /// The entry that began the current export; not recorded below level 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub export: Option<LogIndex>,
     /// Whether its owner is to end it and let go of it: its storage is reached elsewhere, and not there.
     #[serde(default)]
     pub leaves: bool,
@@ -401,9 +408,18 @@ pub struct Vm {
     /// Whether its last run ended in a power-off because the guest did not shut down in time.
     #[serde(default, skip_serializing_if = "is_default")]
     pub shutdown_timed_out: bool,
+    /// The token of the last start that reverted it to a snapshot, from which its generation ID is derived.
+    /// Unlike a log index, a token is not reused after a recovery.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation: Option<Token>,
 }
 
 impl Vm {
+    /// The UUID that its guest sees.
+    pub fn uuid(&self) -> VmUuid {
+        self.spec.uuid.unwrap_or(VmUuid::derived(self.id))
+    }
+
     /// Whether only this machine can have files of these names: the cluster found the names.
     pub fn has_names_of_its_own(&self) -> bool {
         let own = |disk: &Disk| first_path(&disk.path).ends_with(&own_ending(disk.id));

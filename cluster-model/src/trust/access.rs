@@ -207,6 +207,40 @@ pub enum TokenRefusal {
 }
 
 impl ClusterState {
+    /// Whether the caller may create a VM with this specification, or change one that had `before`.
+    /// The node that takes a request asks this, and so does the leader for a request from a learner.
+    ///
+    /// # Errors
+    /// A token that is limited to tags may not attach a kept file or a device, which can hold anyone's data,
+    /// and may not remove a tag that it does not have.
+    pub fn authorize_spec(
+        &self,
+        who: &Who,
+        before: Option<&VmSpec>,
+        spec: &VmSpec,
+        new_disks: &[DiskSpec],
+    ) -> Result<(), Denied> {
+        let call = before.map_or(Call::VmCreate, |_| Call::VmSet);
+        authorise_new(who, spec, new_disks).map_err(|denied| Denied { call, ..denied })?;
+        let Some(tags) = who.narrowed_to() else {
+            return Ok(());
+        };
+        let mut volumes = new_disks
+            .iter()
+            .filter_map(|disk| self.volume_named(&disk.volume));
+        let mut removed = before
+            .iter()
+            .flat_map(|before| before.tags.difference(&spec.tags));
+        if volumes.any(|volume| volume.is_device()) || removed.any(|tag| !tags.contains(tag)) {
+            return Err(Denied {
+                who: who.to_string(),
+                call,
+                needs: Needs::Unnarrowed(tags.clone()),
+            });
+        }
+        Ok(())
+    }
+
     /// Who it is that shows an access token, given the hash of the secret they showed.
     ///
     /// A hash is no proof: it stands in every replica. Whoever asks this has hashed the secret itself.

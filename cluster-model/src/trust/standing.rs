@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use crate::command::{Command, Envelope};
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, VmId};
 use crate::state::{ClusterState, Desired, ImageChange, MigrationCause, Node};
-use crate::trust::access::{Denied, Who, authorise_new, authorise_tagged};
+use crate::trust::access::{Denied, Who, authorise_tagged};
 use crate::trust::call::Call;
 
 /// The largest entry that a learner hands on of its own, bytes of JSON: a migration's summary, the largest of
@@ -182,19 +182,13 @@ impl ClusterState {
         };
         match command {
             Command::Operation(command) => command.authorize(self, who),
-            Command::CreateVm { spec, disks, .. } => authorise_new(who, spec, disks),
+            Command::CreateVm { spec, disks, .. } => self.authorize_spec(who, None, spec, disks),
             Command::DefineVm {
                 vm, spec, disks, ..
-            } => authorise_tagged(who, call, self.tags_touched(command))
-                .and_then(|()| authorise_new(who, spec, &self.new_disks(*vm, disks)))
-                .and_then(|()| {
-                    // Who shares a machine does not shut the others out.
-                    let had = self.vms.get(vm).into_iter();
-                    let mut gone = had.flat_map(|had| had.spec.tags.difference(&spec.tags));
-                    gone.try_for_each(|tag| {
-                        authorise_tagged(who, call, Some(&[tag.clone()].into()))
-                    })
-                }),
+            } => authorise_tagged(who, call, self.tags_touched(command)).and_then(|()| {
+                let before = self.vms.get(vm).map(|vm| &vm.spec);
+                self.authorize_spec(who, before, spec, &self.new_disks(*vm, disks))
+            }),
             _ => authorise_tagged(who, call, self.tags_touched(command)),
         }
         .map_err(NotYours::Denied)?;
@@ -238,7 +232,7 @@ impl ClusterState {
             | Command::Returned { node, .. } => *node == me,
             Command::DisksMade { vm, .. } | Command::DisksGrown { vm, .. } => owns(vm),
             Command::Snapshot { vm, change } => change.is_owners() && owns(vm),
-            Command::FileGone { volume, .. } => self
+            Command::FileGone { volume, .. } | Command::VolumeMeasured { volume, .. } => self
                 .volumes
                 .get(volume)
                 .is_some_and(|volume| volume.reaches(me)),
@@ -298,6 +292,7 @@ impl ClusterState {
             | Command::StopVm { .. }
             | Command::SetDesired { .. }
             | Command::ExportDisks { .. }
+            | Command::EndExport { .. }
             | Command::StartVm { .. }
             | Command::QueueMigration { .. }
             | Command::StartMigration { .. }
@@ -329,6 +324,7 @@ impl ClusterState {
             | Command::StopVm { vm, .. }
             | Command::SetDesired { vm, .. }
             | Command::ExportDisks { vm, .. }
+            | Command::EndExport { vm, .. }
             | Command::Snapshot { vm, .. }
             | Command::GrowDisk { vm, .. }
             | Command::QueueMigration { vm, .. } => of_vm(vm),
@@ -363,6 +359,7 @@ impl ClusterState {
             | Command::CertifyVolume { .. }
             | Command::LeaveFile { .. }
             | Command::FileGone { .. }
+            | Command::VolumeMeasured { .. }
             | Command::StartVm { .. }
             | Command::DisksMade { .. }
             | Command::DisksGrown { .. }
@@ -455,7 +452,7 @@ fn call_of(command: &Command) -> Option<Call> {
         }),
         Command::Snapshot { change, .. } => (!change.is_owners()).then_some(Call::VmSnapshot),
         Command::GrowDisk { .. } => Some(Call::VmResize),
-        Command::ExportDisks { .. } => Some(Call::VmExport),
+        Command::ExportDisks { .. } | Command::EndExport { .. } => Some(Call::VmExport),
         Command::Image { change, .. } => match change {
             ImageChange::Begin { .. } => Some(Call::ImagePut),
             ImageChange::Delete => Some(Call::ImageDelete),
@@ -481,6 +478,7 @@ fn call_of(command: &Command) -> Option<Call> {
         | Command::SetAlert { .. }
         | Command::Recover { .. }
         | Command::FileGone { .. }
+        | Command::VolumeMeasured { .. }
         | Command::FoundTrust { .. }
         | Command::RegisterNode { .. }
         | Command::Absent { .. }

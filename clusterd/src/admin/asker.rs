@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use cluster_model::trust::{self, Call, Sha256, Who};
-use cluster_model::{ClusterState, DiskSpec, Name, Vm, VmSpec};
+use cluster_model::{ClusterState, DiskSpec, Name, Vm, VmId, VmSpec};
 use prost::Message;
 use proto::token::parse_bearer;
 use tonic::metadata::MetadataMap;
@@ -167,14 +167,31 @@ impl Asker {
         }
     }
 
+    /// Repeats the checks of an open call: the token may have been revoked or have expired, or the VM's tags changed.
+    pub(super) fn recheck(
+        &self,
+        state: &ClusterState,
+        vm: Option<VmId>,
+        now_ms: u64,
+    ) -> Result<(), Status> {
+        if let Some(credential) = &self.credential {
+            bearer(credential, state, now_ms)?;
+        }
+        vm.map_or(Ok(()), |vm| self.may_touch(state.vms.get(&vm)))
+    }
+
     /// Refuses a machine that they may not create: without one of their tags, or with files of the host that
     /// only an admin may name.
     pub(super) fn may_create<'p>(
         &self,
+        state: &ClusterState,
+        before: Option<&VmSpec>,
         (spec, disks): (&VmSpec, &[DiskSpec]),
         files: impl Iterator<Item = &'p str>,
     ) -> Result<(), Status> {
-        trust::authorise_new(&self.who, spec, disks).map_err(|denied| refuse(self, &denied))?;
+        state
+            .authorize_spec(&self.who, before, spec, disks)
+            .map_err(|denied| refuse(self, &denied))?;
         if self.who.role() >= Some(trust::Role::Admin) {
             return Ok(());
         }
@@ -211,12 +228,7 @@ fn who(
 ) -> Result<(Who, Option<String>), Status> {
     let text = |key: &str| metadata.get(key).and_then(|value| value.to_str().ok());
     if let Some(header) = text("authorization") {
-        let refused = |why: String| status(Code::Unauthenticated, "E-TOKEN", why);
-        let (id, secret) = parse_bearer(header)
-            .ok_or_else(|| refused("what came along is no access token".into()))?;
-        let who = state
-            .bearer(id, &Sha256(secret.hash()), now_ms)
-            .map_err(|refusal| refused(refusal.to_string()))?;
+        let who = bearer(header, state, now_ms)?;
         return Ok((who, Some(header.to_owned())));
     }
     let may_lead = |node| state.peer_standing(node) == trust::Standing::Member { may_lead: true };
@@ -231,6 +243,15 @@ fn who(
         Shown::Nothing => Who::Nobody,
     };
     Ok((who, None))
+}
+
+fn bearer(header: &str, state: &ClusterState, now_ms: u64) -> Result<Who, Status> {
+    let refused = |why: String| status(Code::Unauthenticated, "E-TOKEN", why);
+    let (id, secret) =
+        parse_bearer(header).ok_or_else(|| refused("what came along is no access token".into()))?;
+    state
+        .bearer(id, &Sha256(secret.hash()), now_ms)
+        .map_err(|refusal| refused(refusal.to_string()))
 }
 
 fn allowed(asker: &Asker, on: Option<&Vm>) -> Result<(), Status> {

@@ -73,7 +73,16 @@ impl AdminService {
     ) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         let before = vm.wanted();
         let mut written = written.unwrap_or_else(|| spec::of(state, &before.spec, &before.disks));
+        if written.os_defaults.is_some() {
+            return Err(invalid(format!(
+                "os_defaults is for new VMs, and would replace the hardware of {0}; start from: clusterctl vm show {0} -o yaml",
+                vm.name
+            )));
+        }
+        // A NIC keeps its slot by its MAC address, while the list may be stale after NICs were added or removed.
+        written.nic_slots.clear();
         mac_addresses::assign(state, &mut written);
+        spec::generate_cloud_init(&mut written)?;
         let needs_blank_disks = test_guest::needs_blank_disks(&written);
         let written = spec::with_revision(written, state, before.spec.boot.pc());
         let (spec, mut disks) = spec::parse(written)?;

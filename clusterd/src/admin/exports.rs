@@ -1,6 +1,6 @@
 //! Disks that programs have in place of their machine's guest, and screens that viewers have.
 
-use cluster_model::{Command, Rejection};
+use cluster_model::{Command, LogIndex, Rejection};
 use proto::admin::{VmDisksInput, VmDisksOutput, VmExportRequest, VmReply};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,7 +29,14 @@ impl AdminService {
         };
         if self.answered(&change)?.is_none() {
             let ends = request.ends;
-            let command = Command::ExportDisks { vm, on, ends };
+            let command = match request.export.map(LogIndex) {
+                Some(export) if ends => Command::EndExport { vm, export },
+                // Below level 3 the log accepts a second export.
+                _ if !ends && state.vms[&vm].exported => {
+                    return Err(rejected(&state, &Rejection::Exported { vm }));
+                }
+                _ => Command::ExportDisks { vm, on, ends },
+            };
             self.propose(&change, command).await?;
         }
         self.vm_reply(vm).await
@@ -50,7 +57,7 @@ impl AdminService {
         }
         let (sender, asks) = mpsc::channel(QUEUE);
         let answers = self.backend.serve(asker, (vm.id, what), asks).await?;
-        tokio::spawn(async move {
+        let forward = async move {
             let mut next = Some(first);
             while let Some(message) = next {
                 if !message.data.is_empty() && sender.send(message.data).await.is_err() {
@@ -58,7 +65,8 @@ impl AdminService {
                 }
                 next = input.message().await.unwrap_or(None);
             }
-        });
-        Ok(Box::pin(ReceiverStream::new(answers)))
+        };
+        self.spawn_while_authorized(asker, Some(vm.id), forward);
+        Ok(self.while_authorized(asker, Some(vm.id), Box::pin(ReceiverStream::new(answers))))
     }
 }

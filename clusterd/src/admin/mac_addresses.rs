@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use cluster_model::ClusterState;
-use proto::admin::VmSpec;
 use proto::admin::vm_spec::Boot;
+use proto::admin::{VmCreateRequest, VmSpec};
 
 /// Fills in missing addresses and replaces generated ones that are in use.
 pub(super) fn assign(state: &ClusterState, spec: &mut VmSpec) {
@@ -24,6 +24,22 @@ pub(super) fn assign(state: &ClusterState, spec: &mut VmSpec) {
             rand::random,
         );
     }
+}
+
+/// The request without the addresses that its client generated, which differ each time that it is repeated.
+pub(super) fn without_generated(request: &VmCreateRequest) -> VmCreateRequest {
+    let mut request = request.clone();
+    if let Some(spec) = &mut request.spec {
+        for nic in spec.nics.iter_mut().filter(|nic| nic.mac_generated) {
+            let mac = std::mem::take(&mut nic.mac);
+            if let Some(Boot::Disk(boot)) = &mut spec.boot
+                && let Some(cloud_init) = &mut boot.cloud_init
+            {
+                cloud_init.network_config = cloud_init.network_config.replace(&mac, "");
+            }
+        }
+    }
+    request
 }
 
 fn assign_unused(

@@ -6,8 +6,8 @@ use std::time::Duration;
 use cluster_model::fleet::{Count, Fleet, Observed};
 use cluster_model::storage_move::StorageMove;
 use cluster_model::{
-    ClusterState, Command, Duty, MigrationCause, MigrationState, NodeId, Vm, Why, failback,
-    placement,
+    ClusterState, Command, Duty, Liveness, MigrationCause, MigrationState, NodeId, Rejection, Vm,
+    Why, failback, placement,
 };
 use proto::admin::{
     DrainMove, DrainState, DrainStatus, NodeCheckReply, NodeCheckRequest, NodeConfirmOffRequest,
@@ -17,7 +17,7 @@ use proto::admin::{
 use tonic::{Code, Status};
 
 use super::asker::Asker;
-use super::error::status;
+use super::error::{rejected, status};
 use super::plans::planned;
 use super::predict::Basis;
 use super::service::{AdminService, asked, node_named};
@@ -95,6 +95,15 @@ impl AdminService {
         let state = self.cluster_state()?;
         let known = node_named(&state, &request.node)?;
         let node = known.id;
+        // The disks of a lost node cannot be moved any more.
+        if !request.force
+            && known.liveness == Liveness::Up
+            && let Some(problem) = stranded_warning(&state, node)
+        {
+            let reason =
+                format!("cannot be removed: {problem}; to remove the node anyway, add --force");
+            return Err(rejected(&state, &Rejection::NodeInUse { node, reason }));
+        }
         let (index, _) = self.propose(&change, Command::RemoveNode { node }).await?;
         // One with a vote goes when another has it.
         let mut states = self.backend.state();
@@ -130,6 +139,10 @@ impl AdminService {
         status.power_off = cluster_model::votes::may_power_off(&state, node.id)
             .err()
             .unwrap_or_default();
+        status.stranded = state
+            .stranded_without(node.id)
+            .map(|vm| vm.name.to_string())
+            .collect();
         let left: Vec<&Vm> = state.owned_by(node.id).collect();
         status.state = match (node.duty, drain.ended_at_ms) {
             (Duty::Drained, _) => DrainState::Drained,
@@ -208,6 +221,26 @@ impl AdminService {
             .collect();
         Ok(NodeUncordonReply { failback })
     }
+}
+
+/// Names the stopped VMs whose disks only this node reaches, and the remedy.
+pub(super) fn stranded_warning(state: &ClusterState, node: NodeId) -> Option<String> {
+    /// Keeps the message within the size of a gRPC status.
+    const NAMES_MAX: usize = 20;
+    let mut names: Vec<&str> = state
+        .stranded_without(node)
+        .map(|vm| vm.name.as_str())
+        .collect();
+    if names.len() > NAMES_MAX {
+        names.splice(NAMES_MAX.., ["and others"]);
+    }
+    (!names.is_empty()).then(|| {
+        format!(
+            "stopped VMs have disks that only {} reaches ({}); move each one: clusterctl vm move-storage VM --to-volume VOLUME",
+            state.node_label(node),
+            names.join(", ")
+        )
+    })
 }
 
 /// The best node for a machine to move to, and why; or every node's refusal in words.

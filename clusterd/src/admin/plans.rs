@@ -57,6 +57,8 @@ impl AdminService {
                 .err()
                 .unwrap_or_default(),
         };
+        view.warnings
+            .extend(super::nodes::stranded_warning(&state, node.id));
         if !request.dry_run {
             self.propose(
                 &change,

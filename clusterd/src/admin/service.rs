@@ -1,5 +1,7 @@
 //! The generated service's methods: each proves who asks, and hands its request to the file of its noun.
 
+mod streams;
+
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -11,6 +13,7 @@ use futures::future::BoxFuture;
 use proto::admin::admin_server::{Admin, AdminServer};
 use proto::admin::*;
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::asker::Asker;
@@ -35,6 +38,8 @@ pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 pub struct AdminService {
     pub(super) backend: Arc<dyn Backend>,
     token_checks: Arc<Semaphore>,
+    /// Background tasks, which end when the service is dropped.
+    _tasks: Arc<JoinSet<()>>,
 }
 
 impl AdminService {
@@ -43,13 +48,18 @@ impl AdminService {
         AdminService {
             backend,
             token_checks: Arc::new(Semaphore::new(TOKEN_CHECKS_MAX)),
+            _tasks: Arc::default(),
         }
     }
 
     /// The API of a running node, ready to be served.
     pub fn of(node: crate::node::NodeHandle) -> AdminServer<AdminService> {
-        let backend = super::NodeBackend::new(node);
-        AdminServer::new(AdminService::new(Arc::new(backend)))
+        let mut tasks = JoinSet::new();
+        tasks.spawn(super::volumes::upkeep::measure(node.clone()));
+        AdminServer::new(AdminService {
+            _tasks: Arc::new(tasks),
+            ..AdminService::new(Arc::new(super::NodeBackend::new(node)))
+        })
     }
 
     /// The replicated state as applied here.
@@ -317,8 +327,9 @@ macro_rules! hand_on {
                 request: Request<VmBackupRequest>,
             ) -> Result<Response<Self::VmBackupStream>, Status> {
                 let asker = self.asker("VmBackup", &request).await?;
+                let vm = vm_named(&asker, &*self.cluster_state()?, &request.get_ref().name)?.id;
                 let answers = AdminService::vm_backup(self, &asker, request.into_inner()).await?;
-                Ok(Response::new(answers))
+                Ok(Response::new(self.while_authorized(&asker, Some(vm), answers)))
             }
 
             type ImagePutStream = Answers<ImageProgress>;
@@ -328,7 +339,7 @@ macro_rules! hand_on {
             ) -> Result<Response<Self::ImagePutStream>, Status> {
                 let asker = self.asker("ImagePut", &request).await?;
                 let answers = AdminService::image_put(self, &asker, request.into_inner()).await?;
-                Ok(Response::new(answers))
+                Ok(Response::new(self.while_authorized(&asker, None, answers)))
             }
 
             type ImageVerifyStream = Answers<ImageProgress>;
@@ -338,7 +349,7 @@ macro_rules! hand_on {
             ) -> Result<Response<Self::ImageVerifyStream>, Status> {
                 let asker = self.asker("ImageVerify", &request).await?;
                 let answers = AdminService::image_verify(self, &asker, request.into_inner()).await?;
-                Ok(Response::new(answers))
+                Ok(Response::new(self.while_authorized(&asker, None, answers)))
             }
 
             type MigrationWatchStream = Answers<MigrationView>;
@@ -347,8 +358,9 @@ macro_rules! hand_on {
                 request: Request<MigrationWatchRequest>,
             ) -> Result<Response<Self::MigrationWatchStream>, Status> {
                 let asker = self.asker("MigrationWatch", &request).await?;
+                let vm = migration_named(&asker, &*self.cluster_state()?, &request.get_ref().migration)?.vm;
                 let answers = AdminService::migration_watch(self, &asker, request.into_inner()).await?;
-                Ok(Response::new(answers))
+                Ok(Response::new(self.while_authorized(&asker, Some(vm), answers)))
             }
 
             type EventsStream = Answers<EventView>;
@@ -356,7 +368,7 @@ macro_rules! hand_on {
                 let asker = self.asker("Events", &request).await?;
                 let since = self.unconfirmed("Events", &request).await;
                 let answers = AdminService::events(self, &asker, request.into_inner()).await?;
-                Ok(answer(answers, since))
+                Ok(answer(self.while_authorized(&asker, None, answers), since))
             }
         }
     };

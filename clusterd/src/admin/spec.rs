@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use cluster_model::level::HARDWARE_REVISIONS;
+use cluster_model::level::{HARDWARE_REVISIONS, IDENTITY};
 use cluster_model::state::HardwareRevision;
 use cluster_model::{
     Boot, Bus, CloudInit, ClusterState, CpuModel, Disk, DiskSource, DiskSpec, HotGuest, Name,
-    NicSpec, OnEnd, OnIsolation, Pc, Transport, VmChange, VmSpec,
+    NicSpec, OnEnd, OnIsolation, Pc, Transport, Vm, VmChange, VmId, VmSpec, VmUuid,
 };
 use proto::admin as wire;
 use tonic::Status;
@@ -41,11 +41,24 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
             ));
         }
     };
+    if !spec.nic_slots.is_empty() && spec.nic_slots.len() != spec.nics.len() {
+        return Err(invalid(
+            "nic_slots: give one slot for each NIC, or omit the list",
+        ));
+    }
+    let uuid = spec
+        .uuid
+        .filter(|text| !text.is_empty())
+        .map(|text| text.parse::<VmUuid>());
+    let uuid = uuid
+        .transpose()
+        .map_err(|error| invalid(format!("uuid: {error}")))?;
+    let mut nic_slots = spec.nic_slots.into_iter().map(slot);
     let nic = |nic: wire::NicSpec| NicSpec {
         model: nic.model().into(),
         vlan: nic.vlan.map(narrow),
         mtu: nic.mtu.map(narrow),
-        slot: None,
+        slot: nic_slots.next(),
         bridge: nic.bridge,
         mac: nic.mac,
     };
@@ -70,6 +83,7 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         cpu_model,
         witness: spec.witness,
         tags: tags?,
+        uuid,
     };
     Ok((spec, disks?))
 }
@@ -86,6 +100,17 @@ pub fn with_revision(
         boot.hardware_revision.get_or_insert(default.into());
     }
     spec
+}
+
+/// Replaces cloud-init options with the text that they describe.
+pub(super) fn generate_cloud_init(spec: &mut wire::VmSpec) -> Result<(), Status> {
+    if let Some(wire::vm_spec::Boot::Disk(boot)) = &mut spec.boot
+        && let Some(cloud_init) = &mut boot.cloud_init
+    {
+        proto::cloud_init::generate(cloud_init, &spec.nics)
+            .map_err(|error| invalid(error.to_string()))?;
+    }
+    Ok(())
 }
 
 /// Names the remedy when only its hardware revision keeps a VM from being this large.
@@ -146,9 +171,9 @@ fn pc(boot: wire::DiskBoot) -> Result<Pc, Status> {
     })
 }
 
-fn pc_of(pc: Pc, level: u32) -> wire::DiskBoot {
+fn pc_of(pc: Pc) -> wire::DiskBoot {
     wire::DiskBoot {
-        hardware_revision: (level >= HARDWARE_REVISIONS).then_some(pc.hardware_revision.into()),
+        hardware_revision: Some(pc.hardware_revision.into()),
         flash_kib: pc.flash_kib,
         shutdown_timeout_s: pc.shutdown_timeout_s,
         freeze_timeout_s: pc.freeze_timeout_s,
@@ -158,6 +183,7 @@ fn pc_of(pc: Pc, level: u32) -> wire::DiskBoot {
         cloud_init: pc.cloud_init.map(|told| wire::CloudInit {
             user_data: told.user_data,
             network_config: told.network_config,
+            options: None,
         }),
         tpm: pc.tpm,
         local_time: pc.local_time,
@@ -243,6 +269,11 @@ pub fn narrow(number: u32) -> u16 {
     u16::try_from(number).unwrap_or(u16::MAX)
 }
 
+/// A number that is too large stays too large, so that the log refuses it.
+fn slot(number: u32) -> u8 {
+    u8::try_from(number).unwrap_or(u8::MAX)
+}
+
 fn disk(disk: wire::DiskSpec) -> Result<DiskSpec, Status> {
     let bus = disk.bus().into();
     let source = match (disk.image.as_str(), disk.existing) {
@@ -262,11 +293,44 @@ fn disk(disk: wire::DiskSpec) -> Result<DiskSpec, Status> {
         size_bytes: disk.size_bytes,
         source,
         bus,
+        slot: disk.slot.map(slot),
     })
 }
 
 /// What a machine is by the log, in the API's words.
 pub fn of(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> wire::VmSpec {
+    // Clients of the previous release refuse unknown keys, and may return until the level is raised.
+    let mut described = describe(state, spec, disks);
+    if state.level < IDENTITY {
+        omit_identity(&mut described);
+    }
+    if let Some(wire::vm_spec::Boot::Disk(boot)) = &mut described.boot
+        && state.level < HARDWARE_REVISIONS
+    {
+        boot.hardware_revision = None;
+    }
+    described
+}
+
+/// Removes the fields that a cluster below level 3 cannot record.
+pub(super) fn omit_identity(spec: &mut wire::VmSpec) {
+    spec.uuid = None;
+    spec.nic_slots.clear();
+    for disk in &mut spec.disks {
+        disk.slot = None;
+    }
+}
+
+/// As [`of`], with the UUID that the guest sees even if none is recorded. Save this form to restore the same VM.
+pub fn of_vm(state: &ClusterState, vm: &Vm, spec: &VmSpec, disks: &[Disk]) -> wire::VmSpec {
+    wire::VmSpec {
+        uuid: (state.level >= IDENTITY).then(|| vm.uuid().to_string()),
+        ..of(state, spec, disks)
+    }
+}
+
+/// The complete specification, whatever the cluster's level.
+pub(super) fn describe(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> wire::VmSpec {
     let boot = match spec.boot.clone() {
         Boot::SelfCheck {
             working_set_mib,
@@ -276,7 +340,7 @@ pub fn of(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> wire::VmSpec {
             dirty_mib_s,
             overwrite_disks: false,
         }),
-        Boot::Disk(pc) => wire::vm_spec::Boot::Disk(pc_of(*pc, state.level)),
+        Boot::Disk(pc) => wire::vm_spec::Boot::Disk(pc_of(*pc)),
         Boot::Linux {
             kernel,
             initrd,
@@ -291,7 +355,21 @@ pub fn of(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> wire::VmSpec {
         OnEnd::Restart => wire::OnEnd::Restart,
         OnEnd::Stop => wire::OnEnd::Stop,
     };
-    let disks = disks.iter().map(|disk| wire::DiskSpec {
+    let has_slots = spec.boot.pc().is_some();
+    let nic_slots = spec.nics.iter().zip(0..);
+    let mut nic_slots: Vec<u32> = nic_slots
+        .map(|(nic, number)| nic.slot.map_or(number, u32::from))
+        .collect();
+    if !has_slots
+        || nic_slots
+            .iter()
+            .zip(0..)
+            .all(|(slot, number)| *slot == number)
+    {
+        nic_slots.clear();
+    }
+    let disks = disks.iter().zip(0..).map(|(disk, number)| wire::DiskSpec {
+        slot: (has_slots && disk.bus != Bus::Nvram).then(|| disk.slot.map_or(number, u32::from)),
         bus: wire::Bus::from(disk.bus).into(),
         volume: state.volume_label(disk.volume),
         path: disk.path.clone(),
@@ -339,6 +417,25 @@ pub fn of(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> wire::VmSpec {
         .into(),
         witness: spec.witness.clone(),
         tags: spec.tags.iter().map(Name::to_string).collect(),
+        uuid: spec.uuid.map(String::from),
+        nic_slots,
+        os_defaults: None,
+    }
+}
+
+/// Gives a specification that was saved below level 3 the UUID that its guest saw, if its file names tell:
+/// the cluster names a new VM's disks `NAME-NUMBER-DISK.raw`, and the UUID was derived from that number.
+#[allow(dead_code)]
+pub(super) fn infer_uuid(spec: &mut wire::VmSpec) {
+    let number = |disk: &wire::DiskSpec| {
+        let path = cluster_model::state::first_path(&disk.path);
+        let (rest, position) = path.strip_suffix(".raw")?.rsplit_once('-')?;
+        position.parse::<u8>().ok()?;
+        rest.rsplit_once('-')?.1.parse().ok().map(VmId)
+    };
+    if spec.uuid.is_none() {
+        let vm = spec.disks.iter().filter_map(number).min();
+        spec.uuid = vm.map(|vm| VmUuid::derived(vm).to_string());
     }
 }
 
@@ -355,6 +452,7 @@ pub(super) fn forget_identity(spec: &mut wire::VmSpec) {
         cloud_init.network_config.clear();
     }
     spec.witness = None;
+    spec.uuid = None;
 }
 
 #[cfg(test)]
@@ -392,5 +490,27 @@ mod tests {
             let refused = written(spec).expect_err(word);
             assert!(refused.message().contains(word), "{refused:?}");
         }
+    }
+
+    #[test]
+    fn an_old_backup_gets_the_uuid_that_its_guest_saw() {
+        let inferred = |paths: &[&str]| {
+            let disks = paths.iter().map(|path| wire::DiskSpec {
+                path: (*path).into(),
+                ..Default::default()
+            });
+            let mut spec = wire::VmSpec {
+                disks: disks.collect(),
+                ..Default::default()
+            };
+            infer_uuid(&mut spec);
+            spec.uuid
+        };
+        let expected = VmUuid::derived(VmId(40)).to_string();
+        assert_eq!(
+            inferred(&["db-1-77-0.raw", "db-1-40-1.m90.raw"]),
+            Some(expected)
+        );
+        assert_eq!(inferred(&["db.raw", "image-db-disk0-1234-t4.raw"]), None);
     }
 }

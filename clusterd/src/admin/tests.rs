@@ -270,6 +270,7 @@ fn cluster() -> ClusterState {
                 cpu_model: Default::default(),
                 witness: None,
                 tags: BTreeSet::from([name("web")]),
+                uuid: None,
             },
             disks: vec![DiskSpec {
                 volume: name("shared"),
@@ -277,6 +278,7 @@ fn cluster() -> ClusterState {
                 size_bytes: 1 << 20,
                 source: DiskSource::Blank,
                 bus: Default::default(),
+                slot: None,
             }],
             desired: Desired::Running,
         },

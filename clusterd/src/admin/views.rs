@@ -143,13 +143,14 @@ pub fn vm(state: &ClusterState, soft: &Soft, vm: &Vm) -> VmView {
             error: guest.error.clone(),
             longest_gap_us: guest.longest_gap_ns / 1_000,
         }),
-        spec: Some(spec::of(state, &vm.spec, &vm.disks)),
+        spec: Some(spec::of_vm(state, vm, &vm.spec, &vm.disks)),
         next: vm
             .pending
             .as_ref()
-            .map(|pending| spec::of(state, &pending.spec, &vm.wanted().disks)),
+            .map(|pending| spec::of_vm(state, vm, &pending.spec, &vm.wanted().disks)),
         defined: vm.defined.0,
         started: vm.started.0,
+        export: vm.export.map(|index| index.0),
         resumes_from: vm
             .resumed()
             .map(|known| known.name.to_string())

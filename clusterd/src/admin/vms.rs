@@ -1,12 +1,13 @@
 //! Machines: create, run, stop, forget, move, talk to.
 
-use cluster_model::level::GUEST_TIMEOUTS;
+use cluster_model::level::{GUEST_TIMEOUTS, IDENTITY};
 use cluster_model::migration_support::ignored_options;
 use cluster_model::placement::on_networks;
 use cluster_model::storage_move::{StorageMove, bytes_moved};
 use cluster_model::{
     Boot, ClusterState, Command, Desired, DiskSource, DiskSpec, Leftover, Liveness, MigrationCause,
-    MigrationId, MigrationOptions, NicSpec, Node, NodeId, NodeRole, Outcome, VmId, VmSpec, Why,
+    MigrationId, MigrationOptions, NicSpec, Node, NodeId, NodeRole, Outcome, VmId, VmSpec, VmUuid,
+    Why,
 };
 use proto::admin::{
     Check, Done, VmConsoleInput, VmConsoleOutput, VmCreateRequest, VmDeleteRequest, VmListReply,
@@ -41,6 +42,9 @@ impl AdminService {
         asker: &Asker,
         request: VmCreateRequest,
     ) -> Result<VmReply, Status> {
+        let asker = &asker
+            .clone()
+            .with_content(&mac_addresses::without_generated(&request));
         let change = asked(asker, request.change)?;
         if let Some((_, Outcome::Vm(id))) = self.answered(&change)? {
             return self.vm_reply(id).await;
@@ -81,9 +85,15 @@ impl AdminService {
         start: bool,
     ) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         let state = self.cluster_state()?;
+        proto::os_profile::apply(&mut spec).map_err(|error| invalid(error.to_string()))?;
         mac_addresses::assign(&state, &mut spec);
+        spec::generate_cloud_init(&mut spec)?;
         let needs_blank_disks = test_guest::needs_blank_disks(&spec);
-        let (spec, mut disks) = spec::parse(spec::with_revision(spec, &state, None))?;
+        let (mut spec, mut disks) = spec::parse(spec::with_revision(spec, &state, None))?;
+        if state.level >= IDENTITY {
+            spec.uuid
+                .get_or_insert_with(|| VmUuid(uuid::Uuid::new_v4().as_u128()));
+        }
         spec::check_revision(&spec, &disks)?;
         for disk in &mut disks {
             self.measure(disk)?;
@@ -120,6 +130,8 @@ impl AdminService {
             .clone()
             .filter(|_| before.is_none_or(|it| it.witness != spec.witness));
         asker.may_create(
+            &self.state(),
+            before,
             (
                 &VmSpec {
                     witness,
@@ -505,7 +517,7 @@ impl AdminService {
         }
         let (typed, queue) = mpsc::channel(CONSOLE_QUEUE);
         let output = self.backend.console(asker, vm.id, queue).await?;
-        tokio::spawn(async move {
+        let forward = async move {
             if !first.data.is_empty() && typed.send(first.data).await.is_err() {
                 return;
             }
@@ -514,8 +526,9 @@ impl AdminService {
                     return;
                 }
             }
-        });
-        Ok(Box::pin(ReceiverStream::new(output)))
+        };
+        self.spawn_while_authorized(asker, Some(vm.id), forward);
+        Ok(self.while_authorized(asker, Some(vm.id), Box::pin(ReceiverStream::new(output))))
     }
 
     /// The node that the planner would choose, and why.

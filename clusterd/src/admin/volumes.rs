@@ -1,5 +1,7 @@
 //! Volumes and leases.
 
+pub(super) mod upkeep;
+
 use std::time::Duration;
 
 use cluster_model::{ClusterState, Command, FenceClass, Outcome, Token, Volume};
@@ -273,6 +275,7 @@ impl AdminService {
             .map(|disk| views::volume_file(&state, volume, disk));
         Ok(VolumeFilesReply {
             files: views.collect(),
+            definitions: Vec::new(),
             next_page,
         })
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use cluster_model::level::{DISCARDS, FREE_PAGES, GUEST_ANNOUNCES};
-use cluster_model::{Bus, ClusterState, Name, NodeId, Snapshot, Token, Vm, VmId, VolumeId};
+use cluster_model::{Bus, ClusterState, Name, NodeId, Snapshot, Token, Vm, VmId, VmUuid, VolumeId};
 pub use proto::machine_file::Incoming;
 use proto::machine_file::{
     self, MachineDisk, MachineImage, MachineNic, MachineQemu, MachineRelay, MachineSnapshot,
@@ -98,6 +98,7 @@ impl Files<'_> {
             broker_uid: volume.broker_uid,
             fence_class: volume.fence_class,
             size_bytes,
+            exact_size: false,
             tls_ca: volume.tls_ca,
             relay: volume.relay.map(|relay| MachineRelay {
                 address: relay.address,
@@ -142,7 +143,21 @@ impl Files<'_> {
                 .map(|name| self.image(name))
                 .transpose()?,
             memory: memory.transpose()?.map(|file| MachineImage { file, token }),
+            uuid: self.vm.spec.uuid,
+            generation_id: Some(self.generation_id()),
         }))
+    }
+
+    /// A restored or cloned VM has a new number or is in another cluster, and a reverted one has a new generation.
+    fn generation_id(self) -> VmUuid {
+        let cluster = self
+            .state
+            .cluster
+            .as_ref()
+            .map_or("", |cluster| &cluster.id);
+        let generation = self.vm.generation.unwrap_or(Token::NONE);
+        let source = format!("{cluster}/{}/{}", self.vm.id.0, generation.0);
+        VmUuid(xxhash_rust::xxh3::xxh3_128(source.as_bytes()).max(1))
     }
 }
 
@@ -188,6 +203,7 @@ pub fn write(
         Ok(MachineDisk {
             bus: disk.bus,
             slot: disk.slot,
+            exact_size: incoming.is_none() && state.may_be_larger(vm, disk),
             ..file
         })
     });
@@ -205,6 +221,7 @@ pub fn write(
     let has_vlan = vm.spec.nics.iter().any(|nic| port(nic).1.is_some());
     let version = match vm.written_snapshots().next() {
         _ if vm.exported => machine_file::VERSION_OF_EXPORTS,
+        _ if vm.pc().is_some() && vm.spec.uuid.is_some() => machine_file::VERSION_WITH_UUID,
         _ if vm.pc().is_some() || has_vlan || vm.wishes.paused => machine_file::VERSION_OF_PCS,
         None => machine_file::VERSION,
         Some(_) => machine_file::VERSION_WITH_SNAPSHOTS,
@@ -326,6 +343,7 @@ mod tests {
                     size_bytes: 16_777_216,
                     source: DiskSource::Blank,
                     bus: Default::default(),
+                    slot: None,
                 }],
                 desired: Desired::Running,
             },

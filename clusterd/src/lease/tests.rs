@@ -83,6 +83,7 @@ fn cluster() -> (ClusterState, VmId) {
         cpu_model: Default::default(),
         witness: None,
         tags: Default::default(),
+        uuid: None,
     };
     let create = Command::CreateVm {
         name: name("web"),

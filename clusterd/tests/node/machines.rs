@@ -104,6 +104,7 @@ impl Scene {
             size_bytes: 8 << 20,
             source: DiskSource::Blank,
             bus: Default::default(),
+            slot: None,
         };
         let created = self
             .propose(Command::CreateVm {

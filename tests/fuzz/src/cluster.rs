@@ -46,6 +46,7 @@ pub fn spec(disk: &str) -> VmSpec {
         cpu_model: Default::default(),
         witness: None,
         tags: BTreeSet::new(),
+        uuid: None,
     }
 }
 
@@ -150,6 +151,7 @@ fn create(text: &str, disk: &str) -> Command {
             size_bytes: 1 << 20,
             source: DiskSource::Blank,
             bus: Default::default(),
+            slot: None,
         }],
         desired: Desired::Running,
     }

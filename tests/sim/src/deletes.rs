@@ -197,6 +197,7 @@ impl World {
                 size_bytes: disk.size_bytes,
                 source: DiskSource::Blank,
                 bus: Default::default(),
+                slot: None,
             })
         };
         let disks = vm.disks.iter().filter_map(again).collect();

@@ -127,6 +127,7 @@ pub fn disks(rng: &mut StdRng, machines: usize) -> Vec<Vec<DiskSpec>> {
             size_bytes: 1 << 20,
             source: DiskSource::Blank,
             bus: Default::default(),
+            slot: None,
         }
     };
     (0..machines)
@@ -168,6 +169,7 @@ pub fn create(called: &str, disks: Vec<DiskSpec>, on_isolation: OnIsolation) -> 
             cpu_model: Default::default(),
             witness: None,
             tags: BTreeSet::new(),
+            uuid: None,
         },
         disks,
         desired: Desired::Running,

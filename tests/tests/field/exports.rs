@@ -67,6 +67,7 @@ async fn programs_have_the_disks_of_a_machine_that_is_off_and_it_stays_off_meanw
     write(&disk, 7).await?;
     for asked in [
         &["vm", "start", "db"][..],
+        &["vm", "export", "db", "--run", "true"],
         &["vm", "migrate", "db", "--to", "n2"],
         &["--yes", "vm", "delete", "db"],
     ] {

@@ -1,1 +1,231 @@
-//! VM identity, server-side defaults and recovery.
+//! What identifies a VM and its caller: UUIDs, slots, request IDs, server-side defaults and access tokens.
+
+use anyhow::{Context, ensure};
+use clusterctl::client::change;
+use proto::admin::vm_spec::Boot;
+use proto::admin::{
+    Bus, EventsRequest, Firmware, TokenCreateRequest, VmConsoleInput, VmCreateRequest, VmSpec,
+};
+use serde_json::json;
+use tests::cluster::{Setup, TestCluster};
+use tests::counter;
+use tonic::{Code, Request, Streaming};
+
+async fn cluster(nodes: usize) -> anyhow::Result<TestCluster> {
+    TestCluster::start(Setup {
+        nodes,
+        ..super::setup()
+    })
+    .await
+}
+
+async fn spec(cluster: &TestCluster, vm: &str) -> anyhow::Result<VmSpec> {
+    cluster.vm(vm).await?.spec.context("a spec")
+}
+
+async fn create(cluster: &TestCluster, name: &str, spec: VmSpec) -> anyhow::Result<()> {
+    let request = VmCreateRequest {
+        change: Some(change(None, "")),
+        name: name.into(),
+        spec: Some(spec),
+        start: false,
+    };
+    cluster.api().await?.api.vm_create(request).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_saved_specification_recreates_the_same_vm() -> anyhow::Result<()> {
+    let cluster = cluster(1).await?;
+    let line = "vm create a --firmware bios --disk vol-a:1MiB --disk vol-a:1MiB --disk vol-a:1MiB --nic x --nic y --address 10.0.0.5/24 --no-start --request-id once";
+    cluster.does(line).await?;
+    cluster.does(line).await?;
+    let uuid = spec(&cluster, "a").await?.uuid.context("a UUID")?;
+    let remove = ["vm", "set", "a", "--remove-disk", "1", "--remove-nic", "0"];
+    let removed = cluster.ctl(&remove).await?.ended(0)?;
+    ensure!(
+        removed.err.contains("still names the removed NIC"),
+        "{removed:?}"
+    );
+
+    let mut saved = spec(&cluster, "a").await?;
+    for disk in &mut saved.disks {
+        disk.path.clear();
+    }
+    let twin = create(
+        &cluster,
+        "twin",
+        VmSpec {
+            nics: Vec::new(),
+            nic_slots: Vec::new(),
+            ..saved.clone()
+        },
+    )
+    .await;
+    ensure!(twin.is_err_and(|error| error.to_string().contains("already the UUID of a")));
+    cluster.does("-y vm delete a").await?;
+    create(&cluster, "a", saved).await?;
+    let again = spec(&cluster, "a").await?;
+    let slots: Vec<u32> = again.disks.iter().filter_map(|disk| disk.slot).collect();
+    ensure!((again.uuid, slots, again.nic_slots) == (Some(uuid), vec![0, 2], vec![1]));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_api_client_gets_defaults_from_the_server() -> anyhow::Result<()> {
+    let cluster = cluster(1).await?;
+    let options = json!({"ssh_keys": ["ssh-ed25519 AAAA"], "addresses": ["10.0.0.5/24"]});
+    let request = json!({
+        "memory_mib": 64, "os_defaults": {}, "nics": [{"bridge": "lan"}],
+        "boot": {"disk": {"os": "windows-11", "cloud_init": {"options": options}}},
+        "disks": [{"volume": "vol-a", "size_bytes": 1 << 20}],
+    });
+    create(&cluster, "w", serde_json::from_value(request)?).await?;
+    let spec = spec(&cluster, "w").await?;
+    let Some(Boot::Disk(boot)) = spec.boot else {
+        anyhow::bail!("w boots {:?}", spec.boot);
+    };
+    ensure!(boot.tpm && boot.firmware() == Firmware::UefiSecure);
+    ensure!((spec.vcpus, spec.disks[0].bus()) == (2, Bus::Sata));
+    let cloud_init = boot.cloud_init.context("cloud-init")?;
+    ensure!(cloud_init.user_data.contains("ssh-ed25519 AAAA"));
+    ensure!(spec.nics[0].mac.len() == 17 && cloud_init.network_config.contains(&spec.nics[0].mac));
+    Ok(())
+}
+
+/// Reads a stream to its end, which must be an error.
+async fn refusal<T>(stream: &mut Streaming<T>) -> anyhow::Result<Code> {
+    let end = async {
+        loop {
+            match stream.message().await {
+                Ok(Some(_)) => {}
+                Ok(None) => anyhow::bail!("the stream ended without an error"),
+                Err(status) => return Ok(status.code()),
+            }
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(20), end).await?
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_streams_end_when_their_token_loses_access() -> anyhow::Result<()> {
+    let cluster = cluster(1).await?;
+    cluster
+        .does("vm create db --memory 32 --tag red --tag blue")
+        .await?;
+    let request = TokenCreateRequest {
+        change: Some(change(None, "")),
+        user: "red".into(),
+        role: "operator".into(),
+        tags: vec!["red".into()],
+        ttl_s: 600,
+    };
+    let token = cluster
+        .api()
+        .await?
+        .api
+        .token_create(request)
+        .await?
+        .into_inner();
+    let server = cluster.local.nodes[0].address.to_string();
+    let variables = [
+        ("CLUSTERCTL_SERVER", &*server),
+        ("CLUSTERCTL_TOKEN", &*token.token),
+    ];
+    let remove = ["vm", "set", "db", "--remove-tag", "blue"];
+    let said = tests::ctl::run_with("clusterctl", &remove, &variables).await?;
+    ensure!(said.refuses_with(&["tagged red only"]), "{said:?}");
+
+    let socket = cluster.local.nodes[0].folder.join("clusterd.sock");
+    let bearer = proto::token::AccessToken::parse(&token.token)?.bearer();
+    let bearer: tonic::metadata::AsciiMetadataValue = bearer.parse()?;
+    let mut api = proto::admin::admin_client::AdminClient::with_interceptor(
+        proto::unix::channel(&socket),
+        move |mut request: Request<()>| {
+            request
+                .metadata_mut()
+                .insert("authorization", bearer.clone());
+            Ok(request)
+        },
+    );
+    let follow = EventsRequest {
+        follow: true,
+        ..EventsRequest::default()
+    };
+    let mut events = api.events(follow).await?.into_inner();
+    let first = VmConsoleInput {
+        name: "db".into(),
+        data: Vec::new(),
+    };
+    let input =
+        futures::StreamExt::chain(futures::stream::iter([first]), futures::stream::pending());
+    let mut console = api.vm_console(input).await?.into_inner();
+    cluster.does("vm set db --remove-tag red").await?;
+    ensure!(refusal(&mut console).await? == Code::PermissionDenied);
+    cluster
+        .does(&format!("-y token revoke {}", token.id))
+        .await?;
+    ensure!(refusal(&mut events).await? == Code::Unauthenticated);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_the_only_disk_of_a_stopped_vm_is_removed_only_by_force() -> anyhow::Result<()>
+{
+    let cluster = cluster(3).await?;
+    let folder = tempfile::tempdir()?;
+    cluster
+        .does(&format!(
+            "volume add local dir:{} --nodes n3",
+            folder.path().display()
+        ))
+        .await?;
+    cluster
+        .does("vm create archive --disk local:1MiB --no-start")
+        .await?;
+    let drained = cluster.does("drain n3").await?;
+    ensure!(drained.contains("(archive)"), "{drained}");
+    cluster
+        .refuses("-y node remove n3", "vm move-storage")
+        .await?;
+    cluster.does("-y node remove n3 --force").await.map(drop)
+}
+
+/// The UUID and the generation ID on the command line of the node's QEMU.
+fn identifiers(cluster: &TestCluster, node: &str) -> anyhow::Result<(String, String)> {
+    let pid = counter::children(cluster, node, "qemu")?[0];
+    let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline"))?;
+    let after = |mark| line.split_once(mark).map(|(_, rest)| rest[..36].to_owned());
+    after("-uuid\0")
+        .zip(after("vmgenid,guid="))
+        .context(line.clone())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_generation_id_changes_at_a_revert_and_the_uuid_never() -> anyhow::Result<()> {
+    if !tests::all_or_skip("the_generation_id_changes") {
+        return Ok(());
+    }
+    let cluster = TestCluster::start(Setup {
+        fast: false,
+        ..super::setup()
+    })
+    .await?;
+    counter::start(&cluster, "pc", "n1").await?;
+    let first = identifiers(&cluster, "n1")?;
+    ensure!(spec(&cluster, "pc").await?.uuid() == first.0);
+    cluster.does("vm migrate pc --to n2").await?;
+    ensure!(identifiers(&cluster, "n2")? == first);
+    cluster
+        .does("vm snapshot create pc before --memory")
+        .await?;
+    cluster.does("vm stop pc --force").await?;
+    cluster.does("vm start pc --on n3").await?;
+    ensure!(identifiers(&cluster, "n3")? == first);
+    cluster.does("vm stop pc --force").await?;
+    cluster.does("-y vm snapshot revert pc before").await?;
+    cluster.does("vm start pc --on n1").await?;
+    let reverted = identifiers(&cluster, "n1")?;
+    ensure!(reverted.0 == first.0 && reverted.1 != first.1);
+    Ok(())
+}

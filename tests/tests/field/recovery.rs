@@ -411,3 +411,28 @@ async fn machines_that_no_backup_knows_are_made_again_from_what_lies_on_a_volume
     ensure!(again["made"] == json!([]), "they have owners: {again}");
     Ok(())
 }
+
+async fn one_node() -> anyhow::Result<TestCluster> {
+    TestCluster::start(tests::cluster::Setup {
+        nodes: 1,
+        ..setup()
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_that_grew_after_the_cluster_backup_keeps_its_size() -> anyhow::Result<()> {
+    let mut cluster = one_node().await?;
+    let folder = tempfile::tempdir()?;
+    let backup = folder.path().join("lab.backup").display().to_string();
+    cluster
+        .does("vm create db --memory 32 --disk vol-a:4MiB --disk vol-a:8MiB")
+        .await?;
+    cluster
+        .does(&format!("cluster backup create --to {backup}"))
+        .await?;
+    cluster.does("vm resize db 32MiB --disk 1").await?;
+    restore(&mut cluster, &backup).await?;
+    ensure!(cluster.wait_running("db").await?.disks[1].size_bytes == 32 << 20);
+    Ok(())
+}

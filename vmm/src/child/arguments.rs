@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::os::fd::RawFd;
 
 use cluster_model::limits::{CDROMS, XAPIC_VCPUS_MAX};
-use cluster_model::state::{Bus, Firmware, HardwareRevision, NicModel, Os, Pc};
+use cluster_model::state::{Bus, Firmware, HardwareRevision, NicModel, Os, Pc, VmUuid};
 use proto::machine_file::{MachineFile, MachineQemu};
 
 use super::slots;
@@ -147,6 +147,11 @@ impl Line {
         );
         self.guest("-m", format!("{}M", file.memory_mib));
         self.guest("-uuid", identity(file));
+        if pc.hardware_revision >= HardwareRevision::V2 {
+            // The value is not compared: a guest that resumes from a snapshot gets a new one, and QEMU notifies it.
+            let guid = qemu.generation_id.map(|id| format!(",guid={id}"));
+            self.device("vmgenid", &guid.unwrap_or_default());
+        }
         let base = if pc.local_time { "localtime" } else { "utc" };
         let drift = if pc.is_windows() { "slew" } else { "none" };
         self.guest("-rtc", format!("base={base},driftfix={drift}"));
@@ -335,10 +340,10 @@ pub fn cpu_model(qemu: &MachineQemu) -> &str {
     qemu.cpu.as_deref().unwrap_or("max")
 }
 
-/// A name that the guest can tell itself from its copies by: the machine's number.
+/// The guest's UUID and cloud-init instance ID.
 pub(super) fn identity(file: &MachineFile) -> String {
-    let machine = file.vm_id.0 & 0xffff_ffff_ffff;
-    format!("00000000-0000-4000-8000-{machine:012x}")
+    let recorded = file.qemu.as_ref().and_then(|qemu| qemu.uuid);
+    recorded.unwrap_or(VmUuid::derived(file.vm_id)).to_string()
 }
 
 #[cfg(test)]

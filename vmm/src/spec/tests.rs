@@ -93,6 +93,7 @@ fn let_in(memory_mib: u64, vcpus: u32, disks: &[u64], nics: usize, boot: &Value)
     let disks = disks.iter().enumerate().map(|(index, bytes)| {
         let path = format!("{index}.raw");
         cluster_model::DiskSpec {
+            slot: None,
             volume: name("vol"),
             path,
             size_bytes: *bytes,

@@ -230,7 +230,7 @@ pub fn plan_text(plan: &DrainPlan) -> String {
 fn moves_text(plan: &DrainPlan) -> String {
     let moves = plan.moves.len() - plan.cannot_move as usize;
     if plan.moves.is_empty() {
-        return format!("Plan for {}: no machine is on it", plan.node);
+        return format!("Plan for {}: no VM is running on it", plan.node);
     }
     let leave = output::counted(moves as u64, "machine");
     let mut text = format!(
@@ -279,6 +279,19 @@ fn moves_table(moves: &[DrainMove]) -> String {
 }
 
 pub(super) fn drain_line(status: &DrainStatus) -> String {
+    let summary = drain_summary(status);
+    if status.stranded.is_empty() {
+        return summary;
+    }
+    format!(
+        "{}\n! stopped VMs cannot start without {} ({}); move each one: clusterctl vm move-storage VM --to-volume VOLUME",
+        summary.trim_end(),
+        status.node,
+        status.stranded.join(", ")
+    )
+}
+
+fn drain_summary(status: &DrainStatus) -> String {
     let node = &status.node;
     match status.state() {
         DrainState::Drained => format!(

@@ -13,6 +13,8 @@ use crate::output;
 /// Longer values are not shown: what cloud-init is told has pages.
 const SHOWN_MAX: usize = 60;
 
+const SLOT_OF: &str = "slot of ";
+
 /// One thing that is otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Change {
@@ -76,10 +78,17 @@ fn fields(spec: &VmSpec) -> BTreeMap<String, String> {
         .disks
         .first()
         .map(|disk| ("first disk".to_owned(), disk.path.clone()));
-    let mut fields = disks.chain(nics).chain(first).collect();
+    let slots = spec.disks.iter().filter_map(|disk| {
+        Some((
+            format!("{SLOT_OF}{}:{}", disk.volume, disk.path),
+            disk.slot?.to_string(),
+        ))
+    });
+    let mut fields = disks.chain(nics).chain(first).chain(slots).collect();
     let rest = VmSpec {
         disks: Vec::new(),
         nics: Vec::new(),
+        nic_slots: Vec::new(),
         ..spec.clone()
     };
     flatten("", &serde_json::json!(rest), &mut fields);
@@ -96,7 +105,13 @@ pub fn between(before: &VmSpec, after: &VmSpec) -> Vec<Change> {
         to: after.get(what).cloned(),
         at_next_start: true,
     });
-    changes.filter(|change| change.from != change.to).collect()
+    // A disk that is added or removed has a row of its own.
+    let is_implied = |change: &Change| {
+        change.what.starts_with(SLOT_OF) && (change.from.is_none() || change.to.is_none())
+    };
+    changes
+        .filter(|change| change.from != change.to && !is_implied(change))
+        .collect()
 }
 
 /// What a request has changed of a machine.

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use proto::admin::{CloudInit, NicSpec};
-use serde_json::{Map, Value, json};
+use proto::admin::{CloudInit, CloudInitOptions, NicSpec};
+use proto::cloud_init::{generate, is_public_key};
 
 use crate::client::CliError;
 
@@ -32,16 +32,9 @@ pub struct CloudInitArgs {
     dns: Vec<IpAddr>,
 }
 
-/// Whether that is a public key, as in an `authorized_keys` file: options may come first.
-fn is_key(line: &str) -> bool {
-    let kinds = ["ssh-", "ecdsa-", "sk-"];
-    let mut words = line.split_whitespace();
-    words.any(|word| kinds.iter().any(|kind| word.starts_with(kind))) && words.next().is_some()
-}
-
 /// The keys that an argument means: itself, or what a file says.
 fn keys(argument: &str) -> Result<Vec<String>, CliError> {
-    if is_key(argument) {
+    if is_public_key(argument) {
         return Ok(vec![argument.to_owned()]);
     }
     let text = std::fs::read_to_string(argument).map_err(|error| {
@@ -52,7 +45,7 @@ fn keys(argument: &str) -> Result<Vec<String>, CliError> {
     let lines = text.lines().map(str::trim);
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
     let keys: Vec<String> = lines.map(str::to_owned).collect();
-    match keys.is_empty() || !keys.iter().all(|line| is_key(line)) {
+    match keys.is_empty() || !keys.iter().all(|line| is_public_key(line)) {
         true => Err(CliError::Local(format!(
             "{argument} does not hold public keys, one a line: use the file that ends in .pub"
         ))),
@@ -84,89 +77,39 @@ impl CloudInitArgs {
     /// # Errors
     /// When a file cannot be read, or an address is none.
     pub fn told(&self, nics: &[NicSpec]) -> Result<Option<CloudInit>, CliError> {
-        let user_data = match &self.user_data {
-            Some(path) => user_data(path)?,
-            None => self.config()?,
-        };
-        let network_config = match nics.first() {
-            Some(nic) if !self.address.is_empty() => self.network(nic)?,
-            _ => String::new(),
-        };
-        let told = !user_data.is_empty() || !network_config.is_empty();
-        Ok(told.then(|| CloudInit {
-            // Without any, cloud-init takes the disk for no source at all.
-            user_data: if user_data.is_empty() {
-                "#cloud-config\n{}\n".into()
-            } else {
-                user_data
-            },
-            network_config,
-        }))
-    }
-
-    fn config(&self) -> Result<String, CliError> {
-        let mut all = Vec::new();
+        if self.user_data.is_none() && self.ssh_key.is_empty() && self.address.is_empty() {
+            return Ok(None);
+        }
+        let mut ssh_keys = Vec::new();
         for argument in &self.ssh_key {
-            all.extend(keys(argument)?);
+            ssh_keys.extend(keys(argument)?);
         }
-        if all.is_empty() {
-            return Ok(String::new());
-        }
-        let mut config = Map::new();
-        if let Some(user) = &self.user {
-            // Beside what the image says of its own user.
-            config.insert("user".into(), json!({ "name": user }));
-            if user == "root" {
-                // Else its keys say that one should log in as somebody else.
-                config.insert("disable_root".into(), json!(false));
-            }
-        }
-        config.insert("ssh_authorized_keys".into(), json!(all));
-        // YAML has all of JSON in it.
-        Ok(format!("#cloud-config\n{}\n", Value::from(config)))
-    }
-
-    fn network(&self, nic: &NicSpec) -> Result<String, CliError> {
-        for address in &self.address {
-            let parts = address.split_once('/');
-            let good = parts.and_then(|(ip, length)| {
-                let most = if ip.parse::<IpAddr>().ok()?.is_ipv4() {
-                    32
-                } else {
-                    128
-                };
-                length.parse::<u8>().ok().filter(|length| *length <= most)
-            });
-            if good.is_none() {
-                return Err(CliError::Local(format!(
-                    "--address {address}: write 10.0.0.5/24"
-                )));
-            }
-        }
-        let mut card = json!({
-            "match": { "macaddress": nic.mac },
-            "addresses": self.address,
-        });
-        let way_out = |gateway: &IpAddr| {
-            let all = if gateway.is_ipv4() {
-                "0.0.0.0/0"
-            } else {
-                "::/0"
-            };
-            json!({ "to": all, "via": gateway })
+        let texts = |ips: &[IpAddr]| ips.iter().map(IpAddr::to_string).collect();
+        let mut cloud_init = CloudInit {
+            user_data: self
+                .user_data
+                .as_deref()
+                .map(user_data)
+                .transpose()?
+                .unwrap_or_default(),
+            network_config: String::new(),
+            options: Some(CloudInitOptions {
+                ssh_keys,
+                user: self.user.clone().unwrap_or_default(),
+                addresses: self.address.clone(),
+                gateways: texts(&self.gateway),
+                dns: texts(&self.dns),
+            }),
         };
-        if !self.gateway.is_empty() {
-            card["routes"] = self.gateway.iter().map(way_out).collect();
-        }
-        if !self.dns.is_empty() {
-            card["nameservers"] = json!({ "addresses": self.dns });
-        }
-        Ok(json!({ "version": 2, "ethernets": { "first": card } }).to_string())
+        generate(&mut cloud_init, nics).map_err(|error| CliError::Local(error.to_string()))?;
+        Ok(Some(cloud_init))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
 
     const KEY: &str = "ssh-ed25519 AAAAC3 ann@desk";

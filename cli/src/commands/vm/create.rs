@@ -116,6 +116,7 @@ pub fn for_another(spec: &mut VmSpec) {
         told.network_config.clear();
     }
     spec.witness = None;
+    spec.uuid = None;
 }
 
 /// What the machine is to be, before the cluster is asked for its images.
@@ -384,5 +385,24 @@ mod tests {
         let pc = devices::pc_of(&mut spec).unwrap();
         assert!(pc.tpm && pc.local_time && pc.firmware() == Firmware::UefiSecure);
         assert!(of("x w --os windows-11 --kernel /k").is_err());
+    }
+
+    #[test]
+    fn the_servers_defaults_give_the_same_vm() {
+        for os in ["linux", "windows-11", "windows-2025", "other"] {
+            let nic = "lan,52:54:00:00:00:07";
+            let mut ours = of(&format!("x w --os {os} --disk v:1MiB --nic {nic}")).unwrap();
+            devices::pc_of(&mut ours)
+                .unwrap()
+                .set_os(proto::admin::Os::of_word(os).unwrap());
+            let mut theirs = serde_json::from_value(serde_json::json!({
+                "boot": {"disk": {"os": os}}, "os_defaults": {}, "priority": 500, "failover": true,
+                "disks": [{"volume": "v", "size_bytes": 1 << 20}],
+                "nics": [{"bridge": "lan", "mac": "52:54:00:00:00:07"}],
+            }))
+            .unwrap();
+            proto::os_profile::apply(&mut theirs).unwrap();
+            assert_eq!(ours, theirs);
+        }
     }
 }

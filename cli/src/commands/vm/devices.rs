@@ -5,6 +5,8 @@ use proto::admin::{
     Bus, CpuModel, DiskBoot, DiskSpec, Firmware, ImageKind, NicModel, NicSpec, Os, VmSpec,
 };
 
+pub use proto::os_profile::Profile;
+
 use super::sizes::parse_bytes;
 use crate::Context;
 use crate::client::{CliError, Connection};
@@ -13,46 +15,6 @@ use crate::output;
 
 /// Where these options stand in the help.
 const PC: &str = "Machines with a firmware (on QEMU)";
-
-/// What a system likes, where people say nothing else.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Profile {
-    /// Its firmware.
-    pub firmware: Firmware,
-    /// Whether it wants a TPM, and its clock chip in local time.
-    pub is_windows: bool,
-    /// What its installer has drivers for.
-    pub devices: (Bus, NicModel),
-    /// Virtual processors, and MiB of memory.
-    pub size: (u32, u64),
-}
-
-impl Profile {
-    /// That of a system.
-    pub fn of(os: Os) -> Profile {
-        let emulated = (Bus::Sata, NicModel::E1000e);
-        match os {
-            Os::Linux => Profile {
-                firmware: Firmware::Uefi,
-                is_windows: false,
-                devices: (Bus::Virtio, NicModel::Virtio),
-                size: (1, 1_024),
-            },
-            Os::Windows11 | Os::Windows2025 => Profile {
-                firmware: Firmware::UefiSecure,
-                is_windows: true,
-                devices: emulated,
-                size: (2, 4_096),
-            },
-            Os::Other => Profile {
-                firmware: Firmware::Bios,
-                is_windows: false,
-                devices: emulated,
-                size: (1, 1_024),
-            },
-        }
-    }
-}
 
 /// What a PC has.
 #[derive(Debug, Default, PartialEq, clap::Args)]

@@ -25,7 +25,7 @@ fn numbered<'a>(text: &'a str, mark: &str) -> Option<(&'a str, u64)> {
 /// Returns the VM's name, a number that grows with the time of creation, and the disk's position.
 ///
 /// New disks are called `VM-ENTRY-DISK.raw`; cloned, restored and imported ones `image-VM-diskDISK-RANDOM-TOKEN.raw`.
-/// A storage move adds `.dID` and `.mMIGRATION`.
+/// An operation calls its copies `VM-opENTRY-DISK-tTOKEN.raw`. A storage move adds `.dID` and `.mMIGRATION`.
 fn origin(path: &str) -> (String, (bool, u64), u64) {
     let mut stem = path.strip_suffix(".raw").unwrap_or(path);
     for mark in [".m", ".d"] {
@@ -41,12 +41,22 @@ fn origin(path: &str) -> (String, (bool, u64), u64) {
         // Tokens and entries do not compare. Copies come first, since disks can be added to them later.
         Some((vm, (false, token), disk))
     };
+    let by_operation = || {
+        let (rest, _token) = numbered(stem, "-t")?;
+        let (rest, disk) = numbered(rest, "-")?;
+        let (vm, entry) = numbered(rest, "-op")?;
+        Some((vm.strip_prefix("image-").unwrap_or(vm), (true, entry), disk))
+    };
     let created = || {
         let (rest, disk) = numbered(stem, "-")?;
         let (vm, entry) = numbered(rest, "-")?;
         Some((vm, (true, entry), disk))
     };
-    let (vm, age, disk) = copied().or_else(created).unwrap_or((stem, (false, 0), 0));
+    let (vm, age, disk) =
+        by_operation()
+            .or_else(copied)
+            .or_else(created)
+            .unwrap_or((stem, (false, 0), 0));
     (vm.to_owned(), age, disk)
 }
 

@@ -80,12 +80,14 @@ pub async fn run(c: &Context, args: ExportArgs) -> Result<ExitCode, CliError> {
         name: args.name.clone(),
         node: args.on.clone(),
         ends: false,
+        export: None,
     };
-    connection.api.vm_export(request).await?;
+    let started = connection.api.vm_export(request).await?.into_inner();
+    let export = started.vm.and_then(|vm| vm.export);
     let mut watching = connection.clone();
     let served = tokio::select! {
         ended = serve(c, &mut connection, &args, &socket.0, programs) => End::Ours(ended),
-        error = is_over(&mut watching, &args.name) => End::Theirs(error),
+        error = is_over(&mut watching, &args.name, export) => End::Theirs(error),
     };
     drop(socket);
     let ended = match served {
@@ -97,6 +99,7 @@ pub async fn run(c: &Context, args: ExportArgs) -> Result<ExitCode, CliError> {
         name: args.name.clone(),
         node: String::new(),
         ends: true,
+        export,
     };
     connection.api.vm_export(request).await?;
     wait_for(&mut connection, &args.name, VmState::Stopped, c.timeout).await?;
@@ -226,13 +229,14 @@ pub(super) async fn carry(
 }
 
 /// Returns when somebody else has stopped it, or its node is lost.
-async fn is_over(connection: &mut Connection, name: &str) -> CliError {
+async fn is_over(connection: &mut Connection, name: &str, export: Option<u64>) -> CliError {
     loop {
         tokio::time::sleep(LOOK).await;
         match find(connection, name).await {
             // By now somebody may have started it.
             Ok(vm)
                 if vm.desired == "stopped"
+                    || vm.export != export
                     || matches!(vm.state(), VmState::Running | VmState::Migrating) =>
             {
                 return CliError::Local(format!(

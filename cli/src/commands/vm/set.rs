@@ -183,6 +183,26 @@ impl SetArgs {
     }
 }
 
+/// The MAC addresses of removed NICs that the cloud-init network configuration still names.
+fn removed_static_nics(before: &VmSpec, after: &VmSpec) -> Vec<String> {
+    let Some(proto::admin::vm_spec::Boot::Disk(boot)) = &after.boot else {
+        return Vec::new();
+    };
+    let config = boot
+        .cloud_init
+        .as_ref()
+        .map(|it| it.network_config.to_ascii_lowercase());
+    let macs = before.nics.iter().map(|nic| nic.mac.to_ascii_lowercase());
+    macs.filter(|mac| config.as_ref().is_some_and(|config| config.contains(mac)))
+        .filter(|mac| {
+            !after
+                .nics
+                .iter()
+                .any(|nic| nic.mac.eq_ignore_ascii_case(mac))
+        })
+        .collect()
+}
+
 /// `vm rename`.
 pub(super) async fn rename(
     c: &Context,
@@ -258,6 +278,11 @@ pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<Exi
         true => format!("✔ {name} takes these files as its own"),
         false => changes::in_words(&after, &changes::of(&before, &after)),
     };
+    for mac in removed_static_nics(&changes::wanted(&before), &changes::wanted(&after)) {
+        eprintln!(
+            "warning: the cloud-init network configuration of {name} still names the removed NIC {mac}, so no NIC gets its address; configure the address in the guest, or add a NIC with that MAC address: clusterctl vm set {name} --add-nic NETWORK,{mac}"
+        );
+    }
     if after.wish_waits && !args.dry_run {
         power::carried_out(c, &mut connection, &name).await?;
     }

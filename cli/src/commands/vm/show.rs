@@ -125,7 +125,7 @@ fn hardware(vm: &VmView) -> Vec<String> {
     let Some(spec) = &vm.spec else {
         return Vec::new();
     };
-    let mut lines = Vec::new();
+    let mut lines = Vec::from_iter(spec.uuid.iter().map(|uuid| format!("uuid         {uuid}")));
     if let Some(Boot::Disk(pc)) = &spec.boot {
         let mut has = vec![pc.os().to_string(), pc.firmware().to_string()];
         has.extend(pc.firmware_image.iter().chain(&pc.machine_type).cloned());
@@ -160,11 +160,15 @@ fn hardware(vm: &VmView) -> Vec<String> {
     for (number, (disk, known)) in vm.disks.iter().zip(&spec.disks).enumerate() {
         let size = output::bytes(disk.size_bytes);
         lines.push(format!(
-            "disk {number}       {}:{} {size} ({}), {}",
+            "disk {number}       {}:{} {size} ({}), {}{}",
             disk.volume,
             disk.path,
             disk.state(),
-            known.bus()
+            known.bus(),
+            known
+                .slot
+                .map(|slot| format!(", serial disk-{slot}"))
+                .unwrap_or_default()
         ));
     }
     let nics = spec.nics.iter().enumerate();

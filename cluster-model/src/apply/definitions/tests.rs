@@ -273,3 +273,23 @@ fn memory_that_was_not_saved_or_ran_on_other_hardware_is_not_gone_on_with() {
         world.done(snapshot(vm, SnapshotChange::Revert { snapshot: id }));
     }
 }
+
+#[test]
+fn a_pending_disk_follows_a_vm_that_moved_to_another_local_volume() {
+    let mut world = World::new(2, 1_024);
+    world.add_local_volume("here", HERE);
+    let there = world.add_local_volume("there", THERE);
+    let vm = world.running("a", 64, HERE);
+    let mut command = define(&world, vm, &["a", "b"], |_| ());
+    if let Command::DefineVm { disks, .. } = &mut command {
+        (disks[1].volume, disks[1].path) = (name("here"), String::new());
+    }
+    world.done(command);
+    let migration = world.move_storage(vm, THERE, there);
+    world.cutover(migration);
+    stop(&mut world, vm);
+    let volumes: Vec<_> = world.vm(vm).disks.iter().map(|disk| disk.volume).collect();
+    assert_eq!(volumes, [there, there]);
+    let stranded = |node| world.state.stranded_without(node).count();
+    assert_eq!((stranded(HERE), stranded(THERE)), (0, 1));
+}

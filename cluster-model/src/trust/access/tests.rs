@@ -283,3 +283,36 @@ fn hashes_match_only_themselves_and_are_read_back() {
         assert!(Sha256::try_from(wrong.to_owned()).is_err(), "{wrong}");
     }
 }
+
+#[test]
+fn a_scoped_operator_may_not_attach_a_device_or_remove_another_tag() {
+    use crate::testing::{World, disk, name, spec};
+    let mut world = World::new(1, 1_024);
+    let red = Who::Bearer(Bearer {
+        token: "t".into(),
+        user: name("red"),
+        role: Role::Operator,
+        tags: [name("red")].into(),
+    });
+    let tagged = |tags: &[&str]| VmSpec {
+        tags: tags.iter().copied().map(name).collect(),
+        ..spec(64)
+    };
+    let (own, shared) = (tagged(&["red"]), tagged(&["red", "blue"]));
+    let state = &world.state;
+    assert!(
+        state
+            .authorize_spec(&red, Some(&own), &shared, &[disk("a")])
+            .is_ok()
+    );
+    assert!(
+        state
+            .authorize_spec(&red, Some(&shared), &own, &[])
+            .is_err()
+    );
+    for volume in world.state.volumes.values_mut() {
+        volume.url = "dev:/dev/lun".into();
+    }
+    let create = |who| world.state.authorize_spec(who, None, &own, &[disk("a")]);
+    assert!(create(&red).is_err() && create(&Who::Local { uid: 0 }).is_ok());
+}

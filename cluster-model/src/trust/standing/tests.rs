@@ -97,6 +97,7 @@ fn rule(command: &Command) -> Rule {
         | Command::LeaveCopies { .. }
         | Command::ReportMigration { .. }
         | Command::FileGone { .. }
+        | Command::VolumeMeasured { .. }
         | Command::Operation(_)
         | Command::Note { .. } => Rule::Own,
         Command::AbortMigration { .. } => Rule::OwnOrMachine(Role::Operator),
@@ -123,6 +124,7 @@ fn rule(command: &Command) -> Rule {
         | Command::Wish { .. }
         | Command::GrowDisk { .. }
         | Command::ExportDisks { .. }
+        | Command::EndExport { .. }
         | Command::DeleteVm { .. }
         | Command::LimitMigration { .. }
         | Command::StopVm { .. }
@@ -255,7 +257,10 @@ fn a_learner_hands_on_what_is_its_own_and_nothing_else() {
     }
     for command in scene.about(1) {
         // A note is about nobody, it only says who says it; and whoever reaches a volume deletes what is left there.
-        let own = matches!(command, Command::Note { .. } | Command::FileGone { .. });
+        let own = matches!(
+            command,
+            Command::Note { .. } | Command::FileGone { .. } | Command::VolumeMeasured { .. }
+        );
         let taken = scene.hands(me, "node/l1", None, &command);
         assert_eq!(taken.is_ok(), own, "{command:?}");
     }

@@ -33,6 +33,9 @@ pub(super) struct Found {
     pub cd_drive: bool,
     pub nics: Vec<Nic>,
     pub tags: Vec<String>,
+    /// Its SMBIOS UUID.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uuid: Option<String>,
     /// What is otherwise here.
     pub changed: Vec<String>,
     /// What is left out.
@@ -289,6 +292,12 @@ fn as_shown<S: serde::Serializer>(choice: &impl fmt::Display, to: S) -> Result<S
 fn word(choice: impl Serialize) -> String {
     let value = serde_json::to_value(choice).unwrap_or_default();
     value.as_str().unwrap_or_default().to_owned()
+}
+
+/// A UUID in its canonical form, unless it is malformed or means "none".
+pub(super) fn uuid(text: &str) -> Option<String> {
+    let uuid = uuid::Uuid::try_parse(text.trim()).ok()?;
+    (!uuid.is_nil() && !uuid.is_max()).then(|| uuid.to_string())
 }
 
 /// The number of a VLAN.

@@ -2,7 +2,7 @@
 
 use roxmltree::Node;
 
-use super::found::{Content, Disk, Found, Nic, vlan};
+use super::found::{Content, Disk, Found, Nic, uuid, vlan};
 use super::xml::{self, below, child, children, of_child, text};
 
 /// Devices that every machine has here in some form.
@@ -58,6 +58,7 @@ pub(super) fn parse(description: &str) -> Result<Found, String> {
         uefi: os.attribute("firmware") == Some("efi")
             || of_child(os, "loader", "type") == Some("pflash"),
         secure_boot: secure_boot(os),
+        uuid: text(domain, "uuid").and_then(uuid),
         rtc_local: of_child(domain, "clock", "offset") == Some("localtime"),
         ..Found::default()
     };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::found::{Content, Disk, Found, Nic, vlan};
+use super::found::{Content, Disk, Found, Nic, uuid, vlan};
 use super::plain;
 
 /// Where the storage that every installation has keeps disks.
@@ -86,6 +86,10 @@ pub(super) fn parse(text: &str) -> Result<Found, String> {
         vcpus: u32::try_from(vcpus).map_err(|_| "it has too many processors")?,
         memory_mib: number("memory", 512)?,
         uefi: all.get("bios") == Some(&"ovmf"),
+        uuid: all
+            .get("smbios1")
+            .and_then(|value| value.split(',').find_map(|part| part.strip_prefix("uuid=")))
+            .and_then(uuid),
         ..Found::default()
     };
     if let Some(system) = all.get("ostype") {
@@ -237,5 +241,15 @@ name: older
             let refused = parse(text).unwrap_err();
             assert!(refused.contains(word), "{refused}");
         }
+    }
+
+    #[test]
+    fn the_smbios_uuid_is_read() {
+        let found = parse("name: a\nsmbios1: base64=1,uuid=5F0C1A7E-93D2-4B68-A1C4-0E7B2D9F3A56\n")
+            .unwrap();
+        assert_eq!(
+            found.uuid.as_deref(),
+            Some("5f0c1a7e-93d2-4b68-a1c4-0e7b2d9f3a56")
+        );
     }
 }

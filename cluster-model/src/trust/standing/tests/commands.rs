@@ -197,6 +197,14 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             token,
             keep: true,
         },
+        Command::VolumeMeasured {
+            volume: VolumeId(3),
+            larger: [("f.raw".to_owned(), 1 << 20)].into(),
+        },
+        Command::EndExport {
+            vm,
+            export: crate::ids::LogIndex(1),
+        },
         Command::FileGone {
             volume: VolumeId(3),
             path: "f.raw".into(),

@@ -1,0 +1,124 @@
+//! Generates cloud-init user data and network configuration from [`CloudInitOptions`]. The server does this for API
+//! clients; the CLI does it itself, so that it also works with older servers.
+
+use std::net::IpAddr;
+
+use serde_json::{Map, Value, json};
+
+use crate::admin::{CloudInit, CloudInitOptions, NicSpec};
+
+/// Why cloud-init options cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum OptionsError {
+    /// The options would be ignored, or would replace the caller's own text.
+    #[error("cloud-init: {0}")]
+    Combination(&'static str),
+    /// The text is not shown, because it may be a private key.
+    #[error("cloud-init: an SSH key is not a public key; use a line of the file that ends in .pub")]
+    Key,
+    /// A static address is malformed.
+    #[error("cloud-init: invalid address {0}; write 10.0.0.5/24")]
+    Address(String),
+    /// A gateway or name server is malformed.
+    #[error("cloud-init: `{0}` is not an IP address")]
+    Ip(String),
+}
+
+/// Whether this is a line of an `authorized_keys` file, in which options may precede the key.
+pub fn is_public_key(line: &str) -> bool {
+    let kinds = ["ssh-", "ecdsa-", "sk-"];
+    let mut words = line.split_whitespace();
+    words.any(|word| kinds.iter().any(|kind| word.starts_with(kind))) && words.next().is_some()
+}
+
+/// Replaces the options with the text that they describe. The NICs must have their MAC addresses.
+///
+/// # Errors
+/// See [`OptionsError`].
+pub fn generate(cloud_init: &mut CloudInit, nics: &[NicSpec]) -> Result<(), OptionsError> {
+    let Some(options) = cloud_init.options.take() else {
+        return Ok(());
+    };
+    let refuse = |problem| Err(OptionsError::Combination(problem));
+    match (options.ssh_keys.is_empty(), cloud_init.user_data.is_empty()) {
+        (true, _) if !options.user.is_empty() => return refuse("user needs ssh_keys"),
+        (false, false) => return refuse("set either ssh_keys or user_data"),
+        // cloud-init ignores a data source without user data, so an empty configuration is generated too.
+        (_, true) => cloud_init.user_data = user_data(&options)?,
+        (true, false) => {}
+    }
+    match (options.addresses.is_empty(), nics.first()) {
+        (true, _) if options.gateways.is_empty() && options.dns.is_empty() => {}
+        (true, _) => return refuse("gateways and dns need addresses"),
+        (false, None) => return refuse("addresses need a NIC"),
+        (false, Some(_)) if !cloud_init.network_config.is_empty() => {
+            return refuse("set either addresses or network_config");
+        }
+        (false, Some(nic)) => cloud_init.network_config = network_config(&options, nic)?,
+    }
+    Ok(())
+}
+
+fn user_data(options: &CloudInitOptions) -> Result<String, OptionsError> {
+    if !options.ssh_keys.iter().all(|key| is_public_key(key)) {
+        return Err(OptionsError::Key);
+    }
+    let mut config = Map::new();
+    if !options.user.is_empty() {
+        config.insert("user".into(), json!({ "name": options.user }));
+    }
+    if options.user == "root" {
+        // By default, root's keys only print advice to log in as another user.
+        config.insert("disable_root".into(), json!(false));
+    }
+    if !options.ssh_keys.is_empty() {
+        config.insert("ssh_authorized_keys".into(), json!(options.ssh_keys));
+    }
+    // JSON is valid YAML.
+    Ok(format!("#cloud-config\n{}\n", Value::from(config)))
+}
+
+fn network_config(options: &CloudInitOptions, nic: &NicSpec) -> Result<String, OptionsError> {
+    if let Some(address) = options
+        .addresses
+        .iter()
+        .find(|address| !has_prefix_length(address))
+    {
+        return Err(OptionsError::Address(address.clone()));
+    }
+    let mut interface =
+        json!({ "match": { "macaddress": nic.mac }, "addresses": options.addresses });
+    let default_route = |gateway: IpAddr| {
+        let to = if gateway.is_ipv4() {
+            "0.0.0.0/0"
+        } else {
+            "::/0"
+        };
+        json!({ "to": to, "via": gateway })
+    };
+    if !options.gateways.is_empty() {
+        interface["routes"] = ips(&options.gateways)?
+            .into_iter()
+            .map(default_route)
+            .collect();
+    }
+    if !options.dns.is_empty() {
+        interface["nameservers"] = json!({ "addresses": ips(&options.dns)? });
+    }
+    Ok(json!({ "version": 2, "ethernets": { "first": interface } }).to_string())
+}
+
+fn has_prefix_length(address: &str) -> bool {
+    let parts = address
+        .split_once('/')
+        .map(|(ip, length)| (ip.parse(), length.parse::<u8>()));
+    matches!(
+        parts,
+        Some((Ok(IpAddr::V4(_)), Ok(..=32)) | (Ok(IpAddr::V6(_)), Ok(..=128)))
+    )
+}
+
+fn ips(texts: &[String]) -> Result<Vec<IpAddr>, OptionsError> {
+    let parse = |text: &String| text.parse().map_err(|_| OptionsError::Ip(text.clone()));
+    texts.iter().map(parse).collect()
+}
