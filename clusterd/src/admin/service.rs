@@ -56,6 +56,7 @@ impl AdminService {
     pub fn of(node: crate::node::NodeHandle) -> AdminServer<AdminService> {
         let mut tasks = JoinSet::new();
         tasks.spawn(super::volumes::upkeep::measure(node.clone()));
+        tasks.spawn(super::volumes::upkeep::store_definitions(node.clone()));
         AdminServer::new(AdminService {
             _tasks: Arc::new(tasks),
             ..AdminService::new(Arc::new(super::NodeBackend::new(node)))

@@ -1,12 +1,13 @@
 //! Volumes and leases.
 
+mod definition_files;
 pub(super) mod upkeep;
 
 use std::time::Duration;
 
 use cluster_model::{ClusterState, Command, FenceClass, Outcome, Token, Volume};
 use proto::admin::{
-    Done, LeaseListReply, LeaseListRequest, VolumeAddRequest, VolumeCheckRequest,
+    Done, LeaseListReply, LeaseListRequest, Page, VolumeAddRequest, VolumeCheckRequest,
     VolumeFileLeaveRequest, VolumeFilesReply, VolumeFilesRequest, VolumeListReply,
     VolumeListRequest, VolumeRemoveRequest, VolumeState, VolumeView,
 };
@@ -23,9 +24,12 @@ use super::volume_security::Security;
 use super::{page, views};
 use crate::host::certify::{THOROUGH, USUAL, certify};
 use crate::host::{broker, connection_limits};
+use crate::volume_files::VolumeFiles;
 
 /// Files of a volume on a page at most. Each page asks the server for all of them, and a file takes little.
 const FILES_MAX: usize = 10_000;
+/// Definitions on a page. Each may hold 32 KiB of cloud-init text, and clients accept 4 MiB.
+const DEFINITIONS_MAX: usize = 50;
 /// Whoever lists volumes waits no longer for one that does not answer.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -266,6 +270,11 @@ impl AdminService {
     ) -> Result<VolumeFilesReply, Status> {
         let state = self.cluster_state()?;
         let volume = volume_named(&state, &request.name)?;
+        if request.definitions {
+            return self
+                .orphaned_definitions(&state, volume, request.page)
+                .await;
+        }
         let mut disks = self.disks_on(&state, volume).await?;
         disks.sort_unstable_by(|one, other| one.path.cmp(&other.path));
         let disks = disks.into_iter().map(|disk| (disk.path.clone(), disk));
@@ -277,6 +286,44 @@ impl AdminService {
             files: views.collect(),
             definitions: Vec::new(),
             next_page,
+        })
+    }
+
+    /// The definitions on a volume whose VMs this cluster does not have.
+    async fn orphaned_definitions(
+        &self,
+        state: &ClusterState,
+        volume: &Volume,
+        page: Option<Page>,
+    ) -> Result<VolumeFilesReply, Status> {
+        if volume.is_device() {
+            return Ok(VolumeFilesReply::default());
+        }
+        let broker = self.backend.broker()?;
+        let failed = |error: std::io::Error| {
+            let message = format!("cannot read the VM definitions on {}: {error}", volume.name);
+            status(Code::FailedPrecondition, "E-VOLUME", message)
+        };
+        let mut stored = definition_files::read(&VolumeFiles::new(&broker, state, volume))
+            .await
+            .map_err(failed)?;
+        let files = definition_files::file_sizes(&broker, state, volume)
+            .await
+            .map_err(failed)?;
+        let own = definition_files::wanted(state, volume);
+        stored.retain(|name, stored| {
+            !own.contains_key(name) && stored.is_needed(state, volume, &files)
+        });
+        let (stored, next_page) = page::cut(page, DEFINITIONS_MAX, stored)?;
+        let mut listings = [(volume.name.clone(), files)].into();
+        let mut definitions = Vec::new();
+        for stored in stored {
+            definitions.push(stored.view(&broker, state, &mut listings).await);
+        }
+        Ok(VolumeFilesReply {
+            files: Vec::new(),
+            next_page,
+            definitions,
         })
     }
 

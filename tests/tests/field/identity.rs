@@ -11,7 +11,7 @@ use tests::cluster::{Setup, TestCluster};
 use tests::counter;
 use tonic::{Code, Request, Streaming};
 
-async fn cluster(nodes: usize) -> anyhow::Result<TestCluster> {
+async fn cluster(nodes: u8) -> anyhow::Result<TestCluster> {
     TestCluster::start(Setup {
         nodes,
         ..super::setup()

@@ -436,3 +436,58 @@ async fn a_disk_that_grew_after_the_cluster_backup_keeps_its_size() -> anyhow::R
     ensure!(cluster.wait_running("db").await?.disks[1].size_bytes == 32 << 20);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scan_rebuilds_a_vm_from_the_definition_beside_its_disks() -> anyhow::Result<()> {
+    use std::os::unix::fs::PermissionsExt;
+    let mut cluster = one_node().await?;
+    let folder = tempfile::tempdir()?;
+    let path = folder.path().display();
+    std::fs::create_dir(format!("{path}/v"))?;
+    cluster
+        .does(&format!("cluster backup create --to {path}/empty.backup"))
+        .await?;
+    cluster
+        .does(&format!("volume add before dir:{path}/v --nodes n1"))
+        .await?;
+    cluster
+        .does("vm create old --memory 48 --disk before:4MiB --disk vol-a:8MiB")
+        .await?;
+    cluster.stop("old").await?;
+    cluster.does("vm set old --cpu 2 --add-tag red").await?;
+    cluster.does("vm rename old db").await?;
+    let mut spec = cluster.vm("db").await?.spec.context("a spec")?;
+    let file = format!(".baton-vms/{}.json", spec.uuid());
+    let files = [
+        cluster.local.nfs_root().join(&file),
+        folder.path().join("v").join(&file),
+    ];
+    let is_current =
+        |file: &_| std::fs::read_to_string(file).is_ok_and(|json| json.contains(r#""name": "db""#));
+    cluster
+        .wait("the definitions", async || {
+            Ok(files.iter().all(is_current).then_some(()))
+        })
+        .await?;
+    ensure!(std::fs::metadata(&files[0])?.permissions().mode() & 0o077 == 0);
+
+    restore(&mut cluster, &format!("{path}/empty.backup")).await?;
+    let scan = "-y cluster recover --scan vol-a";
+    let incomplete = cluster.ctl(&scan.split(' ').collect::<Vec<_>>()).await?;
+    ensure!(
+        incomplete.code != 0 && incomplete.out.contains("former volume before"),
+        "{incomplete:?}"
+    );
+    cluster
+        .does(&format!("volume add after dir:{path}/v --nodes n1"))
+        .await?;
+    cluster.does(scan).await?;
+    spec.disks[0].volume = "after".into();
+    ensure!(cluster.vm("db").await?.spec == Some(spec));
+
+    cluster.does("-y vm delete db").await?;
+    let are_gone = async || Ok(files.iter().all(|file| !file.exists()).then_some(()));
+    cluster
+        .wait("the definitions to be removed", are_gone)
+        .await
+}

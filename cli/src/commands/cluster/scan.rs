@@ -1,16 +1,18 @@
-//! `clusterctl cluster recover`: machines made again for the disks that lie on a volume and belong to nobody.
+//! `clusterctl cluster recover`: recreates the VMs whose disks are on a volume. It uses the definitions that are stored beside
+//! the disks, and for other files it goes by their names.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
-    Bus, DiskBoot, DiskSpec, Firmware, LinuxBoot, SelfCheckBoot, VmCreateRequest, VmSpec,
-    VolumeFile, VolumeFileLeaveRequest,
+    Bus, DiskBoot, DiskSpec, Firmware, LinuxBoot, SelfCheckBoot, VmCreateRequest, VmDefinition,
+    VmSpec, VolumeFile, VolumeFileLeaveRequest, VolumeFilesRequest,
 };
 use serde_json::json;
 
 use crate::Context;
-use crate::client::{CliError, exit};
+use crate::client::{CliError, Connection, exit};
 use crate::commands::vm::disk_files::{self, FormerVm};
 use crate::commands::vm::parse_mib;
 use crate::commands::volume;
@@ -22,7 +24,7 @@ pub struct Args {
     /// The volume to look at.
     #[arg(long, value_name = "VOLUME")]
     scan: String,
-    /// Virtual processors of each machine: the disks do not say.
+    /// vCPUs of each VM. This and the other hardware options apply only to VMs without a stored definition.
     #[arg(long, default_value_t = 1)]
     cpu: u32,
     /// Memory of each VM [1GiB; with --kernel or --self-check 256MiB].
@@ -106,13 +108,60 @@ impl Args {
     }
 }
 
+/// The VMs that the volume has disks of, by name.
+async fn scan(
+    connection: &mut Connection,
+    args: &Args,
+) -> Result<BTreeMap<String, VmDefinition>, CliError> {
+    let mut files = volume::files(connection, &args.scan).await?;
+    let stored = proto::pages::all(async |page| {
+        let name = args.scan.clone();
+        let request = VolumeFilesRequest {
+            name,
+            page,
+            definitions: true,
+        };
+        let reply = connection.api.volume_files(request).await?.into_inner();
+        Ok::<_, CliError>((reply.definitions, reply.next_page))
+    })
+    .await?;
+    let defined = stored
+        .iter()
+        .flat_map(|vm| &vm.spec)
+        .flat_map(|spec| &spec.disks);
+    files.retain(|file| {
+        !defined
+            .clone()
+            .any(|disk| disk.volume == args.scan && disk.path == file.path)
+    });
+    let guessed = disk_files::group(files)
+        .into_iter()
+        .map(|(name, vm)| VmDefinition {
+            name,
+            spec: Some(args.spec(&vm)),
+            problem: String::new(),
+        });
+    let mut found = BTreeMap::new();
+    for vm in stored.into_iter().chain(guessed) {
+        let mut name = vm.name.clone();
+        for suffix in 2.. {
+            if !found.contains_key(&name) {
+                break;
+            }
+            name = format!("{}-{suffix}", vm.name);
+        }
+        found.insert(name, vm);
+    }
+    Ok(found)
+}
+
 /// Creates stopped VMs for the volume's unowned files.
 ///
 /// # Errors
 /// What the node refused.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
-    let mut found = disk_files::group(volume::files(&mut connection, &args.scan).await?);
+    let mut found = scan(&mut connection, &args).await?;
     if let Some(name) = args.only.iter().find(|name| !found.contains_key(*name)) {
         return Err(CliError::Refused {
             code: "E-NOTFOUND".into(),
@@ -120,15 +169,17 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         });
     }
     found.retain(|name, _| args.only.is_empty() || args.only.contains(name));
-    let row = |(name, vm): (&String, &FormerVm)| {
-        let disks = args.spec(vm).disks;
-        let boot = match args.boot(vm) {
-            Boot::Disk(pc) => pc.firmware().to_string(),
-            Boot::Linux(_) => "kernel".into(),
-            Boot::SelfCheck(_) => "test guest".into(),
+    let row = |(name, vm): (&String, &VmDefinition)| {
+        let VmSpec { disks, boot, .. } = vm.spec.clone().unwrap_or_default();
+        let boot = match boot {
+            Some(Boot::Disk(pc)) => pc.firmware().to_string(),
+            Some(Boot::Linux(_)) => "kernel".into(),
+            Some(Boot::SelfCheck(_)) => "test guest".into(),
+            None => String::new(),
         };
         let label = |disk: &DiskSpec| match disk.bus() {
             Bus::Nvram => format!("{} (as NVRAM)", disk.path),
+            _ if disk.volume != args.scan => format!("{}:{}", disk.volume, disk.path),
             _ => disk.path.clone(),
         };
         let paths: Vec<String> = disks.iter().map(label).collect();
@@ -150,12 +201,16 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     }
     let (mut made, mut refused) = (Vec::new(), Vec::new());
     for (name, vm) in found {
-        let spec = args.spec(&vm);
+        if !vm.problem.is_empty() {
+            refused.push((name, vm.problem));
+            continue;
+        }
+        let spec = vm.spec.unwrap_or_default();
         let adopted = async {
-            for disk in &spec.disks {
+            for disk in spec.disks.iter().filter(|disk| disk.existing) {
                 let request = VolumeFileLeaveRequest {
                     change: c.change(),
-                    volume: args.scan.clone(),
+                    volume: disk.volume.clone(),
                     path: disk.path.clone(),
                     keep: true,
                 };
