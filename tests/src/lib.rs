@@ -12,6 +12,7 @@ pub mod cutover;
 pub mod figures;
 pub mod knfsd;
 pub mod lab;
+pub mod lifecycle;
 pub mod linux;
 pub mod loopback;
 pub mod pc;

@@ -43,6 +43,8 @@ enum Bench {
     Nbd,
     /// Machines on QEMU beside plain QEMU: start, blackout, stream, freeze, disk (the last needs root).
     Guest,
+    /// Backup and restore beside `qemu-img convert`, their memory use, and the cost of snapshots for writes.
+    Backup,
 }
 
 /// Runs one.
@@ -52,6 +54,7 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<()> {
         Bench::Failover => "bench-failover",
         Bench::Network => "bench-network",
         Bench::Guest => "bench-guest",
+        Bench::Backup => "bench-backup",
         Bench::Flood => "bench-flood",
         Bench::Raft => return without_machines("bench-raft", &args.args),
         Bench::Tls => return without_machines("bench-tls", &args.args),
@@ -78,6 +81,12 @@ pub fn soak(args: &[String]) -> anyhow::Result<()> {
 pub fn chaos(dev: bool, args: &[String]) -> anyhow::Result<()> {
     let profile = if dev { Profile::Dev } else { Profile::Release };
     with_machines(profile, "chaos", args)
+}
+
+/// Runs the lifecycle test with development builds, whose assertions are on.
+pub fn lifecycle(args: &[String]) -> anyhow::Result<()> {
+    let programs = build::installed_and(Profile::Dev, "lifecycle")?;
+    run_beside(&programs, "lifecycle", args)
 }
 
 /// Runs a program that needs no machine: with its assertions, and optimised where its package says so.

@@ -12,13 +12,7 @@ pub fn head() -> Option<String> {
 /// The same, short, as it stands in records; with a plus where files differ from it.
 pub fn head_in_records() -> Option<String> {
     let short = ask(&["rev-parse", "--short=9", "HEAD"])?;
-    // Not the record itself: a suite's line is written before the next suite runs.
-    let all = [".", ":(exclude)docs/long-runs.md"];
-    let changed = ask(&[
-        &["status", "--porcelain", "--untracked-files=no", "--"][..],
-        &all,
-    ]
-    .concat())?;
+    let changed = ask(&["status", "--porcelain", "--untracked-files=no"])?;
     Some(if changed.is_empty() {
         short
     } else {

@@ -1,27 +1,21 @@
-//! The long tier: what takes too long for every landing, each suite alone, and the record of when each last passed.
+//! The long tier: suites that take too long for CI, each run alone. See docs/long-runs.md.
 //!
-//! A landing runs a sample of most of these; here they run in full. The record is a table in docs/long-runs.md, one
-//! line for each suite, written when it has passed. A landing prints how many commits old each line is.
+//! A suite that passes writes its commit, date and figures to `target/long-runs/NAME.json`.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
+use serde_json::{Value, json};
 
 use crate::{build, git, test};
 
-/// The record, in the repository.
-const RECORD: &str = "docs/long-runs.md";
-/// The table in it stands between these.
-const MARKS: [&str; 2] = ["<!-- runs -->", "<!-- /runs -->"];
-/// A suite that takes longer is parted: who waits for one does not wait longer.
+/// A suite that takes longer must be split.
 const PATIENCE: Duration = Duration::from_secs(3_600);
-/// A table's cell holds so much, characters.
-const FIGURES_MAX: usize = 400;
 
 /// Flags of `cargo xtask long`.
 #[derive(Args)]
@@ -39,6 +33,15 @@ struct Suite {
     chores: &'static [&'static str],
     /// Its figures are the last line with this in it, of each chore.
     figures: &'static str,
+}
+
+const fn lifecycle(name: &'static str, chores: &'static [&'static str]) -> Suite {
+    Suite {
+        name,
+        tries: "a tenth of 20,000 random steps on a real cluster, compared with a model",
+        chores,
+        figures: " steps passed in ",
+    }
 }
 
 /// All of them. The numbers are such that each takes less than an hour on two cores that do nothing else.
@@ -132,6 +135,22 @@ const SUITES: &[Suite] = &[
         tries: "faults on three real nodes on the embedded server",
         chores: &["chaos --dev --minutes 30"],
         figures: " s of chaos, ",
+    },
+    lifecycle("lifecycle-1", &["lifecycle --seed 1 --steps 2000"]),
+    lifecycle("lifecycle-2", &["lifecycle --seed 2 --steps 2000"]),
+    lifecycle("lifecycle-3", &["lifecycle --seed 3 --steps 2000"]),
+    lifecycle("lifecycle-4", &["lifecycle --seed 4 --steps 2000"]),
+    lifecycle("lifecycle-5", &["lifecycle --seed 5 --steps 2000"]),
+    lifecycle("lifecycle-6", &["lifecycle --seed 6 --steps 2000"]),
+    lifecycle("lifecycle-7", &["lifecycle --seed 7 --steps 2000"]),
+    lifecycle("lifecycle-8", &["lifecycle --seed 8 --steps 2000"]),
+    lifecycle("lifecycle-9", &["lifecycle --seed 9 --steps 2000"]),
+    lifecycle("lifecycle-10", &["lifecycle --seed 10 --steps 2000"]),
+    Suite {
+        name: "backups",
+        tries: "400 consecutive backups of a VM that keeps one snapshot",
+        chores: &["lifecycle --backups 400"],
+        figures: " steps passed in ",
     },
     Suite {
         name: "soak",
@@ -323,6 +342,12 @@ const SUITES: &[Suite] = &[
         figures: " × ",
     },
     Suite {
+        name: "bench-backup",
+        tries: "backup and restore beside `qemu-img convert`, their memory use, and the cost of snapshots for writes",
+        chores: &["bench backup"],
+        figures: "_over_",
+    },
+    Suite {
         name: "bench-nbd",
         tries: "what NBD costs a disk, beside `qemu-nbd`",
         chores: &["bench nbd"],
@@ -330,23 +355,15 @@ const SUITES: &[Suite] = &[
     },
 ];
 
-/// One line of the record.
-#[derive(Clone, Debug, PartialEq)]
-struct Passed {
-    commit: String,
-    date: String,
-    command: String,
-    took: String,
-    figures: String,
-}
-
 /// Runs a suite and records it, or lists all.
 pub fn run(args: &LongArgs) -> anyhow::Result<()> {
     let Some(name) = &args.name else {
         for suite in SUITES {
-            println!("{:<16} {}", suite.name, suite.tries);
+            println!("{:<18} {}", suite.name, suite.tries);
+            if let Some(age) = suite.last_pass() {
+                println!("{:<18} {age}", "");
+            }
         }
-        println!("{}", ages()?);
         return Ok(());
     };
     let Some(suite) = SUITES.iter().find(|suite| suite.name == name) else {
@@ -365,42 +382,37 @@ pub fn run(args: &LongArgs) -> anyhow::Result<()> {
         "{name} passed and said nothing of `{}`: what is to be recorded?",
         suite.figures
     );
-    let passed = Passed {
-        commit,
-        date: date(SystemTime::now()),
-        command: suite.command(),
-        took: format!("{} min", begun.elapsed().as_secs().div_ceil(60)),
-        figures: cell(&figures.join("; ")),
-    };
-    let path = build::root().join(RECORD);
-    let text = fs::read_to_string(&path).with_context(|| format!("cannot read {RECORD}"))?;
-    fs::write(&path, with(&text, suite.name, &passed)?)?;
-    println!("recorded in {RECORD}: {}", passed.figures);
+    let record = json!({
+        "commit": commit,
+        "date": date(SystemTime::now()),
+        "seconds": begun.elapsed().as_secs(),
+        "figures": figures,
+    });
+    let path = suite.record();
+    fs::create_dir_all(records())?;
+    fs::write(&path, format!("{record:#}\n"))
+        .with_context(|| format!("cannot write {}", path.display()))?;
+    println!("recorded in {}: {}", path.display(), figures.join("; "));
     Ok(())
 }
 
-/// How many commits ago each suite last passed, as the record says.
-pub fn ages() -> anyhow::Result<String> {
-    let text = fs::read_to_string(build::root().join(RECORD))
-        .with_context(|| format!("cannot read {RECORD}"))?;
-    let record = read(&text)?;
-    let mut out = format!("\nlong runs ({RECORD}), commits since:\n");
-    for suite in SUITES {
-        let age = match record.get(suite.name) {
-            None => "never".into(),
-            Some(passed) => match git::commits_since(&passed.commit) {
-                Some(count) => format!("{count:<6} {}", passed.date),
-                None => format!("? ({} is not in this history)", passed.commit),
-            },
-        };
-        out += &format!("  {:<16} {age}\n", suite.name);
-    }
-    Ok(out.trim_end().to_owned())
+fn records() -> PathBuf {
+    build::target_dir().join("long-runs")
 }
 
 impl Suite {
-    fn command(&self) -> String {
-        format!(".ci/long {}", self.name)
+    fn record(&self) -> PathBuf {
+        records().join(format!("{}.json", self.name))
+    }
+
+    /// When it last passed in this target directory, if ever.
+    fn last_pass(&self) -> Option<String> {
+        let record: Value = serde_json::from_slice(&fs::read(self.record()).ok()?).ok()?;
+        let (commit, date) = (record["commit"].as_str()?, record["date"].as_str()?);
+        Some(match git::commits_since(commit) {
+            Some(count) => format!("passed on {date}, {count} commits ago"),
+            None => format!("passed on {date}, at {commit} of another branch"),
+        })
     }
 
     /// Runs one of its chores, shows and keeps what it says; gives its figures.
@@ -447,68 +459,6 @@ impl Suite {
     }
 }
 
-/// Fit for a cell of a table.
-fn cell(text: &str) -> String {
-    text.replace('|', "/").chars().take(FIGURES_MAX).collect()
-}
-
-/// The record's table: what stands before it, its lines, and what stands after it.
-fn parts(text: &str) -> anyhow::Result<[&str; 3]> {
-    let [begin, end] = MARKS;
-    let parts = text.split_once(begin).and_then(|(before, rest)| {
-        let (table, after) = rest.split_once(end)?;
-        Some([before, table, after])
-    });
-    parts.with_context(|| format!("{RECORD} has no table between {begin} and {end}"))
-}
-
-fn read(text: &str) -> anyhow::Result<BTreeMap<String, Passed>> {
-    let [_, table, _] = parts(text)?;
-    let mut record = BTreeMap::new();
-    for line in table.lines().filter(|line| line.starts_with("| `")) {
-        let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
-        let [suite, commit, date, command, took, figures] = cells[..] else {
-            bail!("{RECORD}: `{line}` does not have six cells");
-        };
-        let plain = |cell: &str| cell.trim_matches('`').to_owned();
-        let passed = Passed {
-            commit: plain(commit),
-            date: plain(date),
-            command: plain(command),
-            took: plain(took),
-            figures: figures.to_owned(),
-        };
-        record.insert(plain(suite), passed);
-    }
-    Ok(record)
-}
-
-/// The text with a suite's line put in or replaced; lines are in the order of the suites.
-fn with(text: &str, suite: &str, passed: &Passed) -> anyhow::Result<String> {
-    let [before, _, after] = parts(text)?;
-    let mut record = read(text)?;
-    record.insert(suite.into(), passed.clone());
-    let [begin, end] = MARKS;
-    let mut table = format!(
-        "{begin}\n| suite | commit | date | command | took | figures |\n|---|---|---|---|---|---|\n"
-    );
-    let place = |name: &str| SUITES.iter().position(|suite| suite.name == name);
-    let mut lines: Vec<(&String, &Passed)> = record.iter().collect();
-    lines.sort_by_key(|(name, _)| place(name).unwrap_or(SUITES.len()));
-    for (name, passed) in lines {
-        let Passed {
-            commit,
-            date,
-            command,
-            took,
-            figures,
-        } = passed;
-        table +=
-            &format!("| `{name}` | `{commit}` | {date} | `{command}` | {took} | {figures} |\n");
-    }
-    Ok(format!("{before}{table}{end}{after}"))
-}
-
 /// A day as `2026-11-30`, in UTC.
 fn date(now: SystemTime) -> String {
     let since = now.duration_since(SystemTime::UNIX_EPOCH);
@@ -530,50 +480,13 @@ fn date(now: SystemTime) -> String {
 mod tests {
     use super::*;
 
-    fn passed(commit: &str) -> Passed {
-        Passed {
-            commit: commit.into(),
-            date: "2026-11-30".into(),
-            command: ".ci/long seeds-1".into(),
-            took: "9 min".into(),
-            figures: "25000 seeds in 540 s; no violation".into(),
-        }
-    }
-
-    const EMPTY: &str = "# Long runs\n\n<!-- runs -->\n<!-- /runs -->\n\nmore\n";
-
     #[test]
-    fn a_suite_has_one_line_which_its_next_run_replaces() {
-        let once = with(EMPTY, "seeds-2", &passed("abc")).expect("a table");
-        let both = with(&once, "seeds-1", &passed("def")).expect("a table");
-        let again = with(&both, "seeds-2", &passed("123+")).expect("a table");
-        assert!(again.starts_with("# Long runs\n\n") && again.ends_with("\n\nmore\n"));
-        let record = read(&again).expect("a table");
-        assert_eq!(record.len(), 2);
-        assert_eq!(record["seeds-1"], passed("def"));
-        assert_eq!(record["seeds-2"], passed("123+"));
-        let at = |name: &str| again.find(name).expect(name);
-        assert!(at("`seeds-1`") < at("`seeds-2`"));
-    }
-
-    #[test]
-    fn a_text_without_a_table_is_left_alone() {
-        assert!(with("nothing", "seeds-1", &passed("abc")).is_err());
-    }
-
-    #[test]
-    fn the_repositorys_record_can_be_read_and_names_every_suite() {
-        let text = fs::read_to_string(build::root().join(RECORD)).expect(RECORD);
-        let record = read(&text).expect("a table");
-        for name in record.keys() {
-            assert!(SUITES.iter().any(|suite| suite.name == name), "{name}");
-        }
+    fn the_manual_names_every_suite() {
+        let page = fs::read_to_string(build::root().join("docs/long-runs.md")).expect("the page");
         for suite in SUITES {
-            assert!(
-                text.contains(suite.name),
-                "{} is not in {RECORD}",
-                suite.name
-            );
+            // Numbered parts share a row.
+            let name = suite.name.trim_end_matches(|c: char| c.is_ascii_digit());
+            assert!(page.contains(&format!("`{name}")), "{}", suite.name);
         }
     }
 

@@ -58,7 +58,7 @@ enum Chore {
     /// Check what ARCHITECTURE.md says of the sources: which crate depends on which, where prost types are named and
     /// where connections are made, how tests say that they were skipped, and which suites may be tried again.
     Layers,
-    /// Measure: `migrate`, `raft`, `failover`, `network`, `flood`, `tls`, `nfs-tls`, `nbd`, `guest`.
+    /// Measure: `migrate`, `raft`, `failover`, `network`, `flood`, `tls`, `nfs-tls`, `nbd`, `guest`, `backup`.
     Bench(bench::BenchArgs),
     /// Simulate clusters from seeds: `--seeds 10000`, `--seed 7` replays one, `--mutants` breaks things on purpose;
     /// `--first commit` begins at a seed that is this commit's own.
@@ -79,6 +79,13 @@ enum Chore {
         #[arg(long)]
         dev: bool,
         /// Given to the chaos program.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<String>,
+    },
+    /// Compare a real cluster with a model along a random sequence of actions and faults (needs QEMU):
+    /// `--seed 7 --steps 500`, `--backups 400`, `--programs DIR`.
+    Lifecycle {
+        /// Arguments for the test.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
@@ -112,7 +119,7 @@ enum Chore {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// Run one suite of the long tier in full and record it in docs/long-runs.md; without a name list them.
+    /// Run a long suite and record its result under target/long-runs; without a name, list the suites.
     Long(long::LongArgs),
     /// Run a step of `.ci/run` and keep what it took.
     Step(times::StepArgs),
@@ -144,6 +151,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Chore::Sim { args } => bench::sim(&args),
         Chore::Model { args } => bench::pure_program("protocol-model", &args),
         Chore::Chaos { dev, args } => bench::chaos(dev, &args),
+        Chore::Lifecycle { args } => bench::lifecycle(&args),
         Chore::Fuzz { args } => bench::pure_program("fuzz", &args),
         Chore::Crash(args) => bench::crash(&args),
         Chore::Attack => test::attack(),

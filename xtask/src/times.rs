@@ -20,7 +20,7 @@ use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 
-use crate::{build, git, long, slowness};
+use crate::{build, git, slowness};
 
 /// What steps may cost, in the repository.
 const BUDGETS: &str = ".ci/budgets";
@@ -168,7 +168,6 @@ pub fn run(args: TimesArgs) -> anyhow::Result<ExitCode> {
                 .for_each(|budget| budget.processor_s *= slowness);
             println!("the same work takes {slowness:.2} × as long here as usual, and may");
             println!("{}", run.table(&budgets));
-            println!("{}", long::ages()?);
             println!("all of it: {}", file.display());
             if failed {
                 return Ok(ExitCode::FAILURE);

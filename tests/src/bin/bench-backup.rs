@@ -1,0 +1,407 @@
+//! `cargo xtask bench backup`: the speed and memory use of backup and restore, and the cost of snapshots for writes.
+//!
+//! The disk, the backups and `qemu-img`'s files share one file system. Every copy begins with none of them in the
+//! page cache, and ends when its result is on stable storage. Writes go through `vm export`, whose monitor has the
+//! same disk stack as a guest's.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use clap::Parser;
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use rand::RngCore;
+use serde_json::Value;
+use tests::figures::{self, percentile};
+use tests::lifecycle::client::{items, text};
+use tests::lifecycle::cluster::Cluster;
+use tests::lifecycle::export::Export;
+use tests::served::at_once;
+
+const MIB: u64 = 1 << 20;
+/// The unit of snapshots and incremental backups.
+const BLOCK: u64 = 64 << 10;
+const SPARSE_BYTES: u64 = 4 << 40;
+/// Concurrent writes.
+const DEPTH: usize = 16;
+/// A prime, so that multiples of it visit every position of a smaller disk once, in a scattered order.
+const SCATTER: u64 = 2_654_435_761;
+
+const DISKS: &str = "disks";
+const BACKUPS: &str = "backups";
+
+#[derive(Parser)]
+struct Args {
+    /// Print one JSON object on stdout.
+    #[arg(long)]
+    json: bool,
+    /// Repeat each measurement this often, and report the median.
+    #[arg(long, default_value_t = 3)]
+    rounds: usize,
+    /// Use a disk of this many MiB, full of random data.
+    #[arg(long, default_value_t = 2048)]
+    mib: u64,
+    /// Create all files in this directory [default: the system's temporary directory].
+    #[arg(long)]
+    directory: Option<PathBuf>,
+    /// Measure the programs in this directory.
+    #[arg(long, env = "BATON_PROGRAMS")]
+    programs: PathBuf,
+}
+
+/// Where backups go.
+#[derive(Clone, Copy, PartialEq)]
+enum Target {
+    Volume,
+    Local,
+}
+
+impl Target {
+    /// The start of its figures' names.
+    fn prefix(self) -> &'static str {
+        match self {
+            Target::Volume => "",
+            Target::Local => "local_",
+        }
+    }
+
+    fn backup(self, vm: &str) -> String {
+        match self {
+            Target::Volume => format!("vm backup {vm} --to-volume {BACKUPS}"),
+            Target::Local => format!("vm backup {vm} --to local"),
+        }
+    }
+
+    fn restore(self, manifest: &Value) -> String {
+        let name = first_file(manifest).trim_end_matches("-disk0.qcow2");
+        match self {
+            Target::Volume => {
+                format!("vm restore {name} --from-volume {BACKUPS} --name copy --no-start")
+            }
+            Target::Local => format!("vm restore local/{name}.json --name copy --no-start"),
+        }
+    }
+}
+
+fn first_file(manifest: &Value) -> &str {
+    text(&manifest["disks"][0], "file")
+}
+
+/// A cluster of one node.
+struct Bench {
+    cluster: Cluster,
+    targets: Vec<Target>,
+    /// Random data, from which every write takes its bytes.
+    data: Bytes,
+    _folder: tempfile::TempDir,
+}
+
+/// Measurements by name, one for each round.
+#[derive(Default)]
+struct Samples(BTreeMap<String, Vec<f64>>);
+
+impl Samples {
+    fn add(&mut self, name: &str, value: f64) {
+        self.0.entry(name.into()).or_default().push(value);
+    }
+
+    fn median(&self, name: &str) -> f64 {
+        percentile(&self.0[name], 0.5)
+    }
+}
+
+fn main() -> anyhow::Result<()> {
+    let args = Args::parse();
+    ensure!(
+        args.rounds > 0 && args.mib >= 16,
+        "use at least one round and 16 MiB"
+    );
+    let mut result = figures::Result::new("backup");
+    // Each part has its own cluster, because a process's peak memory is never reset.
+    Bench::start(&args)?.measure_memory(&mut result)?;
+    let bench = Bench::start(&args)?;
+    for &target in &bench.targets {
+        bench.measure_copies(&args, target, &mut result)?;
+    }
+    bench.measure_writes(&args, &mut result)?;
+    result.print(args.json);
+    Ok(())
+}
+
+impl Bench {
+    fn start(args: &Args) -> anyhow::Result<Bench> {
+        let parent = args.directory.clone().unwrap_or_else(std::env::temp_dir);
+        let folder = tempfile::tempdir_in(parent.canonicalize()?)?;
+        let mut cluster = Cluster::start(&args.programs.canonicalize()?, folder.path(), 1, false)?;
+        cluster.client.patience = Duration::from_secs(600);
+        cluster.add_directory(DISKS, None)?;
+        cluster.add_directory(BACKUPS, None)?;
+        let mut targets = vec![Target::Volume, Target::Local];
+        if !cluster.client.supports("vm backup", "--to-volume")? {
+            eprintln!("leaving out backups to a volume, which this build lacks");
+            targets.remove(0);
+        }
+        let mut data = vec![0; MIB as usize];
+        rand::rng().fill_bytes(&mut data);
+        Ok(Bench {
+            cluster,
+            targets,
+            data: data.into(),
+            _folder: folder,
+        })
+    }
+
+    /// Creates a stopped VM and returns its disk's file.
+    fn create(&self, vm: &str, size_bytes: u64) -> anyhow::Result<PathBuf> {
+        let line = format!(
+            "vm create {vm} --memory 32MiB --disk {DISKS}:{}MiB --no-start",
+            size_bytes / MIB
+        );
+        let view = self.cluster.client.run(&line)?;
+        Ok(self.cluster.volumes[DISKS].join(text(&view["disks"][0], "path")))
+    }
+
+    /// Makes `count` writes of `length` bytes, `stride` positions apart, and flushes. Returns MiB/s.
+    fn write(&self, vm: &str, length: u64, count: u64, stride: u64) -> anyhow::Result<f64> {
+        let export = Export::open(&self.cluster, vm, 1)?;
+        let disk = &export.disks[0];
+        let positions = disk.size_bytes() / length;
+        let write = |number: u64| async move {
+            let offset = number * stride % positions * length;
+            Ok(disk
+                .write(offset, self.data.slice(..length as usize))
+                .await?)
+        };
+        let began = Instant::now();
+        self.cluster
+            .runtime
+            .block_on(at_once(DEPTH, count, write))?;
+        self.cluster.runtime.block_on(disk.flush())?;
+        let seconds = began.elapsed().as_secs_f64();
+        export.close()?;
+        Ok((count * length) as f64 / MIB as f64 / seconds)
+    }
+
+    /// Runs `work` with a cold page cache, and returns its result and its seconds.
+    fn timed<T>(&self, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<(T, f64)> {
+        for folder in [DISKS, BACKUPS, "local"] {
+            evict(&self.cluster.folder.join(folder))?;
+        }
+        let began = Instant::now();
+        Ok((work()?, began.elapsed().as_secs_f64()))
+    }
+
+    /// Full and incremental backups, and restores, alternating with `qemu-img convert`.
+    fn measure_copies(
+        &self,
+        args: &Args,
+        target: Target,
+        result: &mut figures::Result,
+    ) -> anyhow::Result<()> {
+        let client = &self.cluster.client;
+        let disk = self.create("db", args.mib * MIB)?;
+        self.write("db", MIB, args.mib, 1)?;
+        let local = self.cluster.folder.join("local");
+        let (qcow2, raw) = (local.join("peer.qcow2"), local.join("peer.raw"));
+        let mut samples = Samples::default();
+        for _ in 0..args.rounds {
+            fs::create_dir_all(&local)?;
+            let (manifest, seconds) =
+                self.timed(|| client.run(&format!("{} --full", target.backup("db"))))?;
+            samples.add("backup", seconds);
+            samples.add(
+                "peer backup",
+                self.timed(|| convert((&disk, "raw"), (&qcow2, "qcow2")))?.1,
+            );
+            samples.add(
+                "restore",
+                self.timed(|| client.run(&target.restore(&manifest)))?.1,
+            );
+            samples.add(
+                "peer restore",
+                self.timed(|| convert((&qcow2, "qcow2"), (&raw, "raw")))?.1,
+            );
+            for percent in [1, 10] {
+                self.write("db", BLOCK, args.mib * MIB / BLOCK * percent / 100, SCATTER)?;
+                let (manifest, seconds) = self.timed(|| client.run(&target.backup("db")))?;
+                let copied = manifest["disks"][0]["copied_bytes"].as_f64();
+                samples.add(&format!("{percent} seconds"), seconds);
+                samples.add(
+                    &format!("{percent} MiB"),
+                    copied.context("no copied_bytes")? / MIB as f64,
+                );
+            }
+            self.delete("copy")?;
+            fs::remove_dir_all(&local)?;
+            if target == Target::Volume {
+                client.run(&format!("backup prune db --volume {BACKUPS} --keep-last 1"))?;
+            }
+        }
+        let (prefix, mib) = (target.prefix(), args.mib as f64);
+        for copy in ["backup", "restore"] {
+            let (ours, peer) = (
+                samples.median(copy),
+                samples.median(&format!("peer {copy}")),
+            );
+            let name = format!("{prefix}{copy}_over_qemu_img");
+            result.add_beside(&name, mib / ours, "MiB/s", "qemu-img convert", mib / peer);
+        }
+        for percent in [1, 10] {
+            for (what, sample, unit, full) in [
+                ("time", "seconds", "s", samples.median("backup")),
+                ("bytes", "MiB", "MiB", mib),
+            ] {
+                let name = format!("{prefix}incremental_{percent}_{what}_over_full");
+                result.add_beside(
+                    &name,
+                    samples.median(&format!("{percent} {sample}")),
+                    unit,
+                    "full backup",
+                    full,
+                );
+            }
+        }
+        self.delete("db")
+    }
+
+    /// Deletes a VM, and waits until the deletion of its files cannot disturb a measurement.
+    fn delete(&self, vm: &str) -> anyhow::Result<()> {
+        self.cluster.client.run(&format!("vm delete {vm}"))?;
+        self.wait_for_deletions()
+    }
+
+    fn wait_for_deletions(&self) -> anyhow::Result<()> {
+        let client = &self.cluster.client;
+        client.eventually(|| {
+            let files = client.list(&format!("volume files {DISKS}"))?;
+            ensure!(
+                files.iter().all(|file| file["state"] == "disk"),
+                "files are left: {files:?}"
+            );
+            Ok(())
+        })
+    }
+
+    /// Write rates directly after a snapshot or a backup, when writes cost the most, beside the rate without either.
+    fn measure_writes(&self, args: &Args, result: &mut figures::Result) -> anyhow::Result<()> {
+        let client = &self.cluster.client;
+        self.create("db", args.mib * MIB)?;
+        self.write("db", MIB, args.mib, 1)?;
+        // The random writes hit one block in four, so each is the first write to its block or close to it.
+        let patterns = [
+            ("sequential", MIB, args.mib, 1),
+            ("random", 4096, args.mib * MIB / BLOCK / 4, SCATTER),
+        ];
+        let modes = [
+            ("plain", None),
+            ("snapshot", Some("vm snapshot create db kept")),
+            ("tracking", Some("vm backup db --to local")),
+        ];
+        for (pattern, length, count, stride) in patterns {
+            let mut samples = Samples::default();
+            for (mode, preparation) in modes.repeat(args.rounds) {
+                if let Some(line) = preparation {
+                    client.run(line)?;
+                }
+                evict(&self.cluster.volumes[DISKS])?;
+                samples.add(mode, self.write("db", length, count, stride)?);
+                for snapshot in items(&client.query("vm show db")?, "snapshots") {
+                    client.run(&format!("vm snapshot delete db {}", text(snapshot, "name")))?;
+                }
+                if mode == "tracking" {
+                    fs::remove_dir_all(self.cluster.folder.join("local"))?;
+                }
+                self.wait_for_deletions()?;
+            }
+            for mode in ["snapshot", "tracking"] {
+                let name = format!("{pattern}_write_{mode}_over_plain");
+                result.add_beside(
+                    &name,
+                    samples.median(mode),
+                    "MiB/s",
+                    "without",
+                    samples.median("plain"),
+                );
+            }
+        }
+        self.delete("db")
+    }
+
+    /// The peak resident memory of each program during full and incremental backups and restores of a sparse disk.
+    fn measure_memory(&self, result: &mut figures::Result) -> anyhow::Result<()> {
+        self.create("sparse", SPARSE_BYTES)?;
+        let mut peaks = BTreeMap::new();
+        for &target in &self.targets {
+            let mut manifest = Value::Null;
+            for _full_then_incremental in 0..2 {
+                self.write("sparse", BLOCK, 1024, SCATTER)?;
+                manifest = self.run_watched(&target.backup("sparse"), &mut peaks)?;
+            }
+            self.run_watched(&target.restore(&manifest), &mut peaks)?;
+            self.delete("copy")?;
+        }
+        for (program, mib) in peaks {
+            result.add(
+                &format!("sparse_4tib_peak_{}", program.replace('-', "_")),
+                mib,
+                "MiB",
+            );
+        }
+        Ok(())
+    }
+
+    /// Runs a command, and raises `peaks` to those of the client and the node's processes.
+    fn run_watched(&self, line: &str, peaks: &mut BTreeMap<String, f64>) -> anyhow::Result<Value> {
+        let mut invocation = self.cluster.client.spawn(line)?;
+        let client = ("clusterctl".to_owned(), invocation.child.id() as i32);
+        loop {
+            let is_running = invocation.is_running()?;
+            let client = is_running.then(|| client.clone());
+            for (program, pid) in self.cluster.processes(0).into_iter().chain(client) {
+                let peak = peaks.entry(program).or_insert(0.0);
+                *peak = peak.max(peak_mib(pid).unwrap_or(0.0));
+            }
+            if !is_running {
+                return invocation.finish();
+            }
+        }
+    }
+}
+
+/// The peak resident memory of a process, unless it has exited.
+fn peak_mib(pid: i32) -> Option<f64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let kib = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmHWM:"))?;
+    Some(kib.trim().trim_end_matches(" kB").parse::<f64>().ok()? / 1024.0)
+}
+
+/// Converts a file with `qemu-img`, which does not sync the result by itself.
+fn convert((source, from): (&Path, &str), (result, to): (&Path, &str)) -> anyhow::Result<()> {
+    let mut command = Command::new("qemu-img");
+    command
+        .args(["convert", "-f", from, "-O", to])
+        .args([source, result]);
+    let status = command
+        .status()
+        .context("cannot start qemu-img; install qemu-utils")?;
+    ensure!(status.success(), "qemu-img convert failed: {status}");
+    Ok(File::open(result)?.sync_all()?)
+}
+
+/// Drops the files below `path` from the page cache. Files that vanish meanwhile are ignored.
+fn evict(path: &Path) -> anyhow::Result<()> {
+    if let Ok(entries) = fs::read_dir(path) {
+        return entries.flatten().try_for_each(|entry| evict(&entry.path()));
+    }
+    if let Ok(file) = File::open(path) {
+        file.sync_all()?;
+        posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
+    }
+    Ok(())
+}

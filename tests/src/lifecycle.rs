@@ -1,0 +1,246 @@
+//! The lifecycle test: a real cluster follows a seeded random sequence of actions and faults, and every disk,
+//! snapshot and backup is compared with a model, byte for byte.
+//!
+//! ```text
+//!  seed ─► action ─► clusterctl ─► cluster ─► export, revert, restore, qemu-img ─┐
+//!             └────► model ──────────────────────────────────────────────────────┴─► compare
+//! ```
+//! A seed fixes the actions and their arguments. It does not fix where in a command a fault strikes, or which node
+//! the cluster chooses, so a failure that depends on these may need several replays.
+
+mod actions;
+mod checks;
+pub mod client;
+pub mod cluster;
+pub mod export;
+mod faults;
+mod guest;
+mod model;
+mod refusals;
+mod world;
+
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+use actions::ACTIONS;
+use faults::{SMALL_VOLUME, SmallFileSystem};
+use model::Mismatch;
+use world::World;
+
+/// A failure shows the commands of this many steps, and the titles of the earlier ones.
+const DETAILED_STEPS: usize = 4;
+
+/// Compares a real cluster with a model along a random sequence of actions and faults.
+#[derive(Debug, clap::Parser)]
+pub struct Options {
+    /// Select the sequence.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Run this many steps [default: enough for every action].
+    #[arg(long)]
+    steps: Option<usize>,
+    /// Run this many consecutive backups of a VM with one snapshot, instead of random steps.
+    #[arg(long, conflicts_with = "steps")]
+    backups: Option<usize>,
+    /// Test the programs in this directory.
+    #[arg(long, env = "BATON_PROGRAMS", value_name = "DIR")]
+    programs: PathBuf,
+    /// Leave out these actions, or the check `snapshot-files`.
+    #[arg(long, value_delimiter = ',', value_name = "NAMES")]
+    skip: Vec<String>,
+    /// Treat a command or a wait as stuck after this many seconds.
+    #[arg(long, default_value_t = 90, value_name = "SECONDS")]
+    patience: u64,
+    /// Print each step with its commands.
+    #[arg(long)]
+    verbose: bool,
+}
+
+/// Runs the test and returns its summary.
+///
+/// # Errors
+/// When the cluster departs from the model. The error contains the step log and the command that replays it.
+pub fn run(options: &Options) -> anyhow::Result<String> {
+    let names = ACTIONS.iter().map(|action| action.name);
+    let names: Vec<&str> = names.chain([checks::SNAPSHOT_FILES]).collect();
+    for name in &options.skip {
+        ensure!(
+            names.contains(&name.as_str()),
+            "cannot skip {name}; choose from {}",
+            names.join(", ")
+        );
+    }
+    match attempt(options, true) {
+        Err(error) if error.is::<HostStalled>() => {
+            eprintln!("{error:#}\n\nRepeating the run with the default leases.");
+            attempt(options, false)
+        }
+        result => result,
+    }
+}
+
+/// A node that no fault touched lost its short lease, which a stall of this host can cause.
+#[derive(Debug)]
+struct HostStalled;
+
+impl std::fmt::Display for HostStalled {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a node was lost without a fault")
+    }
+}
+
+fn attempt(options: &Options, fast_leases: bool) -> anyhow::Result<String> {
+    let began = Instant::now();
+    let programs = options
+        .programs
+        .canonicalize()
+        .context("cannot find the programs")?;
+    let folder = tempfile::Builder::new().prefix("baton-life-").tempdir()?;
+    let small = SmallFileSystem::mount(&folder.path().join(SMALL_VOLUME));
+    let mut world = World::start(&programs, folder.path(), fast_leases)?;
+    world.cluster.client.patience = Duration::from_secs(options.patience);
+    world.skipped.extend(options.skip.iter().cloned());
+    match &small {
+        Ok(_) => world.cluster.add_directory(SMALL_VOLUME, None)?,
+        Err(error) => skip(&mut world, &["fill-volume"], &format!("{error:#}")),
+    }
+    if !world.features.backup_commands {
+        skip(
+            &mut world,
+            &["verify-backup", "damage-backup", "prune"],
+            "this build has no `backup` command",
+        );
+    }
+    match run_steps(&mut world, options) {
+        Ok(steps) => Ok(format!(
+            "lifecycle seed {}: {steps} steps passed in {:.0} s, with {} comparisons and {} documented refusals",
+            options.seed,
+            began.elapsed().as_secs_f64(),
+            world.comparisons,
+            world.refusals
+        )),
+        Err(error) => {
+            let is_stall = !error.is::<Mismatch>() && world.lost_a_node_without_fault();
+            let report = report(&world, options, &folder.keep(), &error)?;
+            match is_stall {
+                true => Err(anyhow::anyhow!(report).context(HostStalled)),
+                false => bail!(report),
+            }
+        }
+    }
+}
+
+fn skip(world: &mut World, actions: &[&str], reason: &str) {
+    eprintln!("leaving out {}: {reason}", actions.join(", "));
+    world
+        .skipped
+        .extend(actions.iter().map(|&name| name.to_owned()));
+}
+
+/// Runs all steps and the final check, and returns the number of steps.
+fn run_steps(world: &mut World, options: &Options) -> anyhow::Result<usize> {
+    let initial_files = world.volume_files();
+    let count = options
+        .backups
+        .or(options.steps)
+        .unwrap_or_else(actions::round_steps);
+    let mut performed = 0;
+    for (number, action) in (1..=count).zip(actions::sequence(options.seed)) {
+        // Each step has its own random numbers, so that a skipped step does not shift those of the others.
+        world.random = StdRng::seed_from_u64(options.seed.rotate_left(32) ^ number as u64);
+        match options.backups {
+            Some(_) => step(
+                world,
+                options,
+                format!("backup {number}"),
+                World::nightly_backup,
+            )?,
+            None if world.skipped.contains(action.name) => continue,
+            None => step(
+                world,
+                options,
+                format!("step {number}: {}", action.name),
+                action.perform,
+            )?,
+        }
+        performed += 1;
+    }
+    step(world, options, "final check".into(), |world| {
+        world.check_everything(&initial_files)
+    })?;
+    Ok(performed)
+}
+
+fn step(
+    world: &mut World,
+    options: &Options,
+    title: String,
+    perform: impl FnOnce(&mut World) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let log = world.cluster.client.log.get_mut();
+    let first_line = log.len();
+    log.push(title.clone());
+    (world.is_disturbed, world.killed_node) = (false, None);
+    world.step_began = Instant::now();
+    let result = perform(world)
+        .and_then(|()| world.wait_until_idle())
+        .and_then(|()| world.settle());
+    if options.verbose {
+        let lines = world.cluster.client.log.borrow()[first_line..].join("\n");
+        eprintln!(
+            "{lines}\n    ({} ms)",
+            world.step_began.elapsed().as_millis()
+        );
+    }
+    result.with_context(|| format!("{title} failed"))
+}
+
+/// Saves the whole log in `folder`, and describes the failure.
+fn report(
+    world: &World,
+    options: &Options,
+    folder: &Path,
+    error: &anyhow::Error,
+) -> anyhow::Result<String> {
+    let log = world.cluster.client.log.borrow();
+    std::fs::write(folder.join("steps.log"), log.join("\n"))?;
+    let is_title = |at: &usize| !log[*at].starts_with(' ');
+    let detailed = (0..log.len())
+        .rev()
+        .filter(is_title)
+        .nth(DETAILED_STEPS - 1);
+    let mut report = String::new();
+    for at in (0..log.len()).filter(|at| is_title(at) || Some(*at) >= detailed) {
+        writeln!(report, "{}", log[at])?;
+    }
+    writeln!(
+        report,
+        "\n{error:#}\n\nLogs and volumes: {}",
+        folder.display()
+    )?;
+    write!(
+        report,
+        "Replay: cargo xtask lifecycle --seed {}",
+        options.seed
+    )?;
+    match (options.backups, options.steps) {
+        (Some(backups), _) => write!(report, " --backups {backups}")?,
+        (None, steps) => write!(
+            report,
+            " --steps {}",
+            steps.unwrap_or_else(actions::round_steps)
+        )?,
+    }
+    if !options.skip.is_empty() {
+        write!(report, " --skip {}", options.skip.join(","))?;
+    }
+    if std::env::var_os("BATON_PROGRAMS").is_none_or(|built| built != options.programs) {
+        write!(report, " --programs {}", options.programs.display())?;
+    }
+    Ok(report)
+}

@@ -1,0 +1,287 @@
+//! Actions on disks and images: write, discard, resize, add and remove.
+
+use std::fs;
+use std::rc::Rc;
+
+use rand::rngs::StdRng;
+use rand::{Rng, RngCore};
+
+use crate::lifecycle::client::text;
+use crate::lifecycle::cluster::NFS_VOLUME;
+use crate::lifecycle::export::Export;
+use crate::lifecycle::faults::Recovery;
+use crate::lifecycle::guest;
+use crate::lifecycle::model::{Pending, compare_bytes};
+use crate::lifecycle::world::{CD_IMAGE, SHARED_VOLUME, VOLUMES, World};
+
+const DISKS_MAX: usize = 3;
+const IMAGES_MAX: usize = 2;
+const SECTOR: usize = 512;
+/// Above this size, a disk grows by one page at a time, so that long runs stay fast.
+const LARGE_BYTES: usize = 4 << 20;
+
+/// Random sectors. One random word per sector tells them apart, and is fast in a development build.
+fn random_data(random: &mut StdRng, length: usize) -> Vec<u8> {
+    let sectors = (0..length / SECTOR).map(|_| random.next_u64().to_le_bytes().repeat(SECTOR / 8));
+    sectors.collect::<Vec<_>>().concat()
+}
+
+/// The first byte of a disk that the guest does not use.
+fn first_free_byte(disk: usize) -> usize {
+    if disk == 0 { guest::AREA_BYTES } else { 0 }
+}
+
+impl World {
+    /// A disk, an offset and a length, from one sector to several snapshot blocks.
+    fn random_range(&mut self, vm: &str) -> (usize, usize, usize) {
+        let disks = &self.model.vms[vm].contents.disks;
+        let disk = self.random.random_range(0..disks.len());
+        let (start, end) = (first_free_byte(disk), disks[disk].len());
+        let unit = self.pick(&[SECTOR, 4 << 10, 64 << 10]);
+        let offset = self.random.random_range(start / unit..end.div_ceil(unit)) * unit;
+        let length = self.random.random_range(1..=6) * self.pick(&[unit, 64 << 10]);
+        (disk, offset, length.min(end - offset))
+    }
+
+    fn write_range(
+        &mut self,
+        vm: &str,
+        export: &Export,
+        range: (usize, usize, usize),
+    ) -> anyhow::Result<()> {
+        let (disk, offset, length) = range;
+        self.cluster
+            .client
+            .note(format!("write {length} bytes at {offset} of disk {disk}"));
+        let data = random_data(&mut self.random, length);
+        export.write(disk, offset, &data)?;
+        self.vm(vm).contents.disk_mut(disk)[offset..][..length].copy_from_slice(&data);
+        Ok(())
+    }
+
+    fn write_some(&mut self, vm: &str, export: &Export) -> anyhow::Result<()> {
+        for _ in 0..self.random.random_range(1..=5) {
+            let range = self.random_range(vm);
+            self.write_range(vm, export, range)?;
+        }
+        Ok(())
+    }
+
+    pub fn write(&mut self) -> anyhow::Result<()> {
+        let vm = self.any_vm()?;
+        self.write_to(&vm)
+    }
+
+    pub fn write_to(&mut self, vm: &str) -> anyhow::Result<()> {
+        let export = self.open_and_compare(vm)?;
+        self.write_some(vm, &export)?;
+        export.close()
+    }
+
+    /// Replaces everything that the guest does not use.
+    pub fn overwrite(&mut self, vm: &str) -> anyhow::Result<()> {
+        let export = self.open_and_compare(vm)?;
+        for disk in 0..export.disks.len() {
+            let (start, end) = (
+                first_free_byte(disk),
+                export.disks[disk].size_bytes() as usize,
+            );
+            for offset in (start..end).step_by(1 << 20) {
+                self.write_range(vm, &export, (disk, offset, (end - offset).min(1 << 20)))?;
+            }
+        }
+        export.close()
+    }
+
+    pub fn discard(&mut self) -> anyhow::Result<()> {
+        let vm = self.any_vm()?;
+        let export = self.open_and_compare(&vm)?;
+        for _ in 0..3 {
+            let (disk, offset, length) = self.random_range(&vm);
+            self.cluster
+                .client
+                .note(format!("discard {length} bytes at {offset} of disk {disk}"));
+            export.discard(disk, offset, length)?;
+            self.vm(&vm).contents.disk_mut(disk)[offset..][..length].fill(0);
+        }
+        export.close()
+    }
+
+    /// Takes a snapshot or a backup between unflushed writes of one export.
+    pub fn write_around_copy(&mut self) -> anyhow::Result<()> {
+        let vm = self.any_vm()?;
+        self.limit_snapshots(&vm)?;
+        let export = self.open_and_compare(&vm)?;
+        self.write_some(&vm, &export)?;
+        if self.one_in(2) {
+            self.take_snapshot(&vm)?;
+        } else {
+            let target = self.choose_target();
+            self.back_up_to(&vm, target, false)?;
+        }
+        self.write_some(&vm, &export)?;
+        export.close()
+    }
+
+    /// Makes the changes that wait for a start reach the disks.
+    pub fn apply_pending(&mut self, vm: &str) -> anyhow::Result<()> {
+        match self.vm(vm).pending.is_empty() {
+            true => Ok(()),
+            false => self.compare(vm),
+        }
+    }
+
+    /// A VM whose disks are about to change. It usually loses its snapshots, which would prevent that.
+    fn vm_to_reconfigure(&mut self) -> anyhow::Result<String> {
+        let vm = self.any_vm()?;
+        if !self.one_in(4) {
+            self.delete_all_snapshots(&vm)?;
+        }
+        Ok(vm)
+    }
+
+    pub fn resize(&mut self) -> anyhow::Result<()> {
+        let vm = self.vm_to_reconfigure()?;
+        self.grow(&vm)
+    }
+
+    pub fn grow(&mut self, name: &str) -> anyhow::Result<()> {
+        let disks = &self.model.vms[name].contents.disks;
+        let disk = self.random.random_range(0..disks.len());
+        let pages_max = if disks[disk].len() < LARGE_BYTES {
+            256
+        } else {
+            1
+        };
+        let size_bytes = disks[disk].len() + self.random.random_range(1..=pages_max) * 4096;
+        if self.request(
+            name,
+            &format!("vm resize {name} {}KiB --disk {disk}", size_bytes >> 10),
+        )? {
+            let vm = self.vm(name);
+            vm.contents.disk_mut(disk).resize(size_bytes, 0);
+            if !vm.running {
+                vm.pending.insert(Pending::Resize);
+            }
+        }
+        Ok(())
+    }
+
+    pub fn add_disk(&mut self) -> anyhow::Result<()> {
+        let vm = self.vm_to_reconfigure()?;
+        match self.vm(&vm).volumes.len() {
+            DISKS_MAX => self.remove_disk_of(&vm),
+            _ => self.add_disk_to(&vm),
+        }
+    }
+
+    fn add_disk_to(&mut self, name: &str) -> anyhow::Result<()> {
+        let (volume, extra_bytes) = (
+            self.pick(&VOLUMES),
+            self.random.random_range(32..256) * 4096,
+        );
+        let mut sources = vec![(String::new(), Vec::new())];
+        sources.extend(
+            self.model
+                .images
+                .iter()
+                .map(|(name, data)| (format!(":{name}"), data.clone())),
+        );
+        let (image, mut data) = self.pick(&sources);
+        data.resize(data.len() + extra_bytes, 0);
+        self.stop(name)?;
+        let line = format!(
+            "vm set {name} --add-disk {volume}:{}KiB{image}",
+            data.len() >> 10
+        );
+        if self.request(name, &line)? {
+            let vm = self.vm(name);
+            vm.contents.disks.push(Rc::new(data));
+            vm.volumes.push(volume);
+            vm.pending.insert(Pending::NewDisk);
+        }
+        Ok(())
+    }
+
+    pub fn remove_disk(&mut self) -> anyhow::Result<()> {
+        let vm = self.vm_to_reconfigure()?;
+        if self.vm(&vm).volumes.len() == 1 {
+            self.add_disk_to(&vm)?;
+        }
+        match self.vm(&vm).volumes.len() {
+            1 => Ok(()),
+            _ => self.remove_disk_of(&vm),
+        }
+    }
+
+    /// Removes a disk, compares the file that is kept, and deletes it.
+    fn remove_disk_of(&mut self, name: &str) -> anyhow::Result<()> {
+        self.compare(name)?;
+        let disk = self
+            .random
+            .random_range(1..self.model.vms[name].volumes.len());
+        let view = self.cluster.client.query(&format!("vm show {name}"))?;
+        let view = &view["disks"][disk];
+        if self.request(name, &format!("vm set {name} --remove-disk {disk}"))? {
+            let vm = self.vm(name);
+            let (volume, data) = (vm.volumes.remove(disk), vm.contents.disks.remove(disk));
+            compare_bytes("the removed disk", &fs::read(self.disk_file(view)?)?, &data)?;
+            self.cluster.client.run(&format!(
+                "volume delete-file {volume} {}",
+                text(view, "path")
+            ))?;
+        }
+        Ok(())
+    }
+
+    pub fn change_cd(&mut self) -> anyhow::Result<()> {
+        let name = self.any_vm()?;
+        self.cluster
+            .client
+            .run(&match self.model.vms[&name].has_cdrom {
+                true => format!("vm set {name} --eject"),
+                false => format!("vm set {name} --cdrom {CD_IMAGE}"),
+            })?;
+        self.vm(&name).has_cdrom ^= true;
+        Ok(())
+    }
+
+    pub fn import_image(&mut self) -> anyhow::Result<()> {
+        if self.model.images.len() >= IMAGES_MAX {
+            self.delete_image()?;
+        }
+        let (name, volume) = (
+            self.unique_name("image"),
+            self.pick(&[NFS_VOLUME, SHARED_VOLUME]),
+        );
+        let length = self.random.random_range(64..256) * 4096;
+        let mut data = random_data(&mut self.random, length);
+        data[64 << 10..192 << 10].fill(0);
+        fs::write(self.cluster.folder.join("image.raw"), &data)?;
+        let line = format!("image import image.raw --name {name} --volume {volume}");
+        let is_done = |world: &World| {
+            let images = world.cluster.client.list("image list")?;
+            Ok(images.iter().any(|image| image["name"] == name))
+        };
+        self.interruptible("", &line, Recovery::WaitsForClient, is_done)?;
+        self.model.images.insert(name, data);
+        Ok(())
+    }
+
+    pub fn delete_image(&mut self) -> anyhow::Result<()> {
+        if self.model.images.is_empty() {
+            self.import_image()?;
+        }
+        // An image is in use until the disks that are created from it exist.
+        for name in self.vm_names() {
+            if self.vm(&name).pending.contains(&Pending::NewDisk) {
+                self.compare(&name)?;
+            }
+        }
+        let image = self.pick(&self.model.images.keys().cloned().collect::<Vec<_>>());
+        self.cluster.client.run(&format!("image verify {image}"))?;
+        self.cluster.client.run(&format!("image delete {image}"))?;
+        self.model.images.remove(&image);
+        Ok(())
+    }
+}

@@ -1,0 +1,227 @@
+//! Actions on whole VMs: create, clone, rename, delete, start, stop and move.
+
+use rand::Rng;
+
+use crate::lifecycle::client::{items, text};
+use crate::lifecycle::faults::Recovery;
+use crate::lifecycle::model::{Contents, Pending, Vm};
+use crate::lifecycle::world::{GUEST_IMAGE, LOCAL_VOLUME, NODES, VOLUMES, World};
+
+const VMS_MAX: usize = 3;
+/// Names are reused, so that a new VM meets the backups of an earlier one.
+const NAMES: [&str; 5] = ["db", "db-1", "web", "mail", "cache"];
+
+impl World {
+    pub fn vm_names(&self) -> Vec<String> {
+        self.model.vms.keys().cloned().collect()
+    }
+
+    /// A random VM, which is created if there is none.
+    pub fn any_vm(&mut self) -> anyhow::Result<String> {
+        if self.model.vms.is_empty() {
+            self.create()?;
+        }
+        Ok(self.pick(&self.vm_names()))
+    }
+
+    /// A name for a new VM. If there are too many VMs, one other than `keep` is deleted.
+    pub fn make_room(&mut self, keep: &str) -> anyhow::Result<String> {
+        if self.model.vms.len() >= VMS_MAX {
+            let mut others = self.vm_names();
+            others.retain(|name| name != keep);
+            let other = self.pick(&others);
+            self.delete_vm(&other)?;
+        }
+        Ok(self.unused_name())
+    }
+
+    fn unused_name(&mut self) -> String {
+        let mut names = NAMES.to_vec();
+        names.retain(|name| !self.model.vms.contains_key(*name));
+        self.pick(&names).to_owned()
+    }
+
+    /// Whether the cluster has a VM of this name.
+    pub fn vm_exists(&self, name: &str) -> anyhow::Result<bool> {
+        let views = self.cluster.client.list("vm list")?;
+        Ok(views.iter().any(|view| view["name"] == name))
+    }
+
+    pub fn create(&mut self) -> anyhow::Result<()> {
+        let name = self.make_room("")?;
+        let volume = self.pick(&VOLUMES);
+        // Most sizes end in the middle of a snapshot block.
+        let size_bytes = self.random.random_range(256..768) * 4096;
+        self.create_vm(&name, volume, size_bytes)
+    }
+
+    pub fn create_vm(
+        &mut self,
+        name: &str,
+        volume: &'static str,
+        size_bytes: usize,
+    ) -> anyhow::Result<()> {
+        let disk = format!("{volume}:{}KiB:{GUEST_IMAGE}", size_bytes >> 10);
+        let line =
+            format!("vm create {name} --firmware bios --memory 32MiB --disk {disk} --no-start");
+        self.cluster.client.run(&line)?;
+        let mut vm = Vm::new(Contents::new(size_bytes), vec![volume]);
+        vm.pending.insert(Pending::NewDisk);
+        self.model.vms.insert(name.into(), vm);
+        Ok(())
+    }
+
+    pub fn clone_vm(&mut self) -> anyhow::Result<()> {
+        let source = self.vm_to_copy()?;
+        let name = self.make_room(&source)?;
+        let mut volumes = self.vm(&source).volumes.clone();
+        let option = self.choose_volume_option(&mut volumes);
+        let line = format!("vm clone {source} {name} --no-start{option}");
+        if self.interruptible(&source, &line, Recovery::Continues, |world| {
+            world.vm_exists(&name)
+        })? {
+            let mut clone = Vm::new(self.moment(&source)?, volumes);
+            clone.has_cdrom = self.vm(&source).has_cdrom;
+            self.model.vms.insert(name.clone(), clone);
+            self.compare(&name)?;
+        }
+        Ok(())
+    }
+
+    /// Half of the time, returns a `--volume` option and changes `volumes` accordingly.
+    pub fn choose_volume_option(&mut self, volumes: &mut [&'static str]) -> String {
+        if self.one_in(2) {
+            return String::new();
+        }
+        let volume = self.pick(&VOLUMES);
+        volumes.fill(volume);
+        format!(" --volume {volume}")
+    }
+
+    pub fn delete(&mut self) -> anyhow::Result<()> {
+        let name = self.any_vm()?;
+        self.delete_vm(&name)
+    }
+
+    /// Deletes a VM after comparing its disks and all its snapshots.
+    pub fn delete_vm(&mut self, name: &str) -> anyhow::Result<()> {
+        self.compare(name)?;
+        for index in 0..self.vm(name).snapshots.len() {
+            self.revert_and_compare(name, index)?;
+        }
+        self.discard_vm(name)
+    }
+
+    /// Deletes a stopped VM.
+    pub fn discard_vm(&mut self, name: &str) -> anyhow::Result<()> {
+        self.cluster.client.run(&format!("vm delete {name}"))?;
+        self.model.vms.remove(name);
+        Ok(())
+    }
+
+    pub fn rename(&mut self) -> anyhow::Result<()> {
+        let (old, new) = (self.any_vm()?, self.unused_name());
+        self.cluster.client.run(&format!("vm rename {old} {new}"))?;
+        let vm = self.model.vms.remove(&old);
+        self.model.vms.extend(vm.map(|vm| (new, vm)));
+        Ok(())
+    }
+
+    pub fn start_any(&mut self) -> anyhow::Result<()> {
+        let name = self.any_vm()?;
+        self.start_vm(&name)
+    }
+
+    pub fn start_vm(&mut self, name: &str) -> anyhow::Result<()> {
+        if !self.vm(name).running {
+            self.cluster.client.run(&format!("vm start {name}"))?;
+            self.vm(name).started();
+            self.settle()?;
+        }
+        Ok(())
+    }
+
+    pub fn stop_any(&mut self) -> anyhow::Result<()> {
+        let name = self.any_vm()?;
+        self.start_vm(&name)?;
+        self.compare(&name)
+    }
+
+    /// Powers a VM off, because its guest ignores the power button.
+    pub fn stop(&mut self, name: &str) -> anyhow::Result<()> {
+        if self.vm(name).running {
+            self.cluster
+                .client
+                .run(&format!("vm stop {name} --force"))?;
+            self.vm(name).running = false;
+        }
+        Ok(())
+    }
+
+    pub fn migrate(&mut self) -> anyhow::Result<()> {
+        let name = self.any_vm()?;
+        self.start_vm(&name)?;
+        let show = format!("vm show {name}");
+        let view = self.cluster.client.query(&show)?;
+        let mut nodes = NODES.to_vec();
+        nodes.retain(|node| *node != text(&view, "node"));
+        let node = self.pick(&nodes);
+        let mut line = format!("migrate {name} --to {node}");
+        let mut volumes = self.vm(&name).volumes.clone();
+        if volumes.contains(&LOCAL_VOLUME) || self.one_in(4) {
+            let mut shared = VOLUMES.to_vec();
+            shared.retain(|volume| *volume != LOCAL_VOLUME);
+            volumes.fill(self.pick(&shared));
+            line += &format!(" --to-volume {}", volumes[0]);
+        }
+        // After a fault, a failover may put the VM on any node.
+        let is_done = |world: &World| {
+            let is_there = world.cluster.client.query(&show)?["node"] == node;
+            let only_moves_memory = volumes == world.model.vms[&name].volumes;
+            Ok((is_there && only_moves_memory)
+                || (!only_moves_memory && world.is_on(&name, &volumes)?))
+        };
+        if self.interruptible(&name, &line, Recovery::Repeat, is_done)? {
+            let view = self.cluster.client.query(&show)?;
+            anyhow::ensure!(
+                self.is_disturbed || view["node"] == node,
+                "{name} did not move: {view}"
+            );
+            self.vm(&name).volumes = volumes;
+        }
+        Ok(())
+    }
+
+    pub fn move_storage(&mut self) -> anyhow::Result<()> {
+        let name = self.any_vm()?;
+        if self.one_in(2) {
+            self.start_vm(&name)?;
+        }
+        let mut volumes = self.vm(&name).volumes.clone();
+        let mut choices = VOLUMES.to_vec();
+        choices.retain(|choice| volumes.iter().any(|volume| volume != choice));
+        volumes.fill(self.pick(&choices));
+        let line = match volumes[0] {
+            // Only the first node reaches this volume, so a running VM may have to migrate as well.
+            LOCAL_VOLUME if self.vm(&name).running => format!(
+                "migrate {name} --to {} --to-volume {LOCAL_VOLUME}",
+                NODES[0]
+            ),
+            volume => format!("vm move-storage {name} --to-volume {volume}"),
+        };
+        if self.interruptible(&name, &line, Recovery::Repeat, |world| {
+            world.is_on(&name, &volumes)
+        })? {
+            self.vm(&name).volumes = volumes;
+        }
+        Ok(())
+    }
+
+    fn is_on(&self, name: &str, volumes: &[&str]) -> anyhow::Result<bool> {
+        let view = self.cluster.client.query(&format!("vm show {name}"))?;
+        let found = items(&view, "disks")
+            .iter()
+            .map(|disk| text(disk, "volume"));
+        Ok(found.eq(volumes.iter().copied()))
+    }
+}

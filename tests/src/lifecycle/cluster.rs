@@ -1,0 +1,198 @@
+//! The cluster under test: its processes, its volumes, and their directories on this host.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::atomic::Ordering;
+
+use anyhow::{Context, ensure};
+use clusterctl::local::{LocalCluster, processes_of};
+use tokio::runtime::Runtime;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::client::{Client, INTERRUPTED, items, text};
+
+/// The NFS volume that `dev up` creates.
+pub const NFS_VOLUME: &str = "vol-a";
+
+/// A `clusterctl dev up` cluster, whose processes are killed when it is dropped.
+#[derive(Debug)]
+pub struct Cluster {
+    /// The client for it.
+    pub client: Client,
+    /// Holds the nodes' data, the volumes and local backups.
+    pub folder: PathBuf,
+    /// The directory of each volume.
+    pub volumes: BTreeMap<&'static str, PathBuf>,
+    /// Runs NBD connections.
+    pub runtime: Runtime,
+    pub(super) local: LocalCluster,
+}
+
+impl Cluster {
+    /// Starts a cluster of the build in `programs`, inside the empty directory `folder`.
+    pub fn start(programs: &Path, folder: &Path, nodes: u8, fast: bool) -> anyhow::Result<Cluster> {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()?;
+        let mut client = Client::new(programs, folder);
+        let fast = if fast { " --fast" } else { "" };
+        client.query(&format!("dev up --folder cluster --nodes {nodes}{fast}"))?;
+        let mut local = LocalCluster::load(&folder.join("cluster"))?;
+        for member in local.nodes.iter().chain([&local.nfs]) {
+            let name = member.name.clone();
+            local.plan.programs.insert(name, programs.into());
+        }
+        client.variables = vec![
+            ("CLUSTERCTL_SERVER", local.endpoint_of_all()?.servers),
+            ("CLUSTERCTL_TOKEN", local.token()?.line()),
+        ];
+        if let Some(key) = &local.recovery_key {
+            let key = key.expose().to_owned();
+            client.variables.push(("BATON_RECOVERY_KEY", key));
+        }
+        for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
+            runtime.spawn(async move {
+                if let Ok(mut signals) = signal(kind) {
+                    signals.recv().await;
+                    INTERRUPTED.store(true, Ordering::Relaxed);
+                }
+            });
+        }
+        Ok(Cluster {
+            client,
+            folder: folder.into(),
+            volumes: BTreeMap::from([(NFS_VOLUME, local.nfs_root())]),
+            runtime,
+            local,
+        })
+    }
+
+    /// Adds the subdirectory `name` as a `dir:` volume of one node, or of all.
+    pub fn add_directory(&mut self, name: &'static str, node: Option<&str>) -> anyhow::Result<()> {
+        let path = self.folder.join(name);
+        fs::create_dir_all(&path)?;
+        let url = format!("dir:{}", path.display());
+        let mut args = vec!["volume", "add", name, &url];
+        args.extend(node.into_iter().flat_map(|node| ["--nodes", node]));
+        self.client.spawn_args(&args)?.finish()?;
+        self.volumes.insert(name, path);
+        Ok(())
+    }
+
+    /// The program name and process ID of every process of a node.
+    pub fn processes(&self, node: usize) -> Vec<(String, i32)> {
+        let named = |pid| {
+            let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
+            Some((name.trim().to_owned(), pid))
+        };
+        let pids = processes_of(&self.local.nodes[node].folder);
+        pids.into_iter().filter_map(named).collect()
+    }
+
+    /// Waits until every node is up and has a vote, and every volume is healthy.
+    pub fn wait_until_healthy(&self) -> anyhow::Result<()> {
+        self.client.eventually(|| {
+            let nodes = self.local.nodes.len();
+            for node in &self.local.nodes {
+                let status = self.client.query(&format!("-s {} status", node.address))?;
+                let is_whole =
+                    status["nodes_up"] == nodes && items(&status, "voters").len() == nodes;
+                ensure!(is_whole, "the cluster is degraded: {status}");
+            }
+            for volume in self.client.list("volume list")? {
+                ensure!(volume["state"] == "healthy", "unhealthy volume: {volume}");
+            }
+            Ok(())
+        })
+    }
+
+    /// Loses every node with its data, and rebuilds the cluster from the state backup in `file`.
+    pub(super) fn rebuild_from(&mut self, file: &str) -> anyhow::Result<()> {
+        self.client.note("kill and erase all nodes");
+        for node in 0..self.local.nodes.len() {
+            self.local.kill_node(node);
+        }
+        for node in &self.local.nodes {
+            let logs = self.folder.join(format!("erased-{}", node.name));
+            if logs.exists() {
+                fs::remove_dir_all(&logs)?;
+            }
+            fs::rename(&node.folder, logs)?;
+        }
+        let socket = self.start_empty_node(0)?;
+        let restore = ["cluster", "backup", "restore", file, "--hosts-are-off"];
+        self.client
+            .note(format!("clusterctl {}", restore.join(" ")));
+        let args = [&["-s", &socket][..], &restore].concat();
+        self.client.spawn_args(&args)?.finish()?;
+        self.client.eventually(|| self.client.query("status"))?;
+        for node in 1..self.local.nodes.len() {
+            self.join(node)?;
+        }
+        Ok(())
+    }
+
+    /// Starts a node that belongs to no cluster, and returns its socket once it answers.
+    fn start_empty_node(&mut self, node: usize) -> anyhow::Result<String> {
+        self.local.start_node(node)?;
+        self.runtime.block_on(self.local.connect_socket(node))?;
+        let socket = self.local.nodes[node].folder.join("clusterd.sock");
+        Ok(socket.display().to_string())
+    }
+
+    fn join(&mut self, node: usize) -> anyhow::Result<()> {
+        self.start_empty_node(node)?;
+        let node = &self.local.nodes[node];
+        let invitation = self.client.run(&format!("node add {}", node.name))?;
+        let token = text(&invitation, "line").rsplit([' ', '<']).next();
+        let mut join = self.client.command("clusterd");
+        let mut join = join
+            .arg("--data-dir")
+            .arg(&node.folder)
+            // The host check judges this machine, which need not be fit for production.
+            .args(["join", "--skip-check"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        let stdin = join.stdin.take().zip(token);
+        let (mut stdin, token) = stdin.context("`node add` printed no token")?;
+        stdin.write_all(token.as_bytes())?;
+        drop(stdin);
+        let output = join.wait_with_output()?;
+        let message = String::from_utf8_lossy(&output.stderr);
+        ensure!(
+            output.status.success(),
+            "{} cannot join: {message}",
+            node.name
+        );
+        Ok(())
+    }
+
+    /// Kills the NFS server and waits until it is gone.
+    pub(super) fn kill_nfs_server(&self) {
+        while let [pid, ..] = processes_of(&self.local.nfs.folder)[..] {
+            kill(pid);
+            std::thread::yield_now();
+        }
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for node in 0..self.local.nodes.len() {
+            self.local.kill_node(node);
+        }
+        self.kill_nfs_server();
+    }
+}
+
+/// Sends SIGKILL to a process of the cluster.
+pub(super) fn kill(pid: i32) {
+    // An error means that it has exited already.
+    let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
+}

@@ -1,0 +1,106 @@
+//! The refusals that the manual documents. Any other failed command fails the test.
+
+use super::model::{Pending, Vm};
+
+/// A documented refusal.
+pub struct Refusal {
+    /// The page in `docs/` that states it.
+    pub page: &'static str,
+    /// The commands that it affects, by their first words.
+    commands: &'static [&'static str],
+    /// The condition under which the manual allows it.
+    applies: fn(&Vm) -> bool,
+    /// Part of the error message.
+    message: &'static str,
+}
+
+const TAKE_A_SNAPSHOT: &[&str] = &["vm snapshot create", "vm backup", "vm clone"];
+
+const REFUSALS: &[Refusal] = &[
+    Refusal {
+        page: "storage.md",
+        commands: &["vm resize"],
+        applies: |vm| !vm.snapshots.is_empty(),
+        message: "has snapshots",
+    },
+    Refusal {
+        page: "guests.md",
+        commands: &["vm set"],
+        applies: |vm| !vm.snapshots.is_empty(),
+        message: "has snapshots",
+    },
+    Refusal {
+        page: "snapshots.md",
+        commands: &["vm move-storage", "migrate"],
+        applies: |vm| vm.running && !vm.snapshots.is_empty(),
+        message: "E-SNAPSHOT",
+    },
+    Refusal {
+        page: "storage.md",
+        commands: &["vm move-storage"],
+        applies: |vm| !vm.running,
+        message: "does not run",
+    },
+    Refusal {
+        page: "snapshots.md",
+        commands: &["vm snapshot revert"],
+        applies: |vm| vm.running,
+        message: "E-RUNNING",
+    },
+    Refusal {
+        page: "snapshots.md",
+        commands: &[
+            "vm snapshot create",
+            "vm snapshot delete",
+            "vm backup",
+            "vm clone",
+        ],
+        applies: |vm| vm.pending.contains(&Pending::Revert),
+        message: "start it first",
+    },
+    Refusal {
+        page: "snapshots.md",
+        commands: TAKE_A_SNAPSHOT,
+        applies: |vm| vm.pending.contains(&Pending::Resize),
+        message: "start it first",
+    },
+    Refusal {
+        page: "snapshots.md",
+        commands: TAKE_A_SNAPSHOT,
+        applies: |vm| vm.pending.contains(&Pending::NewDisk),
+        message: "has no disk that ever held anything",
+    },
+];
+
+/// The documented refusal that explains why `line` failed for `vm` with `message`.
+pub fn find(vm: &Vm, line: &str, message: &str) -> Option<&'static Refusal> {
+    REFUSALS.iter().find(|refusal| {
+        let is_affected = refusal.commands.iter().any(|start| line.starts_with(start));
+        is_affected && (refusal.applies)(vm) && message.contains(refusal.message)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::lifecycle::model::Contents;
+
+    #[test]
+    fn every_refusal_names_a_page_of_the_manual() {
+        let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
+        for refusal in REFUSALS {
+            assert!(docs.join(refusal.page).is_file(), "{}", refusal.page);
+        }
+    }
+
+    #[test]
+    fn a_refusal_counts_only_under_its_condition() {
+        let mut vm = Vm::new(Contents::new(0), Vec::new());
+        assert!(find(&vm, "vm resize a 2MiB", "a has snapshots").is_none());
+        vm.snapshots.push(("s".into(), Contents::new(0)));
+        assert!(find(&vm, "vm resize a 2MiB", "a has snapshots").is_some());
+        assert!(find(&vm, "vm backup a", "a has snapshots").is_none());
+    }
+}

@@ -1,0 +1,185 @@
+//! The cluster together with its model, and the requests through which actions change both.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use anyhow::Context;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use super::client::CommandError;
+use super::cluster::{Cluster, NFS_VOLUME};
+use super::model::{Model, Target, Vm};
+use super::{guest, refusals};
+
+/// A directory that all nodes reach.
+pub const SHARED_VOLUME: &str = "shared";
+/// A directory that only the first node reaches.
+pub const LOCAL_VOLUME: &str = "local";
+/// The volumes for ordinary disks.
+pub const VOLUMES: [&str; 3] = [NFS_VOLUME, SHARED_VOLUME, LOCAL_VOLUME];
+pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
+/// The image of the guest, and that of a CD. Neither is ever deleted.
+pub const GUEST_IMAGE: &str = "guest";
+pub const CD_IMAGE: &str = "cd";
+
+/// The commands that only some builds have.
+#[derive(Clone, Copy)]
+pub struct Features {
+    pub operations: bool,
+    pub volume_backups: bool,
+    /// `backup list`, `verify` and `prune`.
+    pub backup_commands: bool,
+}
+
+/// What a fault kills.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Victim {
+    Client,
+    /// One program on one node.
+    Process(&'static str),
+    Node,
+    NfsServer,
+}
+
+/// The state of a run.
+pub struct World {
+    pub cluster: Cluster,
+    pub model: Model,
+    pub random: StdRng,
+    pub features: Features,
+    /// The names of actions and checks to leave out.
+    pub skipped: BTreeSet<String>,
+    /// Strikes during the next request that can be interrupted.
+    pub armed: Option<Victim>,
+    /// Whether a process was killed during this step.
+    pub is_disturbed: bool,
+    /// The node whose clusterd was killed during this step.
+    pub killed_node: Option<&'static str>,
+    pub step_began: Instant,
+    pub refusals: u64,
+    pub comparisons: u64,
+    names: u64,
+}
+
+impl World {
+    /// Starts a cluster with its volumes and images, and no VMs.
+    pub fn start(programs: &Path, folder: &Path, fast: bool) -> anyhow::Result<World> {
+        let mut cluster = Cluster::start(programs, folder, NODES.len() as u8, fast)?;
+        cluster.add_directory(SHARED_VOLUME, None)?;
+        cluster.add_directory(LOCAL_VOLUME, Some(NODES[0]))?;
+        let client = &cluster.client;
+        fs::write(folder.join("guest.raw"), guest::area(0))?;
+        let mut cd = vec![0; 64 << 10];
+        // The start of an ISO 9660 volume descriptor, which the import looks for.
+        cd[32 << 10..][..7].copy_from_slice(b"\x01CD001\x01");
+        fs::write(folder.join("cd.iso"), cd)?;
+        for (file, name) in [("guest.raw", GUEST_IMAGE), ("cd.iso", CD_IMAGE)] {
+            client.run(&format!(
+                "image import {file} --name {name} --volume {NFS_VOLUME}"
+            ))?;
+        }
+        let features = Features {
+            operations: client.supports("operation", "cancel")?,
+            volume_backups: client.supports("vm backup", "--to-volume")?,
+            backup_commands: client.supports("backup", "prune")?,
+        };
+        Ok(World {
+            cluster,
+            model: Model::default(),
+            random: StdRng::seed_from_u64(0),
+            features,
+            skipped: BTreeSet::new(),
+            armed: None,
+            is_disturbed: false,
+            killed_node: None,
+            step_began: Instant::now(),
+            refusals: 0,
+            comparisons: 0,
+            names: 0,
+        })
+    }
+
+    /// Runs a command on `vm`. Returns false if the command was refused as the manual says.
+    pub fn request(&mut self, vm: &str, line: &str) -> anyhow::Result<bool> {
+        let Err(error) = self.cluster.client.run(line) else {
+            return Ok(true);
+        };
+        let Some(failed) = error.downcast_ref::<CommandError>() else {
+            return Err(error);
+        };
+        let vm = self.model.vms.get(vm);
+        let Some(refusal) = vm.and_then(|vm| refusals::find(vm, line, &failed.message)) else {
+            return Err(error.context("the manual does not document this refusal"));
+        };
+        let note = format!("refused, as docs/{} says", refusal.page);
+        self.cluster.client.note(note);
+        self.refusals += 1;
+        Ok(false)
+    }
+
+    /// The model of a VM that exists.
+    pub fn vm(&mut self, name: &str) -> &mut Vm {
+        let vm = self.model.vms.get_mut(name);
+        vm.expect("actions choose their VMs from the model")
+    }
+
+    /// One of `choices`, which must not be empty.
+    pub fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
+        let choice = choices.choose(&mut self.random);
+        choice.expect("there is a choice").clone()
+    }
+
+    /// True once in `times`.
+    pub fn one_in(&mut self, times: u32) -> bool {
+        self.random.random_ratio(1, times)
+    }
+
+    /// A name that this run has not used.
+    pub fn unique_name(&mut self, prefix: &str) -> String {
+        self.names += 1;
+        format!("{prefix}-{}", self.names)
+    }
+
+    /// Every place where this build can store backups. There are more than a VM has change trackers.
+    pub fn targets(&self) -> Vec<Target> {
+        let mut targets = ["backups-1", "backups-2", "backups-3"]
+            .map(Target::Directory)
+            .to_vec();
+        if self.features.volume_backups {
+            targets.extend([NFS_VOLUME, SHARED_VOLUME].map(Target::Volume));
+        }
+        targets
+    }
+
+    /// The directory with a VM's backups.
+    pub fn backup_folder(&self, target: Target, vm: &str) -> PathBuf {
+        match target {
+            Target::Directory(name) => self.cluster.folder.join(name),
+            Target::Volume(name) => self.cluster.volumes[name]
+                .join(".baton-vm-backups")
+                .join(vm),
+        }
+    }
+
+    /// The file behind an item of `disks` in `vm show`.
+    pub fn disk_file(&self, disk: &serde_json::Value) -> anyhow::Result<PathBuf> {
+        let file = disk["volume"].as_str().zip(disk["path"].as_str());
+        let file =
+            file.and_then(|(volume, path)| Some(self.cluster.volumes.get(volume)?.join(path)));
+        file.with_context(|| format!("the disk is on no known volume: {disk}"))
+    }
+}
+
+/// The names in a directory, sorted; none if it does not exist.
+pub fn file_names(folder: &Path) -> Vec<String> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let mut names: Vec<String> = entries
+        .map(|entry| entry.file_name().to_string_lossy().into_owned())
+        .collect();
+    names.sort();
+    names
+}
