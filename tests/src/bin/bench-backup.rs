@@ -25,7 +25,6 @@ use tests::served::at_once;
 const MIB: u64 = 1 << 20;
 /// The unit of snapshots and incremental backups.
 const BLOCK: u64 = 64 << 10;
-const SPARSE_BYTES: u64 = 4 << 40;
 /// Concurrent writes.
 const DEPTH: usize = 16;
 /// A prime, so that multiples of it visit every position of a smaller disk once, in a scattered order.
@@ -45,6 +44,9 @@ struct Args {
     /// Use a disk of this many MiB, full of random data.
     #[arg(long, default_value_t = 2048)]
     mib: u64,
+    /// Measure memory with a sparse disk of this many GiB.
+    #[arg(long, default_value_t = 4096)]
+    sparse_gib: u64,
     /// Create all files in this directory [default: the system's temporary directory].
     #[arg(long)]
     directory: Option<PathBuf>,
@@ -122,7 +124,7 @@ fn main() -> anyhow::Result<()> {
     );
     let mut result = figures::Result::new("backup");
     // Each part has its own cluster, because a process's peak memory is never reset.
-    Bench::start(&args)?.measure_memory(&mut result)?;
+    Bench::start(&args)?.measure_memory(&args, &mut result)?;
     let bench = Bench::start(&args)?;
     for &target in &bench.targets {
         bench.measure_copies(&args, target, &mut result)?;
@@ -332,8 +334,8 @@ impl Bench {
     }
 
     /// The peak resident memory of each program during full and incremental backups and restores of a sparse disk.
-    fn measure_memory(&self, result: &mut figures::Result) -> anyhow::Result<()> {
-        self.create("sparse", SPARSE_BYTES)?;
+    fn measure_memory(&self, args: &Args, result: &mut figures::Result) -> anyhow::Result<()> {
+        self.create("sparse", args.sparse_gib << 30)?;
         let mut peaks = BTreeMap::new();
         for &target in &self.targets {
             let mut manifest = Value::Null;
@@ -346,7 +348,7 @@ impl Bench {
         }
         for (program, mib) in peaks {
             result.add(
-                &format!("sparse_4tib_peak_{}", program.replace('-', "_")),
+                &format!("sparse_peak_{}", program.replace('-', "_")),
                 mib,
                 "MiB",
             );
@@ -356,6 +358,7 @@ impl Bench {
 
     /// Runs a command, and raises `peaks` to those of the client and the node's processes.
     fn run_watched(&self, line: &str, peaks: &mut BTreeMap<String, f64>) -> anyhow::Result<Value> {
+        eprintln!("{line}");
         let mut invocation = self.cluster.client.spawn(line)?;
         let client = ("clusterctl".to_owned(), invocation.child.id() as i32);
         loop {
@@ -368,6 +371,8 @@ impl Bench {
             if !is_running {
                 return invocation.finish();
             }
+            // The kernel keeps each peak, so sampling needs only to catch the client before it exits.
+            std::thread::sleep(Duration::from_millis(10));
         }
     }
 }

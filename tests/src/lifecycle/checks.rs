@@ -251,7 +251,9 @@ impl World {
             expected.insert(format!("{}.json", backup.name));
             expected.extend(backup.files.iter().cloned());
         }
-        let wrong: Vec<_> = found.symmetric_difference(&expected).collect();
+        let mut wrong: Vec<_> = found.symmetric_difference(&expected).collect();
+        // A killed client leaves its empty lock file, which the next one reuses.
+        wrong.retain(|name| !name.ends_with(".lock"));
         ensure!(
             wrong.is_empty(),
             "leaked or missing in {target:?}: {wrong:?}"

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 /// The default limit of a command or a wait. Reaching it means that something is stuck.
 const PATIENCE: Duration = Duration::from_secs(90);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Set on SIGINT and SIGTERM. Every wait then fails, so that the cluster is shut down on the way out.
 pub(super) static INTERRUPTED: AtomicBool = AtomicBool::new(false);

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context, ensure};
-use clusterctl::local::{LocalCluster, processes_of};
+use clusterctl::local::{LocalCluster, Member, processes_of};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -99,6 +99,7 @@ impl Cluster {
             let nodes = self.local.nodes.len();
             for node in &self.local.nodes {
                 let status = self.client.query(&format!("-s {} status", node.address))?;
+                self.lift_quarantines(&status)?;
                 let is_whole =
                     status["nodes_up"] == nodes && items(&status, "voters").len() == nodes;
                 ensure!(is_whole, "the cluster is degraded: {status}");
@@ -108,6 +109,19 @@ impl Cluster {
             }
             Ok(())
         })
+    }
+
+    /// A node that is lost repeatedly takes no VMs until an operator allows it.
+    fn lift_quarantines(&self, status: &serde_json::Value) -> anyhow::Result<()> {
+        for alert in items(status, "alerts") {
+            let is_named = |node: &&Member| text(alert, "text").contains(&node.name);
+            if alert["kind"] == "node-quarantined"
+                && let Some(node) = self.local.nodes.iter().find(is_named)
+            {
+                self.client.run(&format!("uncordon {}", node.name))?;
+            }
+        }
+        Ok(())
     }
 
     /// Loses every node with its data, and rebuilds the cluster from the state backup in `file`.

@@ -341,10 +341,10 @@ impl World {
 
     /// Backs up the cluster state, changes a VM, loses all nodes, and restores that state. No data may be lost.
     pub fn restore_cluster(&mut self) -> anyhow::Result<()> {
+        let vm = self.any_vm()?;
         for name in self.vm_names() {
             self.apply_pending(&name)?;
         }
-        let vm = self.any_vm()?;
         let was_running = self.vm(&vm).running;
         let file = self.unique_name("state");
         self.cluster
@@ -352,6 +352,7 @@ impl World {
             .run(&format!("cluster backup create --to {file}"))?;
         if self.one_in(2) {
             self.delete_all_snapshots(&vm)?;
+            self.wait_for_merges(&vm)?;
             self.grow(&vm)?;
         } else {
             self.take_snapshot(&vm)?;
@@ -360,6 +361,8 @@ impl World {
 
         self.is_disturbed = true;
         self.cluster.rebuild_from(&file)?;
+        // The restored nodes are new ones, so a volume that was limited to an old node must be added again.
+        self.cluster.add_directory(LOCAL_VOLUME, Some(NODES[0]))?;
         self.cluster.wait_until_healthy()?;
         if was_running {
             self.vm(&vm).started();

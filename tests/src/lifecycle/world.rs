@@ -33,6 +33,8 @@ pub struct Features {
     pub volume_backups: bool,
     /// `backup list`, `verify` and `prune`.
     pub backup_commands: bool,
+    /// Deleted snapshots are merged in the background, and listed meanwhile.
+    pub merges: bool,
 }
 
 /// What a fault kills.
@@ -85,6 +87,7 @@ impl World {
         let features = Features {
             operations: client.supports("operation", "cancel")?,
             volume_backups: client.supports("vm backup", "--to-volume")?,
+            merges: client.supports("vm snapshot list", "--all")?,
             backup_commands: client.supports("backup", "prune")?,
         };
         Ok(World {

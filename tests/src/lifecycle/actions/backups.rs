@@ -165,7 +165,8 @@ impl World {
         self.compare_backup(index)
     }
 
-    /// Truncates a backup's file or changes one bit. It must then neither verify nor restore.
+    /// Truncates a backup's file or changes one bit. It must then neither verify nor restore, unless the bit was
+    /// padding and the restored disks are right.
     pub fn damage_backup(&mut self) -> anyhow::Result<()> {
         let index = self.any_backup()?;
         let backup = self.model.backups[index].clone();
@@ -190,13 +191,28 @@ impl World {
         fs::write(&file, damaged)?;
         let verify = format!("backup verify {} {}", backup.name, location(backup.target));
         let restore = format!("{} --name damaged --no-start", restore_command(&backup).0);
-        for line in [verify, restore] {
-            match self.cluster.client.run(&line) {
-                Ok(_) => bail!(Mismatch(format!("`{line}` accepted a damaged backup"))),
-                Err(error) => self.cluster.client.note(error.downcast::<CommandError>()?),
-            }
+        let (verifies, restores) = (self.succeeds(&verify)?, self.succeeds(&restore)?);
+        fs::write(&file, original)?;
+        if verifies != restores || (truncates && restores) {
+            bail!(Mismatch(format!(
+                "a damaged backup verifies ({verifies}) or restores ({restores})"
+            )));
         }
-        Ok(fs::write(&file, original)?)
+        if restores {
+            let mut vm = Vm::new(backup.contents, backup.volumes);
+            vm.has_cdrom = backup.has_cdrom;
+            self.model.vms.insert("damaged".into(), vm);
+            self.delete_vm("damaged")?;
+        }
+        Ok(())
+    }
+
+    fn succeeds(&self, line: &str) -> anyhow::Result<bool> {
+        let Err(error) = self.cluster.client.run(line) else {
+            return Ok(true);
+        };
+        self.cluster.client.note(error.downcast::<CommandError>()?);
+        Ok(false)
     }
 
     /// Prunes the longest series. The newest backups must stay intact, and older chains must go.

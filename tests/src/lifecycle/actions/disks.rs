@@ -134,8 +134,9 @@ impl World {
     /// A VM whose disks are about to change. It usually loses its snapshots, which would prevent that.
     fn vm_to_reconfigure(&mut self) -> anyhow::Result<String> {
         let vm = self.any_vm()?;
-        if !self.one_in(4) {
+        if self.model.vms[&vm].snapshots.is_empty() || !self.one_in(4) {
             self.delete_all_snapshots(&vm)?;
+            self.wait_for_merges(&vm)?;
         }
         Ok(vm)
     }

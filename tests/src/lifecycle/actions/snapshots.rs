@@ -146,6 +146,20 @@ impl World {
         Ok(())
     }
 
+    /// Waits until the deleted snapshots of a VM are gone. Until then its disks can neither move nor change.
+    pub fn wait_for_merges(&self, vm: &str) -> anyhow::Result<()> {
+        let client = &self.cluster.client;
+        if !self.features.merges {
+            return Ok(());
+        }
+        client.eventually(|| {
+            let mut snapshots = client.list(&format!("vm snapshot list {vm} --all"))?;
+            snapshots.retain(|snapshot| snapshot["deleting"] == true);
+            anyhow::ensure!(snapshots.is_empty(), "{vm} is merging {snapshots:?}");
+            Ok(())
+        })
+    }
+
     pub fn delete_all_snapshots(&mut self, vm: &str) -> anyhow::Result<()> {
         if self.vm(vm).pending.contains(&Pending::Revert) {
             self.compare(vm)?;

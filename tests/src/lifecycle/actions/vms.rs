@@ -173,6 +173,7 @@ impl World {
             shared.retain(|volume| *volume != LOCAL_VOLUME);
             volumes.fill(self.pick(&shared));
             line += &format!(" --to-volume {}", volumes[0]);
+            self.wait_for_merges(&name)?;
         }
         // After a fault, a failover may put the VM on any node.
         let is_done = |world: &World| {
@@ -201,6 +202,7 @@ impl World {
         let mut choices = VOLUMES.to_vec();
         choices.retain(|choice| volumes.iter().any(|volume| volume != choice));
         volumes.fill(self.pick(&choices));
+        self.wait_for_merges(&name)?;
         let line = match volumes[0] {
             // Only the first node reaches this volume, so a running VM may have to migrate as well.
             LOCAL_VOLUME if self.vm(&name).running => format!(
