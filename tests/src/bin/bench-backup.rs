@@ -123,9 +123,8 @@ fn main() -> anyhow::Result<()> {
         "use at least one round and 16 MiB"
     );
     let mut result = figures::Result::new("backup");
-    // Each part has its own cluster, because a process's peak memory is never reset.
-    Bench::start(&args)?.measure_memory(&args, &mut result)?;
     let bench = Bench::start(&args)?;
+    bench.measure_memory(&args, &mut result)?;
     for &target in &bench.targets {
         bench.measure_copies(&args, target, &mut result)?;
     }
@@ -359,6 +358,10 @@ impl Bench {
     /// Runs a command, and raises `peaks` to those of the client and the node's processes.
     fn run_watched(&self, line: &str, peaks: &mut BTreeMap<String, f64>) -> anyhow::Result<Value> {
         eprintln!("{line}");
+        for (_, pid) in self.cluster.processes(0) {
+            // Resets the peak, so that it excludes the daemon's start. An error means that the process has exited.
+            let _ = fs::write(format!("/proc/{pid}/clear_refs"), "5");
+        }
         let mut invocation = self.cluster.client.spawn(line)?;
         let client = ("clusterctl".to_owned(), invocation.child.id() as i32);
         loop {
