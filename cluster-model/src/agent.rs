@@ -41,14 +41,15 @@
 
 mod act;
 mod memory;
+mod merges;
 #[cfg(test)]
 mod tests;
 mod view;
 
 pub use act::Act;
-pub use memory::{Ended, Learnt, Memory, Sight, Work};
+pub use memory::{Ended, Learnt, Memory, Work};
 pub use view::{
-    Arrival, Attends, FlowKind, MonitorMigration, MonitorPhase, MonitorView, NodeView, Side,
+    Arrival, Attends, FlowKind, MonitorMigration, MonitorPhase, MonitorView, NodeView, Side, Sight,
 };
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,10 +59,11 @@ use serde::{Deserialize, Serialize};
 use crate::RENEWALS_MAX;
 use crate::command::ReleaseReason;
 use crate::ids::{LogIndex, MigrationId, NodeId, Token, VmId};
-use crate::level::GUEST_TIMEOUTS;
+use crate::level::{GUEST_TIMEOUTS, SNAPSHOT_MERGES};
 use crate::safeguards::{Safeguard, Safeguards};
 use crate::state::{
-    ClusterState, Desired, Liveness, Migration, MigrationState, Ownership, OwnershipCause, Vm,
+    ClusterState, Desired, Liveness, MergeChange, Migration, MigrationState, Ownership,
+    OwnershipCause, Vm,
 };
 
 /// What the node should do now, machine by machine. Empty when everything is as it should be.
@@ -531,6 +533,14 @@ impl Owned<'_> {
             return Some(self.release(why.clone()));
         }
         let settle = record.settle || rekeyed;
+        if self.vm.desired == Desired::Running && self.fresh() {
+            if let Some(discard) = self.discard_uncreated_snapshots() {
+                return Some(discard);
+            }
+            if self.vm.exported && !self.vm.snapshots_made() && self.vm.must_merge_first() {
+                return None;
+            }
+        }
         match (self.vm.desired, self.fresh()) {
             (Desired::Running, true) if self.vm.reverts_to.is_some() => Some(Act::Revert {
                 vm,
@@ -864,7 +874,59 @@ impl Owned<'_> {
         }
     }
 
+    fn may_change_merges(&self) -> bool {
+        self.state.level >= SNAPSHOT_MERGES && self.state.active_migration(self.vm.id).is_none()
+    }
+
+    /// Removes deleted snapshots that have no files yet, so that none are created for them.
+    fn discard_uncreated_snapshots(&self) -> Option<Act> {
+        let closed = self.vm.deleted_without_files();
+        (!closed.is_empty() && self.may_change_merges()).then(|| Act::AdvanceMerge {
+            vm: self.vm.id,
+            change: MergeChange::Release {
+                token: self.record().token,
+                sealed: Vec::new(),
+                closed,
+            },
+        })
+    }
+
+    /// The next step towards freeing deleted snapshots. It goes before new snapshots, which may need that space.
+    fn free_snapshots(&self, monitor: &MonitorView) -> Option<Act> {
+        if self.vm.snapshots.is_empty() || monitor.attends.saving || !self.may_change_merges() {
+            return None;
+        }
+        if let Some(discard) = self.discard_uncreated_snapshots() {
+            return Some(discard);
+        }
+        let (vm, token) = (self.vm.id, self.record().token);
+        let can_resume = monitor.attends.resumes_snapshots;
+        let before = self.vm.first_pending_snapshot();
+        // A snapshot that the monitor has taken is recorded first. An old monitor cannot check whether it has taken one.
+        if before.is_some_and(|pending| {
+            !can_resume || monitor.snapshots.iter().any(|kept| *kept >= pending)
+        }) {
+            return None;
+        }
+        if !self.vm.unneeded().is_empty() || !self.vm.unsealed().is_empty() {
+            return Some(Act::ReleaseSnapshots {
+                vm,
+                token,
+                nonce: monitor.nonce,
+                before,
+            });
+        }
+        let snapshots = self.vm.retirable(can_resume);
+        (!snapshots.is_empty()).then_some(Act::AdvanceMerge {
+            vm,
+            change: MergeChange::Retire { token, snapshots },
+        })
+    }
+
     fn keep_snapshots(&self, monitor: &MonitorView) -> Option<Act> {
+        if let Some(act) = self.free_snapshots(monitor) {
+            return Some(act);
+        }
         let grown = self.state.growth_due(self.vm);
         let due = grown || self.state.snapshots_due(self.vm, &monitor.snapshots);
         (due && !monitor.attends.saving).then(|| Act::KeepSnapshots {

@@ -22,6 +22,25 @@ pub fn shared_file(disks: &[Disk]) -> Option<&Disk> {
         .find(|disk| !seen.insert((disk.volume, &disk.path)))
 }
 
+/// Whether `file` is named like a snapshot file of the disk at `disk` on the same volume. For tools that have no log.
+pub fn is_snapshot_file_of(file: &str, disk: &str) -> bool {
+    let Some((stem, _)) = file
+        .strip_suffix(".snap")
+        .and_then(|it| it.rsplit_once(".s"))
+    else {
+        return false;
+    };
+    let shortened = |path: &str, bytes: usize| {
+        let stem = path.strip_suffix(".raw").unwrap_or(path);
+        stem.chars().take(bytes).collect::<String>()
+    };
+    let with_id = |(name, id): (&str, &str)| {
+        let room = STEM_BYTES_MAX.saturating_sub(".d".len() + id.len());
+        id.parse::<u64>().is_ok() && name == shortened(&first_path(disk), room)
+    };
+    stem == shortened(disk, STEM_BYTES_MAX) || stem.rsplit_once(".d").is_some_and(with_id)
+}
+
 impl ClusterState {
     /// The name from which the names of this disk's copies and snapshot files are derived.
     pub(crate) fn base_name(&self, disk: &Disk) -> String {
@@ -66,6 +85,26 @@ impl ClusterState {
                 })
             }
             _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_snapshot_file_of;
+
+    #[test]
+    fn snapshot_files_are_recognized_by_the_name_of_their_disk() {
+        for (file, disk, expected) in [
+            ("db-8-0.s12-3.snap", "db-8-0.raw", true),
+            ("db-8-0.m20.s22-7.snap", "db-8-0.m20.raw", true),
+            ("db.d512.s12-3.snap", "db.raw", true),
+            ("db.d512.s12-3.snap", "db.m20.raw", true),
+            ("db-8-1.s12-3.snap", "db-8-0.raw", false),
+            ("db.data.s12-3.snap", "db.raw", false),
+            ("db.s1.raw", "db.raw", false),
+        ] {
+            assert_eq!(is_snapshot_file_of(file, disk), expected, "{file} {disk}");
         }
     }
 }

@@ -27,7 +27,7 @@ use crate::ids::{MigrationId, NodeId, SnapshotId, Token, VmId};
 use crate::permit::{ClaimAck, Confirm, RunPermit};
 use crate::safeguards::{Safeguard, Safeguards};
 use crate::settle::Settle;
-use crate::state::{ClusterState, Migration, MigrationOptions, Vm};
+use crate::state::{ClusterState, MergeChange, Migration, MigrationOptions, Vm};
 
 use program::Op;
 
@@ -117,11 +117,36 @@ pub enum Step {
         token: Token,
     },
     /// Put some more of the machine's disks back to what they were at the snapshot that it goes back to. Answer:
-    /// [`Answer::Done`] when all is as it was.
+    /// [`Answer::Done`] when all is as it was, or else [`Answer::RevertFrom`].
     Revert {
         /// Whose.
         vm: VmId,
         /// Under which token.
+        token: Token,
+        /// Where to continue.
+        from: DiskPosition,
+        /// The lease deadline. Nothing may be written after it.
+        deadline_ns: u64,
+    },
+    /// Free the space of what the VM's [merge](Vm::merge) has copied, and copy more. Answer: [`Answer::Remaining`].
+    Merge {
+        /// The VM.
+        vm: VmId,
+        /// The lease deadline. Nothing may be written after it.
+        deadline_ns: u64,
+    },
+    /// Claim the VM's [`ClusterState::files_to_seal`]. Answer: [`Answer::Done`].
+    ClaimRetired {
+        /// The VM.
+        vm: VmId,
+        /// Its token, which no node holds.
+        token: Token,
+    },
+    /// As [`Step::VerifyAndCommit`], for the same files. Answer: [`Answer::Done`].
+    CommitRetired {
+        /// The VM.
+        vm: VmId,
+        /// The claimed token.
         token: Token,
     },
     /// Have a monitor keep up these snapshots, and no others: what it writes over goes there first, from one moment on for
@@ -217,6 +242,15 @@ pub enum Step {
     },
 }
 
+/// A position on one of a VM's disks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskPosition {
+    /// The disk's number.
+    pub disk: usize,
+    /// The offset, bytes.
+    pub offset: u64,
+}
+
 /// What a flow waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waits {
@@ -253,6 +287,10 @@ pub enum Answer {
         /// If the log never gave it, the next is to be so far above it: drawn, since two clusters may look at once.
         apart: u32,
     },
+    /// The revert continues here.
+    RevertFrom(DiskPosition),
+    /// The merge's progress on each disk; see [`crate::state::MergeStage::Copying`].
+    Remaining(Vec<u64>),
     /// A quorum confirmed; the state, applied at least that far.
     Confirmed(Arc<ClusterState>),
     /// The destination waits for this source.
@@ -470,7 +508,27 @@ impl Flow {
             },
             Op::VerifyAndCommit(token) => Step::VerifyAndCommit { vm, token: *token },
             Op::LookAtDisks => Step::LookAtDisks { vm },
-            Op::Revert(token) => Step::Revert { vm, token: *token },
+            Op::Revert(token, from) => match self.write_deadline(seen) {
+                Ok(deadline_ns) => Step::Revert {
+                    vm,
+                    token: *token,
+                    from: *from,
+                    deadline_ns,
+                },
+                Err(failure) => return Begun::Failed(failure),
+            },
+            Op::Merge(_) => match self.write_deadline(seen) {
+                Ok(deadline_ns) => Step::Merge { vm, deadline_ns },
+                Err(failure) => return Begun::Failed(failure),
+            },
+            Op::StillMerging(snapshot) => {
+                if !self.is_still_merging(*snapshot) {
+                    self.ops.clear();
+                }
+                return Begun::Done;
+            }
+            Op::ClaimRetired(token) => Step::ClaimRetired { vm, token: *token },
+            Op::CommitRetired(token) => Step::CommitRetired { vm, token: *token },
             Op::TellWishes(nonce) => Step::TellWishes { nonce: *nonce },
             Op::SayKept(nonce, token, kept) => {
                 if let Some(say) = self.say_kept(seen.monitor(*nonce), *token, kept) {
@@ -629,6 +687,27 @@ impl Flow {
         Begun::Step(step)
     }
 
+    /// The deadline for the broker's writes: the end of the lease that was held before the log was confirmed.
+    fn write_deadline(&self, seen: &Seen) -> Result<u64, Failure> {
+        if !self.safeguards.hold(Safeguard::BrokerWritesExpire) {
+            return Ok(u64::MAX);
+        }
+        let deadline_ns = self.proofs.confirm.as_ref().map(Confirm::lease_deadline_ns);
+        let valid = deadline_ns.filter(|deadline_ns| *deadline_ns > seen.now_ns);
+        valid.ok_or_else(|| Failure::new(FailureKind::Log, "the node's lease has expired"))
+    }
+
+    /// Whether the confirmed log still assigns this merge to this node.
+    fn is_still_merging(&self, snapshot: SnapshotId) -> bool {
+        let state = self.proofs.confirm.as_ref().map(Confirm::state);
+        state.is_some_and(|state| {
+            state.vms.get(&self.work.vm).is_some_and(|vm| {
+                vm.merge().is_some_and(|merge| merge.source.id == snapshot)
+                    && state.merging_node(vm) == Some(self.me)
+            })
+        })
+    }
+
     fn is_after_cutover(&self) -> bool {
         matches!(self.act, Some(Act::RunAfterCutover { .. }))
     }
@@ -642,7 +721,7 @@ impl Flow {
             .as_ref()
             .map_or(0, |monitor| monitor.write_latency_p999_us);
         Some(match self.act {
-            Some(Act::Start { .. } | Act::Revert { .. }) => {
+            Some(Act::Start { .. } | Act::Revert { .. } | Act::SealSnapshots { .. }) => {
                 self.state.settle_to_start(vm, latency_us)
             }
             _ => self.state.settle(vm, latency_us),
@@ -842,6 +921,18 @@ impl Flow {
                     self.proofs.confirm = Some(Confirm::read(state, begun, lease));
                 }
             }
+            (Op::Revert(token, _), Answer::RevertFrom(next)) => {
+                for op in self.revert_from(token, next).into_iter().rev() {
+                    self.ops.push_front(op);
+                }
+            }
+            (Op::Merge(snapshot), Answer::Remaining(remaining)) => {
+                let change = MergeChange::Copied {
+                    snapshot,
+                    remaining,
+                };
+                self.ops.push_front(program::merge(self.work.vm, change));
+            }
             (Op::AskReady(_), Answer::Ready(ready)) => self.proofs.ready = Some(ready),
             (Op::AskReady(id), Answer::NotReady { why, for_good }) => {
                 let since = self.proofs.waits_since_ns.unwrap_or(seen.now_ns);
@@ -860,6 +951,7 @@ impl Flow {
                 op,
                 Answer::Begin | Answer::Monitor(_) | Answer::Confirmed(_) | Answer::Newest { .. },
             )
+            | (op, Answer::RevertFrom(_) | Answer::Remaining(_))
             | (op, Answer::Ready(_) | Answer::NotReady { .. }) => {
                 // An executor's mistake; nothing may be built on it.
                 let why = format!("{op:?} was answered with something else");
@@ -970,6 +1062,9 @@ impl Flow {
     }
 
     fn over(&mut self) -> Next {
+        if self.work.acts.iter().any(Act::is_merge) {
+            self.learnt.push(Learnt::MergeStepEnded);
+        }
         let doubled = PAUSE_FIRST_NS.saturating_mul(1 << self.work.failures.min(10));
         Next::Over {
             ended: Ended {

@@ -102,6 +102,11 @@ impl Confirm {
         })
     }
 
+    /// The end of the lease for which this confirmation is valid.
+    pub(crate) fn lease_deadline_ns(&self) -> u64 {
+        self.lease_deadline_ns
+    }
+
     /// The mutant's: good for another lease than the one that it was read under.
     pub(crate) fn with_lease(&self, lease_deadline_ns: u64) -> Confirm {
         Confirm {

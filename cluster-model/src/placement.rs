@@ -161,9 +161,9 @@ pub fn preflight(
             ),
         }),
     };
-    let snapshots = match !vm.disks_made() && vm.has_contents_kept() {
+    let snapshots = match !vm.disks_made() {
         _ if vm.saving().is_some() => Err(Rejection::Saving { vm: id }),
-        true => Err(Rejection::HasSnapshots { vm: id }),
+        true => state.check_snapshots_can_move(vm),
         false => Ok(()),
     };
     once(("running", running))

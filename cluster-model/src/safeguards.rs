@@ -10,6 +10,8 @@ pub enum Safeguard {
     ConfirmAfterClaim,
     /// A permit lasts no longer than the lease that was held before the log was read.
     LeaseOfTheConfirm,
+    /// The broker writes a VM's files only until the end of the lease that was held before the log was read.
+    BrokerWritesExpire,
     /// A takeover waits for what is under way in the storage server.
     SettleOnTakeover,
     /// A takeover has the server write down what the last owner left in it.

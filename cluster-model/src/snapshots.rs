@@ -6,8 +6,8 @@
 //!
 //!  a disk as it was at snapshot 2: for each block the first that has it of file 2, file 3, …, the disk itself
 //! ```
-//! So one snapshot takes what has changed until the next one, and nothing is copied twice. One that is deleted while an older one is
-//! there stays out of sight until that is gone too: the older one is read through it.
+//! So one snapshot takes what has changed until the next one, and nothing is copied twice. Older snapshots are read through a
+//! deleted one, so it stays, hidden, until it has been [merged](merge) into its predecessor.
 //!
 //! ```text
 //!  asked for ─► its files are made ─► the owner's monitor keeps what it writes over: taken ─► deleted ─► the monitor has let go ─► gone
@@ -16,8 +16,11 @@
 //! Whoever writes a machine's disks writes its snapshots' files too, so they are claimed with them ([`Vm::written`]), and the
 //! fence of one is the fence of the other.
 
+pub mod merge;
+
 use crate::ids::{LogIndex, SnapshotId, Token, VmId};
-use crate::state::{ClusterState, Disk, Keeps, Snapshot, Vm};
+use crate::level::SNAPSHOT_MERGES;
+use crate::state::{ClusterState, Disk, Keeps, MergeStage, Snapshot, Vm};
 
 /// What is kept at a time, bytes: a small write copies little, and the table of a disk of 1 TiB has 128 MiB, of which only the
 /// parts exist where something was written.
@@ -26,8 +29,17 @@ pub const BLOCK_BYTES: u64 = 64 << 10;
 /// Of each block's entry in the table that a snapshot's file begins with.
 pub const ENTRY_BYTES: u64 = 8;
 
-/// Snapshots of a machine, with those that are out of sight.
-pub const SNAPSHOTS_MAX: usize = 32;
+/// All snapshots of a VM, including trackers and deleted ones. Each may cost a monitor one open file per disk.
+pub const SNAPSHOTS_MAX: usize = 128;
+
+/// The snapshots that a user may keep of one VM. Below level 3, snapshots of every kind count towards this limit.
+pub const USER_SNAPSHOTS_MAX: usize = 32;
+
+/// The backups and clones that may read one VM at a time.
+pub const TEMPORARY_SNAPSHOTS_MAX: usize = 16;
+
+/// The change trackers of a VM. A monitor of level 2 writes at most 32 files per disk, one of which holds contents.
+pub const TRACKERS_MAX: usize = 31;
 
 /// A temporary snapshot of this age has lost its client: no backup or clone takes two days.
 const ABANDONED_AFTER_MS: u64 = 2 * 86_400_000;
@@ -56,6 +68,13 @@ pub fn snapshot_file(disk: &str, snapshot: SnapshotId, token: Token) -> String {
     let stem = disk.strip_suffix(".raw").unwrap_or(disk);
     let kept: String = stem.chars().take(KEPT_BYTES_MAX).collect();
     format!("{kept}.s{}-{token}.snap", snapshot.0)
+}
+
+impl Snapshot {
+    /// Whether its files may hold blocks that no older snapshot's files have.
+    fn holds_blocks(&self) -> bool {
+        self.keeps == Keeps::Contents && self.is_made() && self.merge != Some(MergeStage::Merged)
+    }
 }
 
 impl Vm {
@@ -91,16 +110,23 @@ impl Vm {
     }
 
     /// Whether nobody needs that snapshot any more: neither people nor an older one that is read through it.
-    fn is_outlived(&self, snapshot: &Snapshot) -> bool {
+    pub(crate) fn is_outlived(&self, snapshot: &Snapshot) -> bool {
         let older = |other: &&Snapshot| other.keeps == Keeps::Contents && other.id < snapshot.id;
         let mut older = self.snapshots.iter().filter(older);
         let is_alone = snapshot.keeps == Keeps::Changes || older.all(|other| other.deleted);
-        snapshot.deleted && is_alone
+        snapshot.deleted && (is_alone || snapshot.merge == Some(MergeStage::Merged))
     }
 
     /// Those that its monitor is to keep up, once their files are there: the newest one with contents, and all that note changes.
     pub fn kept_up(&self) -> Vec<SnapshotId> {
-        let there = |known: &&Snapshot| known.is_made() && !self.is_outlived(known);
+        self.kept_up_before(None)
+    }
+
+    /// As [`Vm::kept_up`], ignoring the snapshots from `limit` on.
+    pub(crate) fn kept_up_before(&self, limit: Option<SnapshotId>) -> Vec<SnapshotId> {
+        let there = |known: &&Snapshot| {
+            self.is_writable(known) && limit.is_none_or(|limit| known.id < limit)
+        };
         let there: Vec<&Snapshot> = self.snapshots.iter().filter(there).collect();
         let contents = there.iter().filter(|known| known.keeps == Keeps::Contents);
         let newest = contents.map(|known| known.id).max();
@@ -110,15 +136,34 @@ impl Vm {
             .collect()
     }
 
-    /// Snapshots whose files a monitor may be writing: until the log says that a newer one has taken over, the one before it too.
+    /// Whether a monitor may be told to write this snapshot's files.
+    fn is_writable(&self, snapshot: &Snapshot) -> bool {
+        snapshot.is_made() && snapshot.merge.is_none() && !self.is_outlived(snapshot)
+    }
+
+    /// The oldest snapshot whose files exist and which the log does not yet record as taken.
+    pub fn first_pending_snapshot(&self) -> Option<SnapshotId> {
+        let mut snapshots = self.snapshots.iter();
+        let pending = snapshots.find(|known| !known.taken && self.is_writable(known));
+        pending.map(|known| known.id)
+    }
+
+    /// Snapshots whose files a monitor may have open: until the log says that a newer one has taken over, the one before it too.
+    ///
+    /// Retired snapshots come first, so the last one with contents is the one to write.
     pub fn written_snapshots(&self) -> impl Iterator<Item = &Snapshot> {
-        let taken = |known: &&Snapshot| known.keeps == Keeps::Contents && known.taken;
+        let taken = |known: &&Snapshot| {
+            known.keeps == Keeps::Contents && known.taken && known.merge.is_none()
+        };
         let newest = self.snapshots.iter().filter(taken).map(|known| known.id);
-        let newest = newest.max();
-        self.snapshots.iter().filter(move |known| {
+        // The destination of a storage move writes them all.
+        let newest = newest.max().filter(|_| self.disks_made());
+        let open = self.snapshots.iter().filter(move |known| {
             let is_there = known.taken || known.is_made();
             is_there && (known.keeps == Keeps::Changes || Some(known.id) >= newest)
-        })
+        });
+        let retired = open.clone().filter(|known| known.merge.is_some());
+        retired.chain(open.filter(|known| known.merge.is_none()))
     }
 
     /// Every file that is written under the machine's token: its disks, then its snapshots'. They are claimed together.
@@ -143,14 +188,12 @@ impl Vm {
     }
 
     /// The snapshots whose files its disks are read through as they were at one of them, in the order in which they are asked; the
-    /// disk itself comes last. `None`: there is no such snapshot, it has not been taken, or it keeps no contents.
+    /// disk itself comes last. `None`: there is no such snapshot, it is deleted or not taken yet, or it keeps no contents.
     pub fn read_through(&self, snapshot: SnapshotId) -> Option<Vec<&Snapshot>> {
         let known = self.snapshot(snapshot)?;
-        let from = |other: &&Snapshot| {
-            other.keeps == Keeps::Contents && other.id >= snapshot && other.is_made()
-        };
+        let from = |other: &&Snapshot| other.id >= snapshot && other.holds_blocks();
         let through = self.snapshots.iter().filter(from);
-        (known.keeps == Keeps::Contents && known.taken).then(|| through.collect())
+        (known.keeps == Keeps::Contents && known.taken && !known.deleted).then(|| through.collect())
     }
 }
 
@@ -161,9 +204,12 @@ impl ClusterState {
         if vm.snapshots.is_empty() && kept.is_empty() || self.active_migration(vm.id).is_some() {
             return false;
         }
-        let wanted = vm.kept_up();
+        if self.level >= SNAPSHOT_MERGES {
+            let creates = !vm.snapshots_made() && !vm.must_merge_first();
+            return creates || vm.kept_up() != kept || vm.first_pending_snapshot().is_some();
+        }
         let unsaid = |known: &Snapshot| !known.taken || vm.is_outlived(known);
-        !vm.snapshots_made() || wanted != kept || vm.snapshots.iter().any(unsaid)
+        !vm.snapshots_made() || vm.kept_up() != kept || vm.snapshots.iter().any(unsaid)
     }
 
     /// What belongs to nobody any more of a machine's snapshots: those that are outlived and that its monitor, if it has one,

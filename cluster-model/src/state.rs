@@ -38,7 +38,9 @@ pub use self::moves::{
 pub use self::networks::Network;
 pub use self::nodes::{Absence, Duty, Liveness, MigrationSupport, Node, NodeFacts};
 pub use self::pc::{Bus, CloudInit, Firmware, NicModel, Os, Pc, Qemu, QemuFacts, QemuVersion};
-pub use self::snapshots::{Keeps, Quiesce, SavedMemory, Snapshot, SnapshotChange};
+pub use self::snapshots::{
+    Keeps, MergeChange, MergeStage, Quiesce, SavedMemory, Snapshot, SnapshotChange,
+};
 pub use self::vms::Vms;
 pub use self::wishes::{Pressed, Wish, Wishes};
 use crate::Reply;

@@ -7,6 +7,9 @@
 //!  cutover    Vm::disks = Migration::disks; the old files are Vm::left_behind until the machine runs, then nobody's
 //!  abort      the destination ends its part, then what it has of the disks is nobody's (Command::LeaveCopies)
 //! ```
+//! If the VM has snapshots with contents, each snapshot's file follows its disk, and `Migration::disks` lists those files after
+//! the disks. Change trackers alone are dropped.
+//!
 //! So at every moment the log names one whole copy, and each other file has somebody who deletes it.
 
 use std::borrow::Cow;
@@ -15,6 +18,9 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{MigrationId, NodeId, Token, VmId, VolumeId};
+use crate::level::SNAPSHOT_MERGES;
+use crate::rejection::Rejection;
+use crate::snapshots::snapshot_file;
 use crate::state::{ClusterState, Disk, Node, Vm, Volume, moved_file};
 
 /// Which disks of a machine go along with it.
@@ -91,21 +97,82 @@ impl ClusterState {
         })
     }
 
+    /// Whether a VM's snapshots can follow its disks. `along` is what [`ClusterState::along`] made of it.
+    pub(crate) fn check_snapshots_can_move(&self, along: &Vm) -> Result<(), Rejection> {
+        if !along.has_contents_kept() {
+            return Ok(());
+        }
+        if self.level < SNAPSHOT_MERGES {
+            return Err(Rejection::HasSnapshots { vm: along.id });
+        }
+        let moves_memory = along.disks.first().is_some_and(|disk| !disk.made);
+        for snapshot in &along.snapshots {
+            let problem = if snapshot.deleted {
+                "is still being deleted; try again when `clusterctl vm snapshot list` no longer shows it"
+            } else if !snapshot.taken || !snapshot.is_made() {
+                "is still being taken; try again afterwards"
+            } else if moves_memory && snapshot.memory_file().is_some() {
+                "includes memory, which cannot move while the VM runs; stop the VM, or delete the snapshot"
+            } else {
+                continue;
+            };
+            return Err(Rejection::BadSpec {
+                field: "storage".into(),
+                problem: format!("snapshot {} of {} {problem}", snapshot.name, along.name),
+            });
+        }
+        Ok(())
+    }
+
+    /// The new files of the snapshots that follow a VM's disks. Each keeps the id of the file that it replaces.
+    pub(crate) fn snapshot_files_along(&self, along: &Vm) -> Vec<Disk> {
+        let mut files = Vec::new();
+        for snapshot in along.snapshots.iter().filter(|_| along.has_contents_kept()) {
+            let moved = along.disks.iter().zip(&snapshot.files);
+            files.extend(
+                moved
+                    .filter(|(disk, _)| !disk.made)
+                    .map(|(disk, file)| Disk {
+                        volume: disk.volume,
+                        path: snapshot_file(&self.base_name(disk), snapshot.id, self.token_last),
+                        made: false,
+                        ..file.clone()
+                    }),
+            );
+        }
+        files
+    }
+
     /// A machine as whoever receives it by that migration has it: on the disks that it will have there.
     pub fn as_received(&self, vm: VmId, migration: Option<MigrationId>) -> Option<Cow<'_, Vm>> {
         let known = self.vms.get(&vm)?;
         let migration = migration.and_then(|id| self.migrations.get(&id));
         Some(match migration {
             Some(migration) if migration.vm == vm && !migration.disks.is_empty() => {
-                Cow::Owned(Vm {
-                    disks: migration.disks.clone(),
-                    // They are of the disks that stay behind.
-                    snapshots: Vec::new(),
-                    ..known.clone()
-                })
+                Cow::Owned(known.with_moved_files(&migration.disks))
             }
             _ => Cow::Borrowed(known),
         })
+    }
+}
+
+impl Vm {
+    /// The VM after a storage move to `files`, which are the migration's.
+    pub(crate) fn with_moved_files(&self, files: &[Disk]) -> Vm {
+        let (disks, moved) = files.split_at(self.disks.len().min(files.len()));
+        let mut vm = Vm {
+            disks: disks.to_vec(),
+            ..self.clone()
+        };
+        if moved.is_empty() {
+            vm.snapshots.clear();
+        }
+        for file in vm.snapshots.iter_mut().flat_map(|known| &mut known.files) {
+            if let Some(new) = moved.iter().find(|new| new.id == file.id) {
+                *file = new.clone();
+            }
+        }
+        vm
     }
 }
 

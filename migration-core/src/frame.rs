@@ -55,8 +55,8 @@ pub const DEVICE_STATE_CHUNK_BYTES: usize = 256 << 10;
 pub const DEVICE_STATE_BYTES_MAX: usize = 64 << 20;
 /// Bytes of a reason in an *Error* at most; longer ones are cut.
 pub const REASON_BYTES_MAX: usize = 1024;
-/// Disks of a machine that can come along at most.
-pub const DISKS_MAX: usize = 64;
+/// Files of a machine that can come along at most: 32 disks, and 128 snapshot files for each.
+pub const DISKS_MAX: usize = 32 * 129;
 /// Bytes of a disk in one frame at most.
 pub const BLOCKS_BYTES_MAX: usize = 1 << 20;
 /// Bytes of a hypervisor's own stream in one frame at most.

@@ -173,13 +173,13 @@ impl monitor_server::Monitor for Control {
     ) -> Result<Response<wire::KeepSnapshotsReply>, Status> {
         let monitor = self.monitor.clone();
         let request = request.into_inner();
-        if request.snapshots.len() > SNAPSHOTS_MAX {
+        if request.snapshots.len() + request.retired.len() > SNAPSHOTS_MAX {
             return Err(Status::invalid_argument("too many snapshots"));
         }
         if let Some(timeout_s) = request.freeze_timeout_s {
             monitor.set_freeze_timeout(Duration::from_secs(timeout_s.into()));
         }
-        let snapshots = request.snapshots.into_iter().map(|snapshot| KeptSnapshot {
+        let parse = |snapshot: wire::KeptSnapshot| KeptSnapshot {
             id: SnapshotId(snapshot.id),
             keeps: match snapshot.changes_only {
                 true => Keeps::Changes,
@@ -187,14 +187,19 @@ impl monitor_server::Monitor for Control {
             },
             files: snapshot.files,
             memory: snapshot.memory,
-        });
-        let snapshots: Vec<KeptSnapshot> = snapshots.collect();
+        };
+        let snapshots: Vec<KeptSnapshot> = request.snapshots.into_iter().map(parse).collect();
+        let retired: Vec<KeptSnapshot> = request.retired.into_iter().map(parse).collect();
+        let decided = (request.entry, request.before.map(SnapshotId));
         let grown = request.grown.into_iter();
         let grown: Vec<_> = grown
             .map(|grown| (grown.disk as usize, grown.size_bytes))
             .collect();
         let call = (Token(request.token), request.nonce);
         finish(async move {
+            monitor
+                .retire_snapshots(call, decided, &snapshots, &retired)
+                .await?;
             monitor
                 .keep_snapshots(call, request.entry, &snapshots, &grown)
                 .await
@@ -509,6 +514,14 @@ impl TryFrom<&wire::SendMigrationRequest> for SendRequest {
             destination,
             options,
             disks: request.disks.clone(),
+            snapshot_files: (request.snapshot_files.iter())
+                .map(|file| crate::monitor::MovedSnapshotFile {
+                    disk: file.disk as usize,
+                    snapshot: SnapshotId(file.snapshot),
+                    path: file.path.clone(),
+                    token: Token(file.token),
+                })
+                .collect(),
             by_rdma: asked.rdma,
             traceparent: request.traceparent.clone(),
         })

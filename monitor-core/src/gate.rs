@@ -158,6 +158,11 @@ impl Gate {
         self.standstills.load(Ordering::SeqCst) != 0
     }
 
+    /// Whether a user has paused the guest.
+    pub fn is_paused(&self) -> bool {
+        self.standstills.load(Ordering::SeqCst) & Standstill::Paused as u8 != 0
+    }
+
     /// Has the guest stand still for that reason, or no longer. It goes on under the permit of an open gate, or with the next.
     ///
     /// # Errors

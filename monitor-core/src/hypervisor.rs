@@ -199,6 +199,10 @@ pub enum MachineEvent {
     Failed(String),
 }
 
+/// A reason in [`Tidings::move_blocked`] that lasts only as long as the VM is paused.
+pub const SENT_WHILE_PAUSED: &str =
+    "QEMU has sent it once since it was paused, and does not again: resume it first";
+
 /// What a hypervisor and the agent in its guest say.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tidings {

@@ -18,6 +18,7 @@ mod snapshots;
 mod status;
 mod wishes;
 
+pub(crate) use migration::MovedSnapshotFile;
 pub use snapshots::{KeepError, KeptSnapshot};
 pub use status::wire_phase;
 pub use wishes::WishError;

@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::certify::{
     FLOOD_ROUNDS, FLOOD_ROUNDS_THOROUGH, certify_device, certify_directory, certify_export,
 };
+use crate::lease::Writers;
 use crate::parse::{files, path, to_status, token, volume};
 use crate::relay::{Admitted, Relay};
 use crate::{images, snapshots};
@@ -64,6 +65,7 @@ pub async fn serve(args: ServeArgs, stop: impl Future<Output = ()>) -> Result<()
         relay: Relay::new(dialer.clone()),
         store: Store::new(dialer.clone()),
         dialer,
+        writers: Writers::default(),
     };
     tracing::info!(socket = %args.socket.display(), "the storage broker serves");
     let stopping = tokio_util::sync::CancellationToken::new();
@@ -103,6 +105,7 @@ struct BrokerService {
     store: Store,
     dialer: Dialer,
     relay: Relay,
+    writers: Writers,
 }
 
 #[tonic::async_trait]
@@ -114,6 +117,8 @@ impl Broker for BrokerService {
         Ok(Response::new(wire::DescribeReply {
             version: env!("CARGO_PKG_VERSION").into(),
             pid: std::process::id(),
+            level: cluster_model::LEVELS.newest,
+            writers: self.writers.count(),
             source_address: Some(
                 self.dialer
                     .source
@@ -448,8 +453,31 @@ impl Broker for BrokerService {
         &self,
         request: Request<wire::RevertDiskRequest>,
     ) -> Result<Response<wire::RevertDiskReply>, Status> {
-        let reverted = snapshots::revert(&self.store, &self.dialer, request.into_inner());
+        let request = request.into_inner();
+        let reverted = snapshots::revert(&self.store, &self.dialer, &self.writers, request);
         reverted.await.map(Response::new)
+    }
+
+    async fn merge_snapshot(
+        &self,
+        request: Request<wire::MergeSnapshotRequest>,
+    ) -> Result<Response<wire::MergeSnapshotReply>, Status> {
+        let request = request.into_inner();
+        let merged = snapshots::merge(&self.store, &self.dialer, &self.writers, request);
+        merged.await.map(Response::new)
+    }
+
+    async fn measure_files(
+        &self,
+        request: Request<wire::MeasureFilesRequest>,
+    ) -> Result<Response<wire::MeasureFilesReply>, Status> {
+        let files = files(request.into_inner().files)?;
+        let measured = files.iter();
+        let measured = measured.map(|(volume, path)| self.store.used_bytes(volume, path));
+        let used_bytes = futures::future::try_join_all(measured).await;
+        Ok(Response::new(wire::MeasureFilesReply {
+            used_bytes: used_bytes.map_err(to_status)?,
+        }))
     }
 
     async fn relay(

@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster_model::file_names::is_snapshot_file_of;
 use cluster_model::ids::Token;
 use nbd::Export;
 use nfs_server::ServerTlsError;
@@ -111,6 +112,16 @@ pub enum ExportError {
         /// Ours.
         given: Token,
     },
+    /// Writes would bypass the disk's snapshots and change trackers.
+    #[error(
+        "cannot export disk `{path}` for writing: that would corrupt its snapshots and incremental backups (`{file}`); use --read-only or `clusterctl vm export`, or delete the VM's snapshots and trackers first. If the cluster is lost for good, remove the disk's .snap files"
+    )]
+    HasSnapshots {
+        /// The disk.
+        path: DiskPath,
+        /// One of its snapshot files.
+        file: String,
+    },
     /// The storage server refuses the token, by what it says or by what it has forgotten.
     #[error(
         "disk `{path}` cannot be used under {token} any more: {reason}; see with `clusterctl volume files VOLUME` who has it, and export it again under its present token"
@@ -179,6 +190,9 @@ pub async fn export(
     let volume = VolumeRef::parse(&args.volume, &authority, "unknown", STRANGER_UID)?;
     let owner = Owner::find(volume.clone(), &args).await?;
     owner.look().await?;
+    if !args.read_only {
+        owner.check_no_snapshots().await?;
+    }
     let spec = DiskSpec {
         relay: None,
         arrives: false,
@@ -282,6 +296,20 @@ impl Owner {
                 given: self.token,
             }),
             _ => Ok(()),
+        }
+    }
+
+    async fn check_no_snapshots(&self) -> Result<(), ExportError> {
+        let Some(volume) = &self.volume else {
+            return Ok(());
+        };
+        let mut files = self.store.list(volume).await?.into_iter();
+        match files.find(|(file, _)| is_snapshot_file_of(file, self.path.as_str())) {
+            Some((file, _)) => Err(ExportError::HasSnapshots {
+                path: self.path.clone(),
+                file,
+            }),
+            None => Ok(()),
         }
     }
 

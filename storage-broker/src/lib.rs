@@ -18,6 +18,7 @@ mod files;
 #[doc(hidden)]
 pub mod fuzzing;
 mod images;
+mod lease;
 mod opener;
 mod parse;
 pub mod relay;

@@ -4,11 +4,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use cluster_model::ids::Token;
 use storage_disk::dialer::Dialer;
-use storage_disk::disk::{Disk, DiskSpec, DiskState, DiskStatus, open_disk};
+use storage_disk::disk::{Disk, DiskSpec, DiskState, DiskStatus, LocalDisk, open_disk};
 use storage_disk::store::{Store, VolumeRef};
+use storage_disk::volume::VolumeUrl;
 use tokio::sync::watch;
 use tonic::Status;
 
+use crate::lease::WriteLease;
 use crate::parse::{path, to_status};
 
 /// What the files of one disk are opened with.
@@ -18,6 +20,19 @@ pub(crate) struct Opener<'b> {
     volume: VolumeRef,
     uid: u32,
     opened: Mutex<Vec<watch::Receiver<DiskStatus>>>,
+    lease: Option<Arc<WriteLease>>,
+    /// The files that were opened under the lease.
+    leased: Mutex<Vec<Arc<dyn Disk>>>,
+}
+
+/// A disk goes on with the requests of a cancelled call unless it is held.
+impl Drop for Opener<'_> {
+    fn drop(&mut self) {
+        let leased = self.leased.get_mut();
+        for disk in leased.unwrap_or_else(PoisonError::into_inner) {
+            disk.hold();
+        }
+    }
 }
 
 impl<'b> Opener<'b> {
@@ -34,7 +49,15 @@ impl<'b> Opener<'b> {
             volume,
             uid,
             opened: Mutex::default(),
+            lease: None,
+            leased: Mutex::default(),
         }
+    }
+
+    /// Lets the files be written only during `lease`, and only while this opener exists.
+    pub(crate) fn under(mut self, lease: Arc<WriteLease>) -> Opener<'b> {
+        self.lease = Some(lease);
+        self
     }
 
     /// Opens a file under that token; without one, under whichever it is.
@@ -61,8 +84,17 @@ impl<'b> Opener<'b> {
             relay: self.volume.relay.clone(),
             ..DiskSpec::new(self.volume.url.clone(), path, self.uid, under)
         };
-        let opened = open_disk(&spec, self.dialer).await;
+        let opened = match (&self.lease, &spec.volume) {
+            (Some(lease), VolumeUrl::Dir(_)) => LocalDisk::open(&spec)
+                .await
+                .map(|disk| Arc::new(disk.guarded_by(lease.clone())) as Arc<dyn Disk>),
+            _ => open_disk(&spec, self.dialer).await,
+        };
         let opened = opened.map_err(|error| Status::unavailable(error.to_string()))?;
+        if self.lease.is_some() {
+            let mut leased = self.leased.lock().unwrap_or_else(PoisonError::into_inner);
+            leased.push(opened.clone());
+        }
         self.opened
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

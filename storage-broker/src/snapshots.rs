@@ -1,4 +1,4 @@
-//! Disks as they were at a snapshot: read a stretch at a time, or put back.
+//! Disks as they were at a snapshot: read a stretch at a time, or put back. Also merges the files of deleted snapshots.
 //!
 //! Each call opens what it needs and is done within seconds, so a disk may change its owner between two of them. Which files a
 //! snapshot is read through is for the caller to say, and to look at again when it has the answer.
@@ -10,12 +10,13 @@ use cluster_model::ids::SnapshotId;
 use futures::{StreamExt, TryStreamExt};
 use proto::broker as wire;
 use storage_disk::dialer::Dialer;
-use storage_disk::snapshot::{KeepingDisk, Kept, SnapshotView, Through};
+use storage_disk::snapshot::{BLOCK_BYTES, KeepingDisk, Kept, Merge, SnapshotView, Through};
 use storage_disk::store::Store;
-use tonic::Status;
+use tonic::{Code, Status};
 
+use crate::lease::Writers;
 use crate::opener::Opener;
-use crate::parse::{token, volume};
+use crate::parse::{path, to_status, token, volume};
 
 /// A call goes on for so long, and then says where it stopped.
 const WORK_FOR: Duration = Duration::from_secs(2);
@@ -27,6 +28,9 @@ const PATIENCE: Duration = Duration::from_secs(15);
 const PIECE_BYTES: u32 = 1 << 20;
 const PIECES_AT_ONCE: usize = 8;
 
+/// What one call of a merge copies at most, and so the extra space that a merge takes per disk.
+const MERGE_BYTES_MAX: u64 = 256 << 20;
+
 /// Files of one call, more than a machine may have snapshots.
 const FILES_MAX: usize = 256;
 
@@ -37,14 +41,20 @@ async fn through(
     if files.len() > FILES_MAX {
         return Err(Status::invalid_argument("too many files"));
     }
-    let mut through = Vec::with_capacity(files.len());
-    for file in files {
-        through.push(Through {
-            file: opener.open(&file.path, None).await?,
-            disk_bytes: file.disk_bytes,
-        });
-    }
-    Ok(through)
+    futures::future::try_join_all(files.iter().map(|file| open(opener, file))).await
+}
+
+async fn open(opener: &Opener<'_>, file: &wire::SnapshotFile) -> Result<Through, Status> {
+    let opened = opener.open(&file.path, None).await;
+    // A merge may have removed it since the caller read the log; the caller then tries again without it.
+    let opened = opened.map_err(|status| match status.code() {
+        Code::NotFound => Status::unavailable(status.message()),
+        _ => status,
+    });
+    Ok(Through {
+        file: opened?,
+        disk_bytes: file.disk_bytes,
+    })
 }
 
 async fn in_time<T>(work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
@@ -71,38 +81,25 @@ pub(crate) async fn read(
         let through = self::through(&opener, &request.through).await?;
         let view = SnapshotView::new(through, disk.clone(), disk_bytes);
         let since = match &request.since {
-            Some(file) => {
-                let since = self::through(&opener, std::slice::from_ref(file)).await?;
-                Some(SnapshotView::new(since, disk, file.disk_bytes))
-            }
+            Some(file) => Some(SnapshotView::new(
+                vec![open(&opener, file).await?],
+                disk,
+                file.disk_bytes,
+            )),
             None => None,
         };
-        let began = Instant::now();
-        let (mut offset, mut bytes, mut pieces) = (request.offset, 0, Vec::new());
-        let mut next = None;
         // Those to read are found first, then read side by side.
-        while bytes < budget && began.elapsed() < WORK_FOR {
-            let found = match &since {
-                Some(since) => since
-                    .next_written(offset, PIECE_BYTES, disk_bytes)
-                    .await
-                    .map_err(failed)?,
-                None => {
-                    let left = disk_bytes.saturating_sub(offset).min(PIECE_BYTES.into());
-                    (left > 0).then_some((offset, left as u32))
-                }
-            };
-            let Some((at, length)) = found else {
-                offset = disk_bytes;
-                break;
-            };
-            offset = at + u64::from(length);
-            bytes += u64::from(length);
-            pieces.push((at, length));
-        }
-        if offset < disk_bytes {
-            next = Some(offset);
-        }
+        let found = async {
+            match &since {
+                Some(since) => changed_pieces(since, request.offset, disk_bytes, budget).await,
+                None => data_pieces(&view, request.offset, disk_bytes, budget).await,
+            }
+        };
+        let (pieces, offset) = tokio::select! {
+            found = found => found?,
+            refused = opener.refused() => return Err(refused),
+        };
+        let next = (offset < disk_bytes).then_some(offset);
         let read = pieces.into_iter().map(|(offset, length)| {
             let view = &view;
             async move {
@@ -124,6 +121,55 @@ pub(crate) async fn read(
     .await
 }
 
+/// Offsets and lengths, and the offset at which the search for them ended.
+type Pieces = (Vec<(u64, u32)>, u64);
+
+/// The next ranges that were written since a tracker was started.
+async fn changed_pieces(
+    since: &SnapshotView,
+    mut offset: u64,
+    disk_bytes: u64,
+    budget: u64,
+) -> Result<Pieces, Status> {
+    let (began, mut bytes, mut pieces) = (Instant::now(), 0, Vec::new());
+    while bytes < budget && began.elapsed() < WORK_FOR {
+        let found = since.next_written(offset, PIECE_BYTES, disk_bytes).await;
+        let Some((at, length)) = found.map_err(failed)? else {
+            return Ok((pieces, disk_bytes));
+        };
+        offset = at + u64::from(length);
+        bytes += u64::from(length);
+        pieces.push((at, length));
+    }
+    Ok((pieces, offset))
+}
+
+/// The next ranges that may hold data.
+async fn data_pieces(
+    view: &SnapshotView,
+    mut offset: u64,
+    disk_bytes: u64,
+    budget: u64,
+) -> Result<Pieces, Status> {
+    let (began, mut bytes, mut pieces) = (Instant::now(), 0, Vec::new());
+    while offset < disk_bytes && began.elapsed() < WORK_FOR {
+        let found = view.search(offset / BLOCK_BYTES, true).await;
+        let (blocks, end) = found.map_err(failed)?;
+        let runs = blocks.chunk_by(|one, next| one + 1 == *next);
+        for piece in runs.flat_map(|run| run.chunks(PIECE_BYTES as usize / BLOCK_BYTES as usize)) {
+            let at = piece[0] * BLOCK_BYTES;
+            if bytes >= budget {
+                return Ok((pieces, at));
+            }
+            let length = (piece.len() as u64 * BLOCK_BYTES).min(disk_bytes - at);
+            bytes += length;
+            pieces.push((at, length as u32));
+        }
+        offset = end * BLOCK_BYTES;
+    }
+    Ok((pieces, offset))
+}
+
 fn failed(error: impl std::fmt::Display) -> Status {
     Status::failed_precondition(error.to_string())
 }
@@ -132,11 +178,14 @@ fn failed(error: impl std::fmt::Display) -> Status {
 pub(crate) async fn revert(
     store: &Store,
     dialer: &Dialer,
+    writers: &Writers,
     request: wire::RevertDiskRequest,
 ) -> Result<wire::RevertDiskReply, Status> {
+    let lease = writers.admit(request.deadline_ns.unwrap_or(u64::MAX));
     let opener = Opener::new(store, dialer, volume(request.volume)?, request.uid);
+    let opener = opener.under(lease.clone());
     let under = token(request.token)?;
-    in_time(async {
+    in_time(lease.bound(async {
         let disk = opener.open(&request.path, Some(under)).await?;
         let now_bytes = disk.size_bytes();
         let mut kept = Vec::new();
@@ -151,10 +200,10 @@ pub(crate) async fn revert(
         let through = self::through(&opener, &request.through).await?;
         let view = SnapshotView::new(through, disk.clone(), request.disk_bytes);
         let keeping = KeepingDisk::new(disk, kept);
-        let began = Instant::now();
+        let until = Instant::now() + WORK_FOR.min(lease.left() / 3);
         let mut next = Some(request.offset);
         while let Some(offset) = next
-            && began.elapsed() < WORK_FOR
+            && Instant::now() < until
         {
             next = tokio::select! {
                 next = view.put_onto(&keeping, offset) => next.map_err(failed)?,
@@ -162,6 +211,79 @@ pub(crate) async fn revert(
             };
         }
         Ok(wire::RevertDiskReply { next })
+    }))
+    .await
+}
+
+/// Frees the merged part of a deleted snapshot's file, and merges more of it.
+pub(crate) async fn merge(
+    store: &Store,
+    dialer: &Dialer,
+    writers: &Writers,
+    request: wire::MergeSnapshotRequest,
+) -> Result<wire::MergeSnapshotReply, Status> {
+    let (Some(source), Some(target)) = (&request.source, &request.target) else {
+        return Err(Status::invalid_argument("a merge needs two files"));
+    };
+    let (disk_bytes, before) = (source.disk_bytes, request.remaining_bytes);
+    let is_aligned = before == disk_bytes || before.is_multiple_of(BLOCK_BYTES);
+    if target.disk_bytes != disk_bytes
+        || target.id >= source.id
+        || before > disk_bytes
+        || !is_aligned
+    {
+        return Err(Status::invalid_argument(
+            "a merge goes into an older file of the same disk, from a block boundary",
+        ));
+    }
+    let volume = volume(request.volume)?;
+    let (source_path, target_path) = (path(&source.path)?, path(&target.path)?);
+    let lease = writers.admit(request.deadline_ns);
+    let opener = Opener::new(store, dialer, volume.clone(), request.uid).under(lease.clone());
+    let copy = lease.bound(async {
+        let (source, target) = (open(&opener, source).await?, open(&opener, target).await?);
+        let needed_bytes = Keeps::blocks_at(disk_bytes) + before;
+        let merged_bytes = source.file.size_bytes().saturating_sub(needed_bytes);
+        if merged_bytes > 0 {
+            let discarded = source.file.discard(needed_bytes, merged_bytes).await;
+            discarded.map_err(failed)?;
+            let truncated = store.truncate(&volume, &source_path, needed_bytes).await;
+            truncated.map_err(to_status)?;
+        }
+        let mut merge = Merge::new(source, target, before);
+        let until = Instant::now() + WORK_FOR.min(lease.left() / 3);
+        let batches = async {
+            while merge.remaining_bytes() > 0
+                && merge.copied_bytes() < MERGE_BYTES_MAX
+                && Instant::now() < until
+            {
+                merge.advance().await.map_err(failed)?;
+            }
+            Ok(())
+        };
+        let stopped = tokio::select! {
+            result = batches => result.err(),
+            refused = opener.refused() => Some(refused),
+            full = opener.is_full() => Some(full),
+        };
+        match stopped {
+            Some(error) if merge.remaining_bytes() == before => {
+                if error.code() == Code::ResourceExhausted {
+                    merge.discard_duplicates().await.map_err(failed)?;
+                }
+                Err(error)
+            }
+            _ => Ok(merge.remaining_bytes()),
+        }
+    });
+    in_time(async {
+        let remaining_bytes = copy.await?;
+        // The target may show blocks that an interrupted call has written and not flushed.
+        if remaining_bytes < before {
+            let committed = store.commit(&volume, &target_path).await;
+            committed.map_err(to_status)?;
+        }
+        Ok(wire::MergeSnapshotReply { remaining_bytes })
     })
     .await
 }

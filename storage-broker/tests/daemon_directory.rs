@@ -289,3 +289,78 @@ async fn a_restarted_daemon_has_lost_nothing_and_a_second_one_is_refused() {
     assert_eq!(daemon.stat(&url, "d.raw").await.gid, 0x4000_0004);
     assert!(daemon.claim(&url, "d.raw", 5).await.acknowledged);
 }
+
+/// Creates a disk of ones and a snapshot file that records its first block as zeroes.
+async fn with_snapshot(scene: &mut Scene, disk_bytes: u64) -> wire::SnapshotFile {
+    use std::os::unix::fs::FileExt;
+    let file_bytes = cluster_model::Keeps::Contents.file_bytes(disk_bytes);
+    for (path, bytes, offset, content) in [
+        ("d.raw", disk_bytes, 0, vec![1; 2 << 16]),
+        ("d.s5-1.snap", file_bytes, 0, 1_u64.to_le_bytes().to_vec()),
+    ] {
+        scene
+            .daemon
+            .create(&scene.url, path, bytes, 1)
+            .await
+            .unwrap();
+        let path = scene.directory.path().join(path);
+        let file = std::fs::File::options().write(true).open(path).unwrap();
+        file.write_all_at(&content, offset).unwrap();
+    }
+    wire::SnapshotFile {
+        path: "d.s5-1.snap".into(),
+        id: 5,
+        changes_only: false,
+        disk_bytes,
+    }
+}
+
+#[tokio::test]
+async fn a_revert_writes_nothing_after_its_deadline() {
+    let mut scene = adopted().await;
+    let snapshot = with_snapshot(&mut scene, MIB).await;
+    let now_ns = proto::clock::boottime_ns();
+    for (deadline_ns, code, first_byte) in [
+        (now_ns, Some(Code::Unavailable), 1),
+        (now_ns + 60_000_000_000, None, 0),
+    ] {
+        let request = wire::RevertDiskRequest {
+            volume: Some(volume(&scene.url)),
+            path: "d.raw".into(),
+            token: 1,
+            disk_bytes: MIB,
+            through: vec![snapshot.clone()],
+            deadline_ns: Some(deadline_ns),
+            ..Default::default()
+        };
+        let reverted = scene.daemon.client.revert_disk(request).await;
+        assert_eq!(reverted.err().map(|status| status.code()), code);
+        let content = std::fs::read(scene.directory.path().join("d.raw")).unwrap();
+        assert_eq!(content[0], first_byte);
+    }
+}
+
+#[tokio::test]
+async fn a_full_read_of_a_sparse_4_tib_disk_skips_its_holes() {
+    let mut scene = adopted().await;
+    let disk_bytes = 4 << 40;
+    let snapshot = with_snapshot(&mut scene, disk_bytes).await;
+    let (mut next, mut calls, mut pieces) = (Some(0), 0, Vec::new());
+    while let Some(offset) = next {
+        let request = wire::ReadDiskRequest {
+            volume: Some(volume(&scene.url)),
+            path: "d.raw".into(),
+            disk_bytes,
+            through: vec![snapshot.clone()],
+            offset,
+            ..Default::default()
+        };
+        let reply = scene.daemon.client.read_disk(request).await.unwrap();
+        next = reply.get_ref().next;
+        pieces.extend(reply.into_inner().pieces);
+        calls += 1;
+        assert!(calls < 10);
+    }
+    assert_eq!((pieces.len(), pieces[0].offset), (1, 0));
+    assert!(pieces[0].data == [vec![0; 1 << 16], vec![1; 1 << 16]].concat());
+}

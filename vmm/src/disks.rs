@@ -71,7 +71,20 @@ fn dialer(spec: &ValidatedSpec) -> Dialer {
     address.map_or_else(Dialer::default, Dialer::from_source)
 }
 
-/// Second handles of the disks that come along with an incoming machine.
+/// The numbers of the disks that come along with an incoming machine.
+fn arriving_disks(spec: &ValidatedSpec) -> &[usize] {
+    let incoming = spec.file().incoming.as_ref();
+    incoming.map_or(&[], |incoming| &incoming.disks)
+}
+
+/// The snapshot files that come along with those disks, in the order in which the source sends them.
+pub(crate) fn arriving_snapshots(spec: &ValidatedSpec) -> impl Iterator<Item = &DiskSpec> {
+    let disks = arriving_disks(spec).iter();
+    let snapshots = disks.filter_map(|number| spec.snapshots().get(*number));
+    snapshots.flatten().map(|snapshot| &snapshot.disk)
+}
+
+/// Second handles of the disks and snapshot files that come along with an incoming machine.
 ///
 /// # Errors
 /// See [`BuildError`].
@@ -79,13 +92,14 @@ pub async fn open_copies(
     spec: &ValidatedSpec,
     local_disks: &[Option<LocalFile>],
 ) -> Result<Vec<Arc<dyn Disk>>, BuildError> {
-    let along = spec.file().incoming.as_ref();
-    let along = along.map_or(&[][..], |incoming| &incoming.disks);
-    let mut copies = Vec::new();
-    for &number in along {
-        let Some(open) = spec.disks().get(number) else {
-            return Err(BuildError::NoSuchDisk { number });
-        };
+    let mut arriving = Vec::new();
+    for &number in arriving_disks(spec) {
+        let open = spec.disks().get(number);
+        arriving.push((number, open.ok_or(BuildError::NoSuchDisk { number })?));
+    }
+    arriving.extend((spec.disks().len()..).zip(arriving_snapshots(spec)));
+    let mut copies: Vec<Arc<dyn Disk>> = Vec::new();
+    for (number, open) in arriving {
         copies.push(match local_disks.get(number) {
             Some(Some(file)) => {
                 let file = file.try_clone().map_err(BuildError::DiskHandle)?;

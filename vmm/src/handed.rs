@@ -17,8 +17,8 @@ use tokio::io::Interest;
 use tokio::net::UnixStream;
 use tokio_stream::StreamExt;
 
-/// Files that nobody has spoken of yet: of a few snapshots of each disk.
-const WAITING_MAX: usize = 256;
+/// Files that nobody has spoken of yet: a storage move hands over every snapshot file of every disk.
+const WAITING_MAX: usize = 32 * cluster_model::snapshots::SNAPSHOTS_MAX;
 
 /// The longest name, bytes.
 const NAME_BYTES_MAX: usize = 256;

@@ -15,6 +15,7 @@ use crate::build_error::BuildError;
 use crate::child::{Started, prepare};
 use crate::devices::selfcheck::witness::Witness;
 use crate::devices::virtio::net::tap::PluggedTap;
+use crate::disks::arriving_snapshots;
 use crate::handed::Handed;
 use crate::run_log::{self, RunLog};
 use crate::spec::ValidatedSpec;
@@ -29,7 +30,7 @@ pub struct Handles {
     pub taps: Vec<PluggedTap>,
     /// The QEMU of a machine that boots from its disk.
     pub qemu: Option<Started>,
-    /// For each disk its file or device, where its volume is one of this host.
+    /// For each disk its file or device, where its volume is one of this host. Then the same for each snapshot file that comes along.
     pub local_disks: Vec<Option<LocalFile>>,
     /// And the files of its snapshots.
     pub local_snapshots: Vec<Vec<Option<LocalFile>>>,
@@ -85,7 +86,8 @@ impl Handles {
         proto::failpoint::prepare();
         proto::clock::prepare();
         let file = spec.file();
-        let local_disks = spec.disks().iter().map(LocalDisk::open_file);
+        let local_disks = spec.disks().iter().chain(arriving_snapshots(spec));
+        let local_disks = local_disks.map(LocalDisk::open_file);
         let local_disks = local_disks.collect::<Result<_, _>>()?;
         let local_snapshots = spec.snapshots().iter().map(|snapshots| {
             let files = snapshots.iter();

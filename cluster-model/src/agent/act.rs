@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::FlowKind;
 use crate::command::ReleaseReason;
-use crate::ids::{MigrationId, Token, VmId};
+use crate::ids::{MigrationId, SnapshotId, Token, VmId};
+use crate::state::MergeChange;
 
 /// One thing to do. The acts of one machine are carried out in their order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +44,36 @@ pub enum Act {
         token: Token,
         /// Which monitor.
         nonce: u64,
+    },
+    /// Have the monitor stop writing retired snapshots and close unneeded ones, and record that.
+    ReleaseSnapshots {
+        /// The VM.
+        vm: VmId,
+        /// Its token.
+        token: Token,
+        /// Its monitor.
+        nonce: u64,
+        /// Snapshots from this one on are not taken yet, and are left alone.
+        before: Option<SnapshotId>,
+    },
+    /// Propose a step of a merge that needs no I/O.
+    AdvanceMerge {
+        /// The VM.
+        vm: VmId,
+        /// The step.
+        change: MergeChange,
+    },
+    /// Lock a stopped VM's last owner out of its retired snapshots, and seal them. Runs beside the VM's flow.
+    SealSnapshots {
+        /// The VM.
+        vm: VmId,
+        /// Its token, which no node holds.
+        token: Token,
+    },
+    /// Copy the next part of a deleted snapshot into its predecessor. Runs beside the VM's flow.
+    MergeSnapshot {
+        /// The VM.
+        vm: VmId,
     },
     /// Tell a monitor what people want of its machine.
     TellWishes {
@@ -246,6 +277,10 @@ impl Act {
             Act::Start { vm, .. }
             | Act::Revert { vm, .. }
             | Act::KeepSnapshots { vm, .. }
+            | Act::ReleaseSnapshots { vm, .. }
+            | Act::AdvanceMerge { vm, .. }
+            | Act::SealSnapshots { vm, .. }
+            | Act::MergeSnapshot { vm }
             | Act::TellWishes { vm, .. }
             | Act::Rekey { vm, .. }
             | Act::TakeUpToken { vm, .. }
@@ -281,6 +316,10 @@ impl Act {
             | Act::ProposeCutover { .. }
             | Act::RunAfterCutover { .. } => true,
             Act::KeepSnapshots { .. }
+            | Act::ReleaseSnapshots { .. }
+            | Act::AdvanceMerge { .. }
+            | Act::SealSnapshots { .. }
+            | Act::MergeSnapshot { .. }
             | Act::TellWishes { .. }
             | Act::Rekey { .. }
             | Act::Kill { .. }
@@ -301,6 +340,11 @@ impl Act {
         }
     }
 
+    /// Whether it is background work on deleted snapshots.
+    pub fn is_merge(&self) -> bool {
+        matches!(self, Act::SealSnapshots { .. } | Act::MergeSnapshot { .. })
+    }
+
     /// The monitor that it ends.
     pub fn ends(&self) -> Option<u64> {
         match self {
@@ -319,14 +363,19 @@ impl Act {
         }
     }
 
-    /// What kind of flow it makes; `None` for ends, which go beside one.
+    /// What kind of flow it makes; `None` for ends and merges, which go beside one.
     pub fn flow_kind(&self) -> Option<FlowKind> {
         match self {
-            Act::Kill { .. } | Act::DiscardIncoming { .. } => None,
+            Act::Kill { .. }
+            | Act::DiscardIncoming { .. }
+            | Act::SealSnapshots { .. }
+            | Act::MergeSnapshot { .. } => None,
             Act::Start { .. } => Some(FlowKind::Start),
             Act::Revert { .. } => Some(FlowKind::Revert),
             Act::TellWishes { .. } => Some(FlowKind::TellWishes),
-            Act::KeepSnapshots { .. } => Some(FlowKind::KeepSnapshots),
+            Act::KeepSnapshots { .. } | Act::ReleaseSnapshots { .. } => {
+                Some(FlowKind::KeepSnapshots)
+            }
             Act::TakeUpToken { .. } => Some(FlowKind::TakeUpToken),
             Act::Thaw { .. } => Some(FlowKind::Thaw),
             Act::StopGuest { .. } => Some(FlowKind::StopGuest),
@@ -335,6 +384,7 @@ impl Act {
             Act::ClaimForCutover { .. } => Some(FlowKind::ClaimForCutover),
             Act::RunAfterCutover { .. } => Some(FlowKind::RunAfterCutover),
             Act::Rekey { .. }
+            | Act::AdvanceMerge { .. }
             | Act::Release { .. }
             | Act::Activated { .. }
             | Act::Rebooted { .. }

@@ -4,9 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Act, Arrival, FlowKind, MonitorPhase, MonitorView, NodeView, Side, decide_under};
+use super::merges::Merges;
+use super::{
+    Act, Arrival, FlowKind, MonitorPhase, MonitorView, NodeView, Side, Sight, decide_under,
+};
 use crate::command::ReleaseReason;
-use crate::ids::{Incarnation, LogIndex, MigrationId, NodeId, Token, VmId};
+use crate::ids::{MigrationId, Token, VmId};
 use crate::safeguards::Safeguards;
 use crate::state::{ClusterState, Migration};
 
@@ -14,23 +17,6 @@ use crate::state::{ClusterState, Migration};
 /// an abort. A commit, the claims and a new leader's election fit; a destination that is gone, or that reaches neither
 /// quorum nor storage, does not keep the guest standing until somebody declares it lost.
 const DOUBT_MAX_MS: u64 = 2_000;
-
-/// What the node sees at one look, beside the log and its own memory; see [`NodeView`] for the fields.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Sight {
-    /// Which node.
-    pub me: NodeId,
-    /// The life of its host.
-    pub incarnation: Incarnation,
-    /// The entry by which this life of `clusterd` registered.
-    pub session_since: Option<LogIndex>,
-    /// Whether the node holds its lease now.
-    pub lease_valid: bool,
-    /// Every monitor process on the node.
-    pub monitors: Vec<MonitorView>,
-    /// When this was seen, on the host's clock that never stops, ns.
-    pub now_ns: u64,
-}
 
 /// Acts of one machine, to be carried out in their order.
 #[derive(Clone, Debug, PartialEq)]
@@ -67,6 +53,8 @@ pub enum Learnt {
     Claimed(VmId, Token),
     /// The start under that token failed for another reason than its claim: the machine is let go of for this.
     StartFailed(VmId, Token, ReleaseReason),
+    /// The work was a step of a merge.
+    MergeStepEnded,
 }
 
 /// One life's memory.
@@ -92,6 +80,7 @@ pub struct Memory {
     quiet_since: BTreeMap<MigrationId, u64>,
     /// Failures in a row of a machine's flows.
     failures: BTreeMap<VmId, u32>,
+    merges: Merges,
 }
 
 impl Memory {
@@ -108,6 +97,13 @@ impl Memory {
         self.notice(state, &sight.monitors);
         let overdue = self.overdue(state, &sight);
         let cut_off = self.cut_off(state, &sight);
+        let merges = self.merges.look(state, &sight);
+        let merges = merges.into_iter().map(|act| Work {
+            vm: act.vm(),
+            acts: vec![act],
+            kind: None,
+            failures: 0,
+        });
         let view = NodeView {
             me: sight.me,
             incarnation: sight.incarnation,
@@ -130,6 +126,7 @@ impl Memory {
         machines
             .into_iter()
             .filter_map(|(vm, acts)| self.begin(vm, acts))
+            .chain(merges)
             .collect()
     }
 
@@ -178,6 +175,10 @@ impl Memory {
                 self.prepared.insert(*migration);
             }
             Act::KeepSnapshots { .. }
+            | Act::ReleaseSnapshots { .. }
+            | Act::AdvanceMerge { .. }
+            | Act::SealSnapshots { .. }
+            | Act::MergeSnapshot { .. }
             | Act::Rekey { .. }
             | Act::Thaw { .. }
             | Act::Kill { .. }
@@ -201,6 +202,9 @@ impl Memory {
 
     /// Takes in what came of some work.
     pub fn take_in(&mut self, ended: Ended) {
+        if ended.learnt.contains(&Learnt::MergeStepEnded) {
+            return self.merges.ended(ended.vm, ended.failed);
+        }
         for nonce in &ended.nonces {
             self.ending.remove(nonce);
         }
@@ -224,6 +228,7 @@ impl Memory {
                 Learnt::StartFailed(vm, token, why) => {
                     self.start_failures.insert((vm, token), why);
                 }
+                Learnt::MergeStepEnded => {}
             }
         }
     }

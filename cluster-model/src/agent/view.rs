@@ -47,6 +47,23 @@ pub struct NodeView {
     pub cut_off: BTreeSet<MigrationId>,
 }
 
+/// What the node sees at one look, beside the log and its own memory; see [`NodeView`] for the fields.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Sight {
+    /// Which node.
+    pub me: NodeId,
+    /// The life of its host.
+    pub incarnation: Incarnation,
+    /// The entry by which this life of `clusterd` registered.
+    pub session_since: Option<LogIndex>,
+    /// Whether the node holds its lease now.
+    pub lease_valid: bool,
+    /// Every monitor process on the node.
+    pub monitors: Vec<MonitorView>,
+    /// When this was seen, on the host's clock that never stops, ns.
+    pub now_ns: u64,
+}
+
 /// What kind of work is under way for a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -134,6 +151,9 @@ pub struct Attends {
     /// Whether that timeout has expired.
     #[serde(default)]
     pub shutdown_timed_out: bool,
+    /// Whether the monitor can resume writing an older snapshot when the newest one is deleted.
+    #[serde(default)]
+    pub resumes_snapshots: bool,
 }
 
 /// The phases of `monitor.proto`.

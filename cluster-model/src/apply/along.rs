@@ -12,7 +12,7 @@ use crate::reply::Outcome;
 use crate::state::{ClusterState, Disk, LEFTOVERS_MAX, Leftover, MigrationState};
 
 impl ClusterState {
-    /// The disks that a machine will have after a migration, where some go along; else none.
+    /// The disks that a machine will have after a migration, then its new snapshot files, where some go along; else none.
     pub(super) fn disks_along(&self, id: MigrationId) -> Result<Vec<Disk>, Rejection> {
         let migration = self.migration(id)?;
         let (vm, node) = (self.vm(migration.vm)?, self.node(migration.to)?);
@@ -20,10 +20,9 @@ impl ClusterState {
         let Cow::Owned(along) = self.along(vm, node, storage, id) else {
             return Ok(Vec::new());
         };
-        if along.has_contents_kept() {
-            return Err(Rejection::HasSnapshots { vm: migration.vm });
-        }
-        let moved: Vec<&Disk> = along.disks.iter().filter(|disk| !disk.made).collect();
+        self.check_snapshots_can_move(&along)?;
+        let files = [along.disks.clone(), self.snapshot_files_along(&along)].concat();
+        let moved: Vec<&Disk> = files.iter().filter(|disk| !disk.made).collect();
         if self.leftovers.len() + moved.len() > LEFTOVERS_MAX {
             return Err(Rejection::TooLarge {
                 what: "files that wait to be deleted or taken".into(),
@@ -41,7 +40,7 @@ impl ClusterState {
                 });
             }
         }
-        Ok(along.disks)
+        Ok(files)
     }
 
     /// The cutover: the machine's disks are those that came along.
@@ -55,13 +54,21 @@ impl ClusterState {
             return Ok(());
         };
         let vm = migration.vm;
-        let mut disks = std::mem::take(&mut migration.disks);
-        if disks.is_empty() {
+        let files = std::mem::take(&mut migration.disks);
+        if files.is_empty() {
             return Ok(());
         }
         let mut left = Vec::new();
         let known = self.vm_mut(vm)?;
-        for (new, old) in disks.iter_mut().zip(&known.disks) {
+        let mut moved = known.with_moved_files(&files);
+        let new = moved.snapshots.iter_mut().flat_map(|it| &mut it.files);
+        let old = known.snapshots.iter().flat_map(|it| &it.files);
+        for (new, old) in moved
+            .disks
+            .iter_mut()
+            .chain(new)
+            .zip(known.disks.iter().chain(old))
+        {
             if !new.made {
                 new.made = true;
                 left.push(Leftover {
@@ -77,15 +84,19 @@ impl ClusterState {
             }
         }
         // What was only noted of the old disks says nothing of the new ones.
-        for snapshot in std::mem::take(&mut known.snapshots) {
+        for snapshot in known
+            .snapshots
+            .iter()
+            .filter(|_| moved.snapshots.is_empty())
+        {
             left.extend(left_files(
-                &snapshot,
+                snapshot,
                 known.name.as_str(),
                 token,
                 entry.at_ms,
             ));
         }
-        known.disks = disks;
+        (known.disks, known.snapshots) = (moved.disks, moved.snapshots);
         known.left_behind = left;
         Ok(())
     }

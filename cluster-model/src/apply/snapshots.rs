@@ -1,14 +1,18 @@
 //! Rules for snapshots; see [`crate::snapshots`].
 
 mod memory;
+mod merge;
 
 use super::vms::stale;
 use super::{Applied, Entry};
 use crate::event::{Object, Severity};
 use crate::ids::{DiskId, LogIndex, Name, SnapshotId, Token, VmId};
+use crate::level::SNAPSHOT_MERGES;
 use crate::rejection::Rejection;
 use crate::reply::Outcome;
-use crate::snapshots::{SNAPSHOTS_MAX, snapshot_file};
+use crate::snapshots::{
+    SNAPSHOTS_MAX, TEMPORARY_SNAPSHOTS_MAX, TRACKERS_MAX, USER_SNAPSHOTS_MAX, snapshot_file,
+};
 use crate::state::{
     ClusterState, Disk, Keeps, LEFTOVERS_MAX, Leftover, Snapshot, SnapshotChange, Vm, Volume,
 };
@@ -28,14 +32,13 @@ impl ClusterState {
         change: &SnapshotChange,
     ) -> Applied {
         match change {
-            SnapshotChange::Take { name, keeps } => self.take_snapshot(entry, vm, name, *keeps),
-            SnapshotChange::TakeTemporary { name } => {
-                self.take_snapshot(entry, vm, name, Keeps::Contents)?;
-                if let Some(snapshot) = self.vm_mut(vm)?.snapshots.last_mut() {
-                    snapshot.temporary = true;
-                }
-                Ok(Outcome::Nothing)
+            SnapshotChange::Take { name, keeps } => {
+                self.take_snapshot(entry, vm, name, *keeps, false)
             }
+            SnapshotChange::TakeTemporary { name } => {
+                self.take_snapshot(entry, vm, name, Keeps::Contents, true)
+            }
+            SnapshotChange::Merge(change) => self.change_merge(entry, vm, change),
             SnapshotChange::Delete { snapshot } => self.delete_snapshot(entry, vm, *snapshot),
             SnapshotChange::Revert { snapshot } => self.revert(entry, vm, *snapshot),
             SnapshotChange::TakeWithMemory { name } => self.take_with_memory(entry, vm, name),
@@ -63,12 +66,52 @@ impl ClusterState {
         }
     }
 
+    /// Refuses another snapshot of this kind if the VM has too many.
+    fn check_limits(&self, vm: &Vm, keeps: Keeps, temporary: bool) -> Result<(), Rejection> {
+        let too_many = |what: &str, max: usize| {
+            Err(Rejection::TooLarge {
+                what: what.into(),
+                max: max as u64,
+            })
+        };
+        let files_fit = self.leftovers.len() + vm.disks.len() * USER_SNAPSHOTS_MAX <= LEFTOVERS_MAX;
+        if self.level < SNAPSHOT_MERGES {
+            let what = "snapshots of a machine, with deleted ones that older ones need";
+            return match files_fit && vm.snapshots.len() < USER_SNAPSHOTS_MAX {
+                true => Ok(()),
+                false => too_many(what, USER_SNAPSHOTS_MAX),
+            };
+        }
+        let (what, max) = match (keeps, temporary) {
+            (Keeps::Changes, _) => ("change trackers of a VM", TRACKERS_MAX),
+            (Keeps::Contents, true) => (
+                "backups and clones of a VM in progress",
+                TEMPORARY_SNAPSHOTS_MAX,
+            ),
+            (Keeps::Contents, false) => ("snapshots of a VM", USER_SNAPSHOTS_MAX),
+        };
+        let same_kind = |known: &&Snapshot| {
+            !known.deleted && known.keeps == keeps && known.temporary == temporary
+        };
+        if vm.snapshots.iter().filter(same_kind).count() >= max {
+            too_many(what, max)
+        } else if vm.snapshots.len() >= SNAPSHOTS_MAX {
+            let what = "snapshots of a VM, including deleted ones that wait for their merge";
+            too_many(what, SNAPSHOTS_MAX)
+        } else if !files_fit {
+            too_many("files that wait to be deleted", LEFTOVERS_MAX)
+        } else {
+            Ok(())
+        }
+    }
+
     fn take_snapshot(
         &mut self,
         entry: &mut Entry<'_>,
         vm: VmId,
         name: &Name,
         keeps: Keeps,
+        temporary: bool,
     ) -> Applied {
         let known = self.vm(vm)?;
         let mut named = known.snapshots.iter().filter(|known| !known.deleted);
@@ -81,16 +124,8 @@ impl ClusterState {
         if known.saving().is_some() {
             return Err(Rejection::Saving { vm });
         }
-        let files = known.disks.len();
-        if known.snapshots.len() >= SNAPSHOTS_MAX
-            || self.leftovers.len() + files * SNAPSHOTS_MAX > LEFTOVERS_MAX
-        {
-            return Err(Rejection::TooLarge {
-                what: "snapshots of a machine, with deleted ones that older ones need".into(),
-                max: SNAPSHOTS_MAX as u64,
-            });
-        }
-        if files == 0 || !known.disks_made() {
+        self.check_limits(known, keeps, temporary)?;
+        if known.disks.is_empty() || !known.disks_made() {
             return bad(format!(
                 "{} has no disk that ever held anything",
                 known.name
@@ -142,7 +177,7 @@ impl ClusterState {
             id,
             name: name.clone(),
             keeps,
-            temporary: false,
+            temporary,
             at_ms: entry.at_ms,
             files: known.disks.iter().enumerate().map(file).collect(),
             disk_bytes: known.disks.iter().map(|disk| disk.size_bytes).collect(),
@@ -151,6 +186,8 @@ impl ClusterState {
             deleted: false,
             memory: None,
             quiesced: None,
+            merge: None,
+            claimed_under: None,
         };
         let taken = snapshot.taken;
         self.vm_mut(vm)?.snapshots.push(snapshot);
@@ -192,6 +229,7 @@ impl ClusterState {
         }
         if is_off {
             self.forget_snapshots(entry.at_ms, vm, &[]);
+            self.advance_merges(entry.at_ms, vm);
         }
         self.note(
             entry,
@@ -277,7 +315,11 @@ impl ClusterState {
         kept: &[SnapshotId],
     ) -> Applied {
         let at_ms = entry.at_ms;
+        let merges = self.level >= SNAPSHOT_MERGES;
         let known = self.under(vm, token)?;
+        if merges {
+            known.record_claims(token);
+        }
         let contents = known.snapshots.iter();
         let contents = contents.filter(|known| known.keeps == Keeps::Contents);
         let newest = contents
@@ -295,7 +337,8 @@ impl ClusterState {
             }
         }
         // Whoever receives it was told of those that there were, and has their files open.
-        if self.active_migration(vm).is_none() {
+        // With merges the monitor also reads files that `kept` omits, and `MergeChange::Release` removes snapshots.
+        if !merges && self.active_migration(vm).is_none() {
             self.forget_snapshots(at_ms, vm, kept);
         }
         for name in taken {
@@ -335,6 +378,7 @@ impl ClusterState {
             snapshot.at_ms = at_ms;
         }
         self.forget_snapshots(at_ms, vm, &[]);
+        self.retire_at_rest(at_ms, vm);
     }
 
     /// After a recovery nobody knows which snapshots were taken or deleted since, and so what any of them has. Says how many there were.
@@ -361,6 +405,11 @@ impl ClusterState {
     /// The files of snapshots that nobody needs belong to nobody. `kept`: those that the machine's monitor still writes.
     fn forget_snapshots(&mut self, at_ms: u64, vm: VmId, kept: &[SnapshotId]) {
         let gone = self.outlived(vm, kept);
+        self.remove_snapshots(at_ms, vm, &gone);
+    }
+
+    /// Removes these snapshots and schedules their files for deletion.
+    fn remove_snapshots(&mut self, at_ms: u64, vm: VmId, gone: &[SnapshotId]) {
         let Some(known) = self.vms.get_mut(&vm) else {
             return;
         };

@@ -3,14 +3,14 @@
 //! A line here is the order in which things happen to a guest, so the order is the safety argument: claim, settle,
 //! confirm, run. What a line needs from an earlier one (a claim, a confirm, a monitor) it takes from the flow's proofs.
 
-use super::Flow;
+use super::{DiskPosition, Flow};
 use crate::agent::{Act, MonitorView};
 use crate::apply::growth::Growth;
 use crate::command::Command;
 use crate::ids::{MigrationId, SnapshotId, Token, VmId};
-use crate::level::GUEST_TIMEOUTS;
+use crate::level::{GUEST_TIMEOUTS, SNAPSHOT_MERGES};
 use crate::safeguards::Safeguard;
-use crate::state::{MigrationState, Pc, SnapshotChange, Vm};
+use crate::state::{MergeChange, MigrationState, Pc, SnapshotChange, Vm};
 
 /// One operation of an act; see the [`super::Step`] of the same name.
 #[derive(Clone, Debug, PartialEq)]
@@ -24,7 +24,12 @@ pub(super) enum Op {
     VerifyAndCommit(Token),
     LookAtDisks,
     /// The disks are as they were at the snapshot that the machine goes back to.
-    Revert(Token),
+    Revert(Token, DiskPosition),
+    /// Ends the act unless the confirmed log still has this node merge this snapshot.
+    StillMerging(SnapshotId),
+    Merge(SnapshotId),
+    ClaimRetired(Token),
+    CommitRetired(Token),
     /// The found monitor keeps these up, and no others.
     KeepSnapshots(Vec<SnapshotId>),
     /// The same, unless it keeps all of them up.
@@ -87,6 +92,10 @@ fn snapshots(vm: VmId, change: SnapshotChange) -> Op {
     propose(Command::Snapshot { vm, change })
 }
 
+pub(super) fn merge(vm: VmId, change: MergeChange) -> Op {
+    snapshots(vm, SnapshotChange::Merge(change))
+}
+
 impl Flow {
     pub(super) fn program(&self, act: &Act) -> Vec<Op> {
         let me = self.me;
@@ -135,7 +144,7 @@ impl Flow {
                 ops.extend(machine.flat_map(|machine| self.make_files(machine, token)));
                 ops.push(Op::Claim(token, None));
                 ops.extend(self.settle(token, settle));
-                ops.extend([self.confirm(), Op::Allowed(token), Op::Revert(token)]);
+                ops.extend(self.revert_from(token, DiskPosition::default()));
                 ops.push(snapshots(vm, SnapshotChange::Reverted { token }));
                 ops
             }
@@ -156,7 +165,7 @@ impl Flow {
                         true => vec![Op::FindMonitor(nonce), Op::KeepSnapshots(Vec::new()), grown],
                     };
                 }
-                if !machine.snapshots_made() {
+                if self.creates_files_first(machine) {
                     let mut ops = vec![Op::EnsureBroker];
                     ops.extend(self.make_files(machine, token));
                     return ops;
@@ -168,6 +177,59 @@ impl Flow {
                     Op::SayKept(nonce, token, kept),
                 ]
             }
+            Act::ReleaseSnapshots {
+                vm,
+                token,
+                nonce,
+                before,
+            } => {
+                let Some(machine) = self.machine() else {
+                    return Vec::new();
+                };
+                let release = MergeChange::Release {
+                    token,
+                    sealed: machine.unsealed(),
+                    closed: machine.unneeded(),
+                };
+                vec![
+                    Op::FindMonitor(nonce),
+                    Op::KeepSnapshots(machine.kept_up_before(before)),
+                    merge(vm, release),
+                ]
+            }
+            Act::AdvanceMerge { vm, change } => vec![merge(vm, change)],
+            Act::SealSnapshots { vm, token } => {
+                let Some(machine) = self.machine() else {
+                    return Vec::new();
+                };
+                let claims = !self.state.files_to_seal(machine).is_empty();
+                let mut ops = match (machine.ownership.settle, claims) {
+                    (false, _) => Vec::new(),
+                    (true, false) => vec![Op::Settle],
+                    (true, true) => vec![
+                        Op::EnsureBroker,
+                        Op::ClaimRetired(token),
+                        Op::Settle,
+                        Op::CommitRetired(token),
+                    ],
+                };
+                let release = MergeChange::Release {
+                    token,
+                    sealed: machine.unsealed(),
+                    closed: Vec::new(),
+                };
+                ops.push(merge(vm, release));
+                ops
+            }
+            Act::MergeSnapshot { .. } => match self.machine().and_then(Vm::merge) {
+                Some(merge) => vec![
+                    Op::EnsureBroker,
+                    self.confirm(),
+                    Op::StillMerging(merge.source.id),
+                    Op::Merge(merge.source.id),
+                ],
+                None => Vec::new(),
+            },
             Act::TellWishes { nonce, .. } => vec![Op::TellWishes(nonce)],
             Act::TakeUpToken {
                 vm,
@@ -338,6 +400,21 @@ impl Flow {
             }
             Act::ReportMigration { migration, .. } => vec![Op::Report(migration)],
         }
+    }
+
+    /// One part of a revert. Each part confirms the token again, which extends its deadline to the renewed lease.
+    pub(super) fn revert_from(&self, token: Token, from: DiskPosition) -> [Op; 3] {
+        [self.confirm(), Op::Allowed(token), Op::Revert(token, from)]
+    }
+
+    /// Whether a running VM's missing snapshot files are created before its monitor is told anything.
+    fn creates_files_first(&self, machine: &Vm) -> bool {
+        // Creating files fails on a full volume, so whatever leads to freeing space goes first.
+        let must_wait = match self.state.level >= SNAPSHOT_MERGES {
+            true => machine.first_pending_snapshot().is_some() || machine.must_merge_first(),
+            false => !machine.unneeded().is_empty() && machine.saving().is_none(),
+        };
+        !machine.snapshots_made() && !must_wait
     }
 
     /// The files that a machine is to have and has not, of its disks and of its snapshots; and the log's word of them.

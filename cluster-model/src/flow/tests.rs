@@ -102,6 +102,9 @@ impl Bench {
 fn name(step: &Step) -> String {
     match step {
         Step::Revert { .. } => "revert".into(),
+        Step::Merge { .. } => "merge".into(),
+        Step::ClaimRetired { .. } => "claim retired".into(),
+        Step::CommitRetired { .. } => "commit retired".into(),
         Step::KeepSnapshots { .. } => "keep snapshots".into(),
         Step::TellWishes { .. } => "tell wishes".into(),
         Step::EnsureBroker => "broker".into(),

@@ -7,7 +7,7 @@ use super::hardware::CpuExtras;
 use super::pc::{Qemu, is_default};
 use crate::cpu::CpuFeatures;
 use crate::ids::{LogIndex, Name, SnapshotId, Token};
-use crate::level::{SNAPSHOTS, TEMPORARY_SNAPSHOTS};
+use crate::level::{SNAPSHOT_MERGES, SNAPSHOTS, TEMPORARY_SNAPSHOTS};
 
 /// What a snapshot keeps of a disk that goes on being written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +49,58 @@ pub struct Snapshot {
     /// Whether the guest's file systems were frozen; `None` if no freeze was attempted or recorded.
     #[serde(default, skip_serializing_if = "is_default")]
     pub quiesced: Option<bool>,
+    /// The progress of a deleted snapshot's merge into its predecessor.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub merge: Option<MergeStage>,
+    /// The latest token under which its files are known to have been claimed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub claimed_under: Option<Token>,
+}
+
+/// The stages of a merge, in order; see [`crate::snapshots::merge`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MergeStage {
+    /// No monitor starts to write its files again. The current one may still do so.
+    Retired,
+    /// No monitor adds blocks to its files any more.
+    Sealed,
+    /// Its blocks are being copied, starting at the end of each disk.
+    Copying {
+        /// For each disk, the offset from which the predecessor has all blocks on stable storage.
+        remaining: Vec<u64>,
+    },
+    /// The predecessor has all of its blocks.
+    Merged,
+}
+
+/// A node's report that advances the merges of a VM's deleted snapshots.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MergeChange {
+    /// Retires deleted snapshots, so that their predecessor is written in their place.
+    Retire {
+        /// The VM's token.
+        token: Token,
+        /// The snapshots.
+        snapshots: Vec<SnapshotId>,
+    },
+    /// Records which files have no writer any more.
+    Release {
+        /// The VM's token.
+        token: Token,
+        /// Retired snapshots that nobody writes.
+        sealed: Vec<SnapshotId>,
+        /// Unneeded snapshots that nobody has open. Their files are deleted.
+        closed: Vec<SnapshotId>,
+    },
+    /// Records the progress of a copy.
+    Copied {
+        /// The deleted snapshot.
+        snapshot: SnapshotId,
+        /// See [`MergeStage::Copying`].
+        remaining: Vec<u64>,
+    },
 }
 
 /// The result of one attempt to freeze a guest's file systems.
@@ -172,6 +224,8 @@ pub enum SnapshotChange {
         /// Under which token.
         token: Token,
     },
+    /// Advances the merges of deleted snapshots.
+    Merge(MergeChange),
 }
 
 impl SnapshotChange {
@@ -179,6 +233,7 @@ impl SnapshotChange {
     pub(crate) fn level(&self) -> u32 {
         match self {
             SnapshotChange::TakeTemporary { .. } => TEMPORARY_SNAPSHOTS,
+            SnapshotChange::Merge(_) => SNAPSHOT_MERGES,
             _ => SNAPSHOTS,
         }
     }
@@ -189,6 +244,7 @@ impl SnapshotChange {
             SnapshotChange::Made { .. }
             | SnapshotChange::Kept { .. }
             | SnapshotChange::Resumed { .. }
+            | SnapshotChange::Merge(_)
             | SnapshotChange::Reverted { .. } => true,
             SnapshotChange::Take { .. }
             | SnapshotChange::Delete { .. }

@@ -478,3 +478,62 @@ fn disks_with_similar_names_never_share_a_file_after_a_move_or_in_a_snapshot() {
         assert_eq!(shared_file(&world.vm(vm).snapshots[0].files), None);
     }
 }
+
+#[test]
+fn snapshot_files_follow_their_disk_and_one_copy_of_each_is_left_over() {
+    use crate::state::{Keeps, SnapshotChange};
+
+    let mut world = world();
+    let vm = running(&mut world);
+    let change = |change| Command::Snapshot { vm, change };
+    for label in ["a", "b"] {
+        let (name, keeps) = (name(label), Keeps::Contents);
+        world.done(change(SnapshotChange::Take { name, keeps }));
+    }
+    let (token, until) = (world.token(vm), world.state.applied);
+    world.done(change(SnapshotChange::Made { token, until }));
+    let along = || queue(vm, D, Some(StorageMove::default()));
+    let refused = world.refused(along()).to_string();
+    assert!(refused.contains("still being taken"), "{refused}");
+    world.done(change(SnapshotChange::Kept {
+        token,
+        snapshots: world.vm(vm).kept_up(),
+        saved: None,
+        quiesce: None,
+    }));
+    world.state.level = 2;
+    assert_eq!(world.refused(along()), Rejection::HasSnapshots { vm });
+    world.state.level = 3;
+    let start = |world: &mut World| {
+        let Outcome::Migration(migration) = world.done(along()) else {
+            panic!("no migration");
+        };
+        world.done(world.start_command(migration));
+        migration
+    };
+    let left_on = |world: &World, label| {
+        let left = world.state.leftovers.values();
+        left.filter(|it| it.volume == volume(world, label)).count()
+    };
+    let before = world.vm(vm).snapshots.clone();
+    let migration = start(&mut world);
+    world.abort(migration);
+    world.done(Command::LeaveCopies { migration });
+    assert_eq!(left_on(&world, "local-2"), 3);
+    assert_eq!(world.vm(vm).snapshots, before);
+
+    let migration = start(&mut world);
+    let received = world.state.as_received(vm, Some(migration)).unwrap();
+    assert_eq!(received.written().count(), 6);
+    world.cutover(migration);
+    world.activate(vm);
+    assert_eq!(
+        (left_on(&world, "local-1"), left_on(&world, "shared")),
+        (3, 0)
+    );
+    for (now, before) in world.vm(vm).snapshots.iter().zip(&before) {
+        assert!(now.is_made() && now.files[0].volume == volume(&world, "local-2"));
+        assert_eq!(now.files[1], before.files[1]);
+    }
+    assert_eq!(world.vm(vm).written().count(), 4);
+}

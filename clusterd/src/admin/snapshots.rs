@@ -1,7 +1,10 @@
 //! Snapshots of machines, and what their disks held at one, for backups.
 
+use std::time::Duration;
+
 use cluster_model::level::TEMPORARY_SNAPSHOTS;
-use cluster_model::{Command, Keeps, Snapshot, SnapshotChange, Vm};
+use cluster_model::{ClusterState, Command, Keeps, NodeId, Snapshot, SnapshotChange, Vm};
+use proto::admin::admin_client::AdminClient;
 use proto::admin::{
     SnapshotAction, VmBackupPart, VmBackupRequest, VmReply, VmResizeRequest, VmSnapshotRequest,
 };
@@ -12,7 +15,11 @@ use super::asker::Asker;
 use super::backend::Wanted;
 use super::error::{invalid, name, status};
 use super::service::{AdminService, Answers, asked, vm_named};
+use super::views;
 use crate::host::broker::DiskPart;
+
+/// How long a list waits for the sizes of snapshots before it is shown without them.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn snapshot_named<'s>(vm: &'s Vm, text: &str) -> Result<&'s Snapshot, Status> {
     let mut wanted = vm.snapshots.iter().filter(|known| !known.deleted);
@@ -35,6 +42,9 @@ impl AdminService {
         asker: &Asker,
         request: VmSnapshotRequest,
     ) -> Result<VmReply, Status> {
+        if request.action() == SnapshotAction::Measure {
+            return self.measure_snapshots(asker, request).await;
+        }
         let change = asked(asker, request.change.clone())?;
         let state = self.cluster_state()?;
         let vm = vm_named(asker, &state, &request.name)?;
@@ -88,6 +98,67 @@ impl AdminService {
             self.propose(&change, command).await?;
         }
         self.vm_reply(vm.id).await
+    }
+
+    /// Describes a VM with all of its snapshots, deleted ones included, and their sizes if the storage answers.
+    async fn measure_snapshots(
+        &self,
+        asker: &Asker,
+        request: VmSnapshotRequest,
+    ) -> Result<VmReply, Status> {
+        let state = self.cluster_state()?;
+        let vm = vm_named(asker, &state, &request.name)?;
+        let me = self.backend.node().ok().and_then(|node| node.member());
+        let reaches = |node: NodeId| {
+            let mut volumes = vm.disks.iter().map(|disk| state.volumes.get(&disk.volume));
+            volumes.all(|volume| volume.is_some_and(|volume| volume.reaches(node)))
+        };
+        let is_local = me.is_some_and(|member| reaches(member.me.node));
+        if !is_local
+            && !vm.snapshots.is_empty()
+            && let Some(node) = state.merging_node(vm).filter(|node| reaches(*node))
+            && let Some(reply) = self.measure_on(node, asker, request).await
+        {
+            return Ok(reply);
+        }
+        let (state, mut all) = (&*state, vm.clone());
+        for snapshot in &mut all.snapshots {
+            snapshot.deleted = false;
+        }
+        let listed = views::snapshots(&all).into_iter().zip(&vm.snapshots);
+        let listed = listed.map(|(mut view, snapshot)| async move {
+            view.deleting = snapshot.deleted;
+            if is_local {
+                view.used_bytes = self.used_bytes(state, vm, snapshot).await;
+            }
+            view
+        });
+        let snapshots = futures::future::join_all(listed.collect::<Vec<_>>()).await;
+        let mut reply = self.vm_reply(vm.id).await?;
+        if let Some(view) = &mut reply.vm {
+            view.snapshots = snapshots;
+        }
+        Ok(reply)
+    }
+
+    async fn used_bytes(&self, state: &ClusterState, vm: &Vm, snapshot: &Snapshot) -> Option<u64> {
+        let broker = self.backend.broker().ok()?;
+        broker.measure(state, vm.id, snapshot).await.ok()
+    }
+
+    /// Forwards the request to a node that reaches the VM's volumes.
+    async fn measure_on(
+        &self,
+        node: NodeId,
+        asker: &Asker,
+        request: VmSnapshotRequest,
+    ) -> Option<VmReply> {
+        let channel = self.backend.node().ok()?.node_channel(node).ok()?;
+        let mut forwarded = tonic::Request::new(request);
+        asker.hand_on(forwarded.metadata_mut());
+        let mut client = AdminClient::new(channel);
+        let reply = tokio::time::timeout(MEASURE_TIMEOUT, client.vm_snapshot(forwarded));
+        Some(reply.await.ok()?.ok()?.into_inner())
     }
 
     pub(super) async fn vm_resize(

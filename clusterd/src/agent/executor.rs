@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_model::agent::{Act, Ended};
-use cluster_model::flow::{Answer, Failure, FailureKind, Flow, Next, Remark, Seen, Step, Waits};
+use cluster_model::flow::{
+    Answer, DiskPosition, Failure, FailureKind, Flow, Next, Remark, Seen, Step, Waits,
+};
 use cluster_model::level::POST_COPY;
 use cluster_model::{
     ClusterState, Command, MigrationId, ReleaseReason, Snapshot, SnapshotId, Token, Vm, VmId,
@@ -17,11 +19,11 @@ use tokio::task::JoinHandle;
 use super::asked::Asked;
 use super::{Means, view};
 use crate::agent::permit;
-use crate::host::broker::BrokerError;
+use crate::host::broker::{BrokerError, Writer};
 use crate::host::machine_file::{self, Incoming, Place};
 use crate::host::monitors::{self, Monitor, MonitorError};
 use crate::host::retries::Subject;
-use crate::host::watchdog::NotArmed;
+use crate::host::watchdog::{NotArmed, WatchedCall};
 use crate::log::CommandError;
 use crate::raft::ReadError;
 
@@ -225,7 +227,25 @@ impl Executor {
                 token,
                 incoming,
             } => self.begin_to_build(vm, token, incoming)?,
-            Step::Revert { vm, token } => self.revert(vm, token).await?,
+            Step::Revert {
+                vm,
+                token,
+                from,
+                deadline_ns,
+            } => return self.revert(vm, token, from, deadline_ns).await,
+            Step::Merge { vm, deadline_ns } => return self.merge(vm, deadline_ns).await,
+            Step::ClaimRetired { vm, token } => {
+                let (vm, broker) = (self.vm(vm)?, &means.host.broker);
+                let files = self.state.files_to_seal(vm);
+                broker.claim_files(&self.state, vm.id, files, token).await?;
+            }
+            Step::CommitRetired { vm, token } => {
+                let (vm, broker) = (self.vm(vm)?, &means.host.broker);
+                let files = self.state.files_to_seal(vm);
+                broker
+                    .commit_files(&self.state, vm.id, files, token)
+                    .await?;
+            }
             Step::KeepSnapshots { nonce, snapshots } => {
                 self.keep_snapshots(nonce, &snapshots).await?;
             }
@@ -295,20 +315,45 @@ impl Executor {
         self.state.vms.get(&vm).ok_or(StepError::NoMachine { vm })
     }
 
-    /// Puts a machine's disks back. What the log says of its snapshots has changed since this flow was decided.
-    async fn revert(&self, vm: VmId, token: Token) -> Result<(), StepError> {
-        let (log, me) = (&self.means.log, self.means.me.node);
-        let state = log.state();
+    /// Puts the next part of a VM's disks back. What the log says of its snapshots has changed since this flow was decided.
+    async fn revert(
+        &self,
+        vm: VmId,
+        token: Token,
+        from: DiskPosition,
+        deadline_ns: u64,
+    ) -> Result<Answer, StepError> {
+        let state = self.means.log.state();
         let machine = state.vms.get(&vm).ok_or(StepError::NoMachine { vm })?;
-        let uid = state.nodes.get(&me).map_or(0, |node| node.uid);
-        tracing::info!(%vm, %token, "putting its disks back to a snapshot");
-        let stands = || {
-            let state = log.state();
-            let record = state.vms.get(&vm).map(|known| &known.ownership);
-            record.is_some_and(|record| record.owner == Some(me) && record.token == token)
-        };
+        if from == DiskPosition::default() {
+            tracing::info!(%vm, %token, "putting its disks back to a snapshot");
+        }
+        let (_watched, writer) = self.begin_writing(machine, deadline_ns).await?;
         let broker = &self.means.host.broker;
-        Ok(broker.revert(&state, machine, (uid, token), stands).await?)
+        let next = broker.revert(&state, machine, writer, token, from).await?;
+        Ok(next.map_or(Answer::Done, Answer::RevertFrom))
+    }
+
+    async fn merge(&self, vm: VmId, deadline_ns: u64) -> Result<Answer, StepError> {
+        let vm = self.vm(vm)?;
+        let (_watched, writer) = self.begin_writing(vm, deadline_ns).await?;
+        let broker = &self.means.host.broker;
+        Ok(Answer::Remaining(
+            broker.merge(&self.state, vm, writer).await?,
+        ))
+    }
+
+    /// Arms the watchdog for the broker's writes to a VM's files, if they are in a shared directory.
+    async fn begin_writing(
+        &self,
+        vm: &Vm,
+        deadline_ns: u64,
+    ) -> Result<(Option<WatchedCall>, Writer), StepError> {
+        let directories = self.state.shared_directories(vm);
+        let watched = self.means.host.watchdog.watch_broker(directories).await?;
+        let node = self.state.nodes.get(&self.means.me.node);
+        let uid = node.map_or(0, |node| node.uid);
+        Ok((watched, Writer { uid, deadline_ns }))
     }
 
     async fn keep_snapshots(&self, nonce: u64, snapshots: &[SnapshotId]) -> Result<(), StepError> {
@@ -519,6 +564,10 @@ fn name(act: &Act) -> &'static str {
         Act::Revert { .. } => "revert",
         Act::TellWishes { .. } => "tell wishes",
         Act::KeepSnapshots { .. } => "keep snapshots",
+        Act::ReleaseSnapshots { .. } => "release snapshots",
+        Act::AdvanceMerge { .. } => "advance merge",
+        Act::SealSnapshots { .. } => "seal snapshots",
+        Act::MergeSnapshot { .. } => "merge snapshot",
         Act::Rekey { .. } => "rekey",
         Act::TakeUpToken { .. } => "take up token",
         Act::Thaw { .. } => "thaw",

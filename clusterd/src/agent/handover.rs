@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use cluster_model::flow::{Answer, Next, Ready, Step, Waits};
 use cluster_model::{
-    HotGuest, Migration, MigrationId, MigrationOptions, MigrationState, NodeId, Transport,
+    HotGuest, Migration, MigrationId, MigrationOptions, MigrationState, NodeId, Transport, Vm,
 };
 use proto::failpoint;
 use proto::monitor as wire;
@@ -161,6 +161,39 @@ impl Executor {
         }
     }
 
+    /// Gives the source's monitor access to the snapshot files that follow the VM's disks, and lists them.
+    async fn offer_snapshot_files(
+        &self,
+        nonce: u64,
+        received: &Vm,
+    ) -> Result<Vec<wire::MovedSnapshotFile>, StepError> {
+        let (vm, host) = (self.vm(received.id)?, &self.means.host);
+        let moved: Vec<usize> = super::executor::along(received).collect();
+        let mut offered = Vec::new();
+        for disk in moved {
+            for snapshot in vm
+                .snapshots
+                .iter()
+                .filter(|it| received.snapshot(it.id).is_some())
+            {
+                let Some(file) = snapshot.files.get(disk) else {
+                    continue;
+                };
+                let token = host.broker.token_of(&self.state, vm.id, file).await?;
+                let volume = self.state.volumes.get(&file.volume);
+                let url = volume.map_or("", |volume| &volume.url);
+                host.monitors.get(nonce)?.hand_over(url, &file.path).await?;
+                offered.push(wire::MovedSnapshotFile {
+                    disk: disk as u32,
+                    snapshot: snapshot.id.0,
+                    path: file.path.clone(),
+                    token: token.unwrap_or(vm.ownership.token).0,
+                });
+            }
+        }
+        Ok(offered)
+    }
+
     /// Has our monitor send to theirs.
     pub(super) async fn send(
         &self,
@@ -193,8 +226,13 @@ impl Executor {
         let disks = disks
             .filter_map(|number| u32::try_from(number).ok())
             .collect();
+        let snapshot_files = match &vm {
+            Some(received) => self.offer_snapshot_files(nonce, received).await?,
+            None => Vec::new(),
+        };
         let request = wire::SendMigrationRequest {
             disks,
+            snapshot_files,
             migration_id: migration.0,
             addresses,
             from_addresses,

@@ -4,11 +4,13 @@ use std::fs::OpenOptions;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cluster_model::flow::DiskPosition;
 use cluster_model::{
-    ClusterState, Disk, Image, Keeps, Leftover, Name, NodeId, Sha256, Snapshot, SnapshotId, Token,
-    Vm, VmId,
+    ClusterState, Disk, Image, Keeps, LEVELS, Leftover, Name, NodeId, Sha256, Snapshot, SnapshotId,
+    Token, Vm, VmId,
 };
 use proto::broker as wire;
 use proto::broker::broker_client::BrokerClient;
@@ -41,8 +43,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKUP_BYTES_S: u64 = 1 << 20;
 /// A part of a disk as it was is read or put back within seconds, where its storage answers.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How much of a disk is read at a time, bytes.
-const READ_BYTES: u32 = 8 << 20;
+/// How much of a disk is read at a time, bytes. Each call opens its files again.
+const READ_BYTES: u32 = 16 << 20;
 /// Anything else.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -55,7 +57,18 @@ pub struct Broker {
     source: IpAddr,
     client: BrokerClient<Channel>,
     starting: std::sync::Arc<tokio::sync::Mutex<()>>,
+    /// Whether this daemon has started a broker. One that is still too old then comes from the installed program, and stays.
+    has_started: std::sync::Arc<AtomicBool>,
     relays: Relays,
+}
+
+/// The node on whose behalf the broker writes a VM's files.
+#[derive(Clone, Copy, Debug)]
+pub struct Writer {
+    /// The node's uid.
+    pub uid: u32,
+    /// The node's lease deadline, which the broker enforces.
+    pub deadline_ns: u64,
 }
 
 /// Why the broker did not do it.
@@ -147,6 +160,16 @@ fn read_through(vm: &Vm, snapshot: SnapshotId, number: usize) -> Vec<wire::Snaps
         .collect()
 }
 
+/// Whether a process was started with this socket, whether or not it answers.
+fn runs_on(socket: &Path) -> bool {
+    let processes = process::of_folder(socket.parent().unwrap_or(socket));
+    processes.into_iter().any(|pid| {
+        let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let mut arguments = line.split(|byte| *byte == 0);
+        arguments.any(|argument| argument == socket.as_os_str().as_encoded_bytes())
+    })
+}
+
 fn refused(what: &'static str) -> impl Fn(tonic::Status) -> BrokerError {
     move |status| BrokerError::Refused {
         what,
@@ -191,6 +214,7 @@ impl Broker {
             log: data_dir.join("broker.log"),
             source,
             starting: std::sync::Arc::default(),
+            has_started: std::sync::Arc::default(),
             relays: Relays::default(),
         }
     }
@@ -200,17 +224,22 @@ impl Broker {
         &self.socket
     }
 
-    /// Starts the daemon if none answers on its socket.
+    /// Starts the daemon if none answers on its socket, and replaces one that has outlived an upgrade.
     ///
     /// # Errors
     /// When it does not answer in time.
     pub async fn ensure(&self) -> Result<(), BrokerError> {
-        if self.answers().await {
+        let is_current = |daemon: &wire::DescribeReply| {
+            daemon.level >= LEVELS.newest || self.has_started.load(Ordering::Relaxed)
+        };
+        if self.describe().await.as_ref().is_some_and(is_current) {
             return Ok(());
         }
         let _one = self.starting.lock().await;
-        if self.answers().await {
-            return Ok(());
+        match self.describe().await {
+            Some(daemon) if is_current(&daemon) => return Ok(()),
+            Some(outdated) => self.replace(outdated.pid).await?,
+            None => {}
         }
         // Not killed when dropped: it outlives this daemon, and the runtime reaps it.
         let mut child = self.spawn().map_err(|error| self.not_started(&error))?;
@@ -218,6 +247,7 @@ impl Broker {
         let deadline = tokio::time::Instant::now() + START_TIMEOUT;
         loop {
             if self.answers().await {
+                self.has_started.store(true, Ordering::Relaxed);
                 return Ok(());
             }
             if let Ok(Some(status)) = child.try_wait() {
@@ -229,6 +259,34 @@ impl Broker {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+    }
+
+    /// Ends an outdated broker, and waits until its socket is free.
+    async fn replace(&self, pid: u32) -> Result<(), BrokerError> {
+        tracing::info!(pid, "replacing the storage broker of an older release");
+        let folder = self.socket.parent().unwrap_or(&self.socket);
+        process::kill(pid, folder);
+        let gone = async {
+            while !process::is_gone(pid, folder) || self.answers().await {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        let gone = tokio::time::timeout(START_TIMEOUT, gone).await;
+        gone.map_err(|_| {
+            self.not_started(&format_args!(
+                "the older broker, process {pid}, does not exit"
+            ))
+        })
+    }
+
+    /// Whether it is certain that no revert or merge can write any more: the broker says so, or has exited.
+    pub async fn is_idle(&self) -> bool {
+        if let Some(daemon) = self.describe().await {
+            return daemon.writers == 0;
+        }
+        let socket = self.socket.clone();
+        let exited = tokio::task::spawn_blocking(move || !runs_on(&socket));
+        exited.await.unwrap_or(false)
     }
 
     fn not_started(&self, why: &dyn std::fmt::Display) -> BrokerError {
@@ -318,12 +376,23 @@ impl Broker {
         vm: &Vm,
         token: Token,
     ) -> Result<(), BrokerError> {
-        let files = files(state, vm, &self.relays)?;
-        let burnt = |why: String| BrokerError::Burnt {
-            vm: vm.id,
-            token,
-            why,
-        };
+        self.claim_files(state, vm.id, vm.written().collect(), token)
+            .await
+    }
+
+    /// As [`Broker::claim`], for some of a VM's files.
+    ///
+    /// # Errors
+    /// See [`Broker::claim`].
+    pub async fn claim_files(
+        &self,
+        state: &ClusterState,
+        vm: VmId,
+        files: Vec<&Disk>,
+        token: Token,
+    ) -> Result<(), BrokerError> {
+        let files = wire_files(state, vm, files, &self.relays)?;
+        let burnt = |why: String| BrokerError::Burnt { vm, token, why };
         if !files.is_empty() {
             let request = wire::ClaimRequest {
                 files,
@@ -337,7 +406,7 @@ impl Broker {
                 .map_err(|error| burnt(error.to_string()))?;
             if reply.refused {
                 return Err(BrokerError::ClaimRefused {
-                    vm: vm.id,
+                    vm,
                     why: reply.error,
                 });
             }
@@ -364,6 +433,22 @@ impl Broker {
         let stats = self.stat(files).await?;
         let found = stats.iter().filter(|stat| stat.found);
         Ok(found.filter_map(|stat| Token::from_gid(stat.gid)).max())
+    }
+
+    /// The token that a file is under, if it exists and has one.
+    ///
+    /// # Errors
+    /// When the storage does not answer.
+    pub async fn token_of(
+        &self,
+        state: &ClusterState,
+        vm: VmId,
+        disk: &Disk,
+    ) -> Result<Option<Token>, BrokerError> {
+        let stats = self
+            .stat(vec![file(state, vm, disk, &self.relays)?])
+            .await?;
+        Ok(stats.first().and_then(|stat| Token::from_gid(stat.gid)))
     }
 
     /// What the servers say of files now; an error where one does not.
@@ -395,7 +480,22 @@ impl Broker {
         vm: &Vm,
         token: Token,
     ) -> Result<(), BrokerError> {
-        let files = files(state, vm, &self.relays)?;
+        self.commit_files(state, vm.id, vm.written().collect(), token)
+            .await
+    }
+
+    /// As [`Broker::verify_and_commit`], for some of a VM's files.
+    ///
+    /// # Errors
+    /// See [`Broker::verify_and_commit`].
+    pub async fn commit_files(
+        &self,
+        state: &ClusterState,
+        vm: VmId,
+        files: Vec<&Disk>,
+        token: Token,
+    ) -> Result<(), BrokerError> {
+        let files = wire_files(state, vm, files, &self.relays)?;
         if files.is_empty() {
             return Ok(());
         }
@@ -414,12 +514,12 @@ impl Broker {
             Ok(())
         } else if reply.refused {
             Err(BrokerError::ClaimRefused {
-                vm: vm.id,
+                vm,
                 why: reply.error,
             })
         } else {
             Err(BrokerError::Burnt {
-                vm: vm.id,
+                vm,
                 token,
                 why: reply.error,
             })
@@ -577,56 +677,113 @@ impl Broker {
         }
     }
 
-    /// Puts a machine's disks back to what they were at the snapshot that it goes back to. `stands`: whether the machine still
-    /// is this node's under `token`; asked every few seconds.
+    /// Puts the next part of a VM's disks back to the snapshot that it reverts to. Returns where to continue, if anywhere.
     ///
     /// # Errors
-    /// When the storage refuses, or the machine is another's by now.
+    /// When the storage refuses, or the lease expires.
     pub async fn revert(
         &self,
         state: &ClusterState,
         vm: &Vm,
-        (uid, token): (u32, Token),
-        stands: impl Fn() -> bool,
-    ) -> Result<(), BrokerError> {
-        let Some(snapshot) = vm.reverts_to.and_then(|id| vm.snapshot(id)) else {
-            return Ok(());
+        writer: Writer,
+        token: Token,
+        from: DiskPosition,
+    ) -> Result<Option<DiskPosition>, BrokerError> {
+        let snapshot = vm.reverts_to.and_then(|id| vm.snapshot(id));
+        let (Some(snapshot), Some(disk)) = (snapshot, vm.disks.get(from.disk)) else {
+            return Ok(None);
         };
-        for (number, disk) in vm.disks.iter().enumerate() {
-            let file = file(state, vm.id, disk, &self.relays)?;
-            let mut request = wire::RevertDiskRequest {
-                volume: file.volume,
-                path: file.path,
-                uid,
-                token: token.0,
-                disk_bytes: snapshot.disk_bytes.get(number).copied().unwrap_or(0),
-                through: read_through(vm, snapshot.id, number),
-                kept: vm
-                    .written_snapshots()
-                    .filter_map(|known| snapshot_file(known, number))
-                    .collect(),
-                offset: 0,
+        let file = file(state, vm.id, disk, &self.relays)?;
+        let kept = vm.written_snapshots();
+        let request = wire::RevertDiskRequest {
+            volume: file.volume,
+            path: file.path,
+            uid: writer.uid,
+            token: token.0,
+            disk_bytes: snapshot.disk_bytes.get(from.disk).copied().unwrap_or(0),
+            through: read_through(vm, snapshot.id, from.disk),
+            kept: kept.filter_map(|it| snapshot_file(it, from.disk)).collect(),
+            offset: from.offset,
+            deadline_ns: Some(writer.deadline_ns),
+        };
+        let reverted = self.call("revert a disk", SNAPSHOT_TIMEOUT, |mut client| async move {
+            client.revert_disk(request).await
+        });
+        let (disk, offset) = match reverted.await?.next {
+            Some(offset) => (from.disk, offset),
+            None => (from.disk + 1, 0),
+        };
+        Ok((disk < vm.disks.len()).then_some(DiskPosition { disk, offset }))
+    }
+
+    /// Takes one step of a VM's merge on all of its disks, and returns what remains of each.
+    ///
+    /// # Errors
+    /// When a disk fails and no other makes progress.
+    pub async fn merge(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        writer: Writer,
+    ) -> Result<Vec<u64>, BrokerError> {
+        let Some(merge) = vm.merge() else {
+            return Ok(Vec::new());
+        };
+        let mut calls = Vec::new();
+        for (number, (disk, remaining)) in
+            merge.source.files.iter().zip(merge.remaining).enumerate()
+        {
+            let request = wire::MergeSnapshotRequest {
+                volume: file(state, vm.id, disk, &self.relays)?.volume,
+                uid: writer.uid,
+                source: snapshot_file(merge.source, number),
+                target: snapshot_file(merge.target, number),
+                remaining_bytes: *remaining,
+                deadline_ns: writer.deadline_ns,
             };
-            loop {
-                if !stands() {
-                    return Err(BrokerError::Burnt {
-                        vm: vm.id,
-                        token,
-                        why: "it is another's by now".into(),
-                    });
-                }
-                let asked = request.clone();
-                let what = "put a disk back";
-                let reverted = self.call(what, SNAPSHOT_TIMEOUT, |mut client| async move {
-                    client.revert_disk(asked).await
-                });
-                match reverted.await?.next {
-                    Some(next) => request.offset = next,
-                    None => break,
-                }
+            let what = "merge a deleted snapshot";
+            calls.push(self.call(what, SNAPSHOT_TIMEOUT, |mut client| async move {
+                client.merge_snapshot(request).await
+            }));
+        }
+        let (mut remaining, mut failure) = (merge.remaining.to_vec(), None);
+        for (remaining, reply) in remaining
+            .iter_mut()
+            .zip(futures::future::join_all(calls).await)
+        {
+            match reply {
+                Ok(reply) => *remaining = reply.remaining_bytes,
+                Err(error) => failure = Some(error),
             }
         }
-        Ok(())
+        match failure {
+            Some(error) if remaining == merge.remaining => Err(error),
+            _ => Ok(remaining),
+        }
+    }
+
+    /// The space that a snapshot's files occupy.
+    ///
+    /// # Errors
+    /// When the storage does not answer.
+    pub async fn measure(
+        &self,
+        state: &ClusterState,
+        vm: VmId,
+        snapshot: &Snapshot,
+    ) -> Result<u64, BrokerError> {
+        let files = wire_files(state, vm, &snapshot.files, &self.relays)?;
+        self.ensure().await?;
+        let measured = self.call(
+            "measure a snapshot",
+            LOOK_TIMEOUT,
+            |mut client| async move {
+                client
+                    .measure_files(wire::MeasureFilesRequest { files })
+                    .await
+            },
+        );
+        Ok(measured.await?.used_bytes.iter().sum())
     }
 
     /// What one of a machine's disks held at a snapshot, from `offset` on; only what was written since `since`, if that is asked
@@ -646,8 +803,14 @@ impl Broker {
             volume: format!("disk {}", part.disk),
         };
         let disk = vm.disks.get(part.disk).ok_or_else(unknown)?;
-        let snapshot = vm.snapshot(part.snapshot).ok_or_else(unknown)?;
-        let since = part.since.and_then(|id| vm.snapshot(id));
+        // Nothing keeps a deleted snapshot's files up to date, so reading them would give wrong data.
+        let readable = |id| {
+            let found = vm.snapshot(id).filter(|it| it.taken && !it.deleted);
+            let gone = || tonic::Status::not_found(format!("snapshot {id} was deleted"));
+            found.ok_or_else(|| refused("read a disk")(gone()))
+        };
+        let snapshot = readable(part.snapshot)?;
+        let since = part.since.map(readable).transpose()?;
         // Its machine has not run since.
         if since.is_some_and(|since| !since.is_made()) {
             return Ok(wire::ReadDiskReply::default());
@@ -878,8 +1041,15 @@ pub fn files(
     vm: &Vm,
     relays: &Relays,
 ) -> Result<Vec<wire::File>, BrokerError> {
-    let written = vm.written();
-    written
-        .map(|disk| file(state, vm.id, disk, relays))
-        .collect()
+    wire_files(state, vm.id, vm.written(), relays)
+}
+
+fn wire_files<'d>(
+    state: &ClusterState,
+    vm: VmId,
+    files: impl IntoIterator<Item = &'d Disk>,
+    relays: &Relays,
+) -> Result<Vec<wire::File>, BrokerError> {
+    let files = files.into_iter();
+    files.map(|disk| file(state, vm, disk, relays)).collect()
 }

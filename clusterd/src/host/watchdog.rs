@@ -3,6 +3,7 @@
 //! Every second the daemon checks that no VM can write without a lease, and reports a successful check to the [`holder`]
 //! process, which feeds the device. `cluster_model::watchdog` has the rules and the timing.
 
+mod broker_writes;
 mod device;
 pub mod holder;
 
@@ -10,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cluster_model::watchdog::{Dog, dog};
@@ -18,10 +19,13 @@ use cluster_model::{ClusterState, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use self::broker_writes::BrokerWrites;
+pub use self::broker_writes::WatchedCall;
 use self::device::Device;
 pub use self::device::{check, is_software};
 use self::holder::Request;
 use super::Host;
+use super::broker::Broker;
 use super::monitors::Monitor;
 use crate::lease::Lease;
 use crate::log::Log;
@@ -55,6 +59,9 @@ pub struct Watchdog {
     socket: PathBuf,
     /// Why it is not armed; `None` while it is.
     idle: Arc<watch::Sender<Option<String>>>,
+    broker_writes: BrokerWrites,
+    /// This node and its broker, once [`keep`] runs.
+    keeper: Arc<OnceLock<(NodeId, Broker)>>,
 }
 
 /// A line that is another one after each boot of this host.
@@ -88,6 +95,8 @@ impl Watchdog {
                 "no machine has needed it yet".into(),
             ))),
             socket: data_dir.join("watchdog.sock"),
+            broker_writes: BrokerWrites::default(),
+            keeper: Arc::default(),
         };
         let Some(path) = &watchdog.path else {
             return Ok(watchdog);
@@ -133,6 +142,28 @@ impl Watchdog {
             path: path.to_path_buf(),
             why: self.idle.borrow().clone().unwrap_or_default(),
         })
+    }
+
+    /// Arms the watchdog for a broker call that writes to these shared directories. `None`: no watchdog is involved.
+    ///
+    /// # Errors
+    /// When it does not get armed.
+    pub async fn watch_broker(
+        &self,
+        directories: impl Iterator<Item = &str>,
+    ) -> Result<Option<WatchedCall>, NotArmed> {
+        let directories: BTreeSet<PathBuf> = directories.map(PathBuf::from).collect();
+        let Some(path) = self.path.as_ref().filter(|_| !directories.is_empty()) else {
+            return Ok(None);
+        };
+        let call = self.broker_writes.begin(directories);
+        match tokio::time::timeout(ARM_TIMEOUT, self.broker_writes.guarded()).await {
+            Ok(()) => Ok(Some(call)),
+            Err(_) => Err(NotArmed {
+                path: path.to_path_buf(),
+                why: self.idle.borrow().clone().unwrap_or_default(),
+            }),
+        }
     }
 
     fn is_armed(&self) -> bool {
@@ -181,6 +212,9 @@ impl Watchdog {
                 .map(|()| Some("no machine needs it".into())),
             Dog::Fed => self.feed(path, checked_at_ns).await.map(|()| None),
         };
+        if matches!(done, Ok(None)) {
+            self.broker_writes.mark_guarded();
+        }
         let idle = done.unwrap_or_else(|error| Some(error.to_string()));
         if was_armed != self.is_armed() {
             tracing::info!(path = %path.display(), armed = !was_armed, "the watchdog");
@@ -195,11 +229,26 @@ impl Watchdog {
         });
     }
 
-    /// Disarms the watchdog if the stopping daemon leaves no VM behind. Otherwise the timer keeps running.
+    /// Waits briefly for the broker to end the calls that this daemon has abandoned.
+    async fn broker_has_finished(&self) -> bool {
+        let has_written = !self.broker_writes.current().directories.is_empty();
+        let Some((_, broker)) = self.keeper.get().filter(|_| has_written) else {
+            return true;
+        };
+        let finished = async {
+            while !broker.is_idle().await {
+                tokio::time::sleep(SOON).await;
+            }
+        };
+        tokio::time::timeout(SYNC_TIMEOUT, finished).await.is_ok()
+    }
+
+    /// Disarms the watchdog if the stopping daemon leaves no writer behind. Otherwise the timer keeps running.
     pub async fn end(&self, machines: usize, state: &ClusterState) {
-        if machines == 0 && self.is_armed() {
+        let keeper = self.keeper.get();
+        if machines == 0 && self.is_armed() && self.broker_has_finished().await {
             let mut synced = Synced {
-                owed: all_shared(state),
+                owed: all_shared(state, keeper.map(|(me, _)| *me)),
                 ..Synced::default()
             };
             if synced.is_all_out().await {
@@ -257,8 +306,10 @@ impl Synced {
     }
 }
 
-fn all_shared(state: &ClusterState) -> BTreeSet<PathBuf> {
+/// The shared directories that this node reaches. The others need not exist on this host.
+fn all_shared(state: &ClusterState, me: Option<NodeId>) -> BTreeSet<PathBuf> {
     let volumes = state.volumes.values();
+    let volumes = volumes.filter(|volume| me.is_none_or(|me| volume.reaches(me)));
     let folders = volumes.filter_map(|volume| state.shared_directory(volume));
     folders.map(PathBuf::from).collect()
 }
@@ -274,6 +325,8 @@ struct Look {
     /// Of them, those that stand still without a lease, and whose directories have been owed since: they write nothing more.
     rest: BTreeSet<u64>,
     synced: Synced,
+    /// Whether the lease has lapsed since the broker was last seen idle.
+    broker_outlived_lease: bool,
 }
 
 impl Look {
@@ -283,6 +336,23 @@ impl Look {
         let now_ns = self.host.clock.boottime_ns();
         let given = monitor.status.lease_deadline_ns > now_ns;
         owner == Some(Some(self.me)) && (given || self.lease.is_valid(now_ns))
+    }
+
+    /// Whether the broker may be writing to a shared directory, and whether the lease covers that.
+    async fn check_broker(&mut self) -> (bool, bool) {
+        let tracked = &self.host.watchdog.broker_writes;
+        let writes = tracked.current();
+        if writes.directories.is_empty() {
+            return (false, true);
+        }
+        self.broker_outlived_lease |= !self.lease.is_valid(self.host.clock.boottime_ns());
+        let must_ask = writes.open_calls == 0 || self.broker_outlived_lease;
+        if must_ask && self.host.broker.is_idle().await {
+            // A call that is still on its way will find its deadline expired.
+            self.broker_outlived_lease = false;
+            self.synced.owed.extend(tracked.finish(&writes));
+        }
+        (true, !self.broker_outlived_lease)
     }
 
     async fn now(&mut self) -> Dog {
@@ -332,8 +402,9 @@ impl Look {
                 self.synced.owed.extend(self.known[nonce].clone());
             }
         }
-        let safe = still && self.synced.is_all_out().await;
-        dog(!self.known.is_empty() || is_new, safe)
+        let (broker_writes, broker_covered) = self.check_broker().await;
+        let safe = still && broker_covered && self.synced.is_all_out().await;
+        dog(!self.known.is_empty() || is_new || broker_writes, safe)
     }
 }
 
@@ -342,6 +413,9 @@ pub async fn keep(me: NodeId, log: Log, host: Host, lease: Lease) {
     if host.watchdog.path.is_none() {
         return;
     }
+    host.watchdog
+        .keeper
+        .get_or_init(|| (me, host.broker.clone()));
     let mut table = host.monitors.table();
     let mut look = Look {
         me,
@@ -351,10 +425,17 @@ pub async fn keep(me: NodeId, log: Log, host: Host, lease: Lease) {
         known: BTreeMap::new(),
         rest: BTreeSet::new(),
         synced: Synced::default(),
+        broker_outlived_lease: false,
     };
     if look.host.watchdog.is_armed() {
-        // The life before may have owed it.
-        look.synced.owed = all_shared(&look.log.state());
+        // The life before may have owed it, and its broker may still be writing.
+        look.synced.owed = all_shared(&look.log.state(), Some(me));
+        drop(
+            look.host
+                .watchdog
+                .broker_writes
+                .begin(look.synced.owed.clone()),
+        );
     }
     let mut was = None;
     loop {
@@ -369,6 +450,7 @@ pub async fn keep(me: NodeId, log: Log, host: Host, lease: Lease) {
         look.host.watchdog.set(wanted, checked_at_ns).await;
         tokio::select! {
             () = tokio::time::sleep(PAUSE) => {}
+            () = look.host.watchdog.broker_writes.begun() => {}
             changed = table.changed() => match changed {
                 // What was asked of monitors changes it, too.
                 Ok(()) => tokio::time::sleep(SOON).await,

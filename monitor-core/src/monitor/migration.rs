@@ -29,7 +29,8 @@ use tracing::Instrument;
 use super::Monitor;
 use crate::apart;
 use crate::phase::{Event, Phase};
-use along::{Along, Coming};
+pub(crate) use along::MovedSnapshotFile;
+use along::{Along, Coming, Leaving};
 pub use channels::ExpectError;
 pub(crate) use channels::FINGERPRINT_BYTES;
 
@@ -52,6 +53,7 @@ pub struct SendRequest {
     pub(crate) options: SendOptions,
     /// Which of the machine's disks go along.
     pub(crate) disks: Vec<u32>,
+    pub(crate) snapshot_files: Vec<MovedSnapshotFile>,
     /// Whether memory is to go by RDMA, where it can.
     pub(crate) by_rdma: bool,
     /// W3C; empty while tracing is off.
@@ -241,6 +243,24 @@ impl Monitor {
         }
     }
 
+    /// The disks that go along, then their snapshots' files.
+    async fn open_leaving(&self, request: &SendRequest) -> Result<Vec<Leaving>, String> {
+        let own = |number: usize| {
+            let disk = self.machine.disks().get(number);
+            disk.ok_or("a disk that is to go along is none of the machine's")
+        };
+        let mut leaving = Vec::new();
+        for number in &request.disks {
+            leaving.push(Leaving::disk(own(*number as usize)?.clone()));
+        }
+        for moved in &request.snapshot_files {
+            let opened = self.open_file(moved.disk, &moved.path, moved.token).await;
+            let file = opened.map_err(|error| error.to_string())?;
+            leaving.push(Leaving::snapshot(own(moved.disk)?, moved.snapshot, file));
+        }
+        Ok(leaving)
+    }
+
     async fn attempt(
         self: &Arc<Self>,
         request: SendRequest,
@@ -257,10 +277,7 @@ impl Monitor {
         let connector = self
             .connector(&request)
             .map_err(|error| error.to_string())?;
-        let own = self.machine.disks();
-        let disks = request.disks.iter().map(|disk| own.get(*disk as usize));
-        let disks: Option<Vec<_>> = disks.map(|disk| disk.cloned()).collect();
-        let disks = disks.ok_or("a disk that is to go along is none of the machine's")?;
+        let disks = self.open_leaving(&request).await?;
         let along = (!disks.is_empty()).then(|| {
             Arc::new(Along::begin(
                 disks,

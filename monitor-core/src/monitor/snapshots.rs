@@ -18,6 +18,9 @@ use crate::phase::Phase;
 /// Writes that are under way may take so long to arrive; the guest's newer ones wait for as long.
 const STILL_MAX: Duration = Duration::from_secs(3);
 
+/// How often the last writes to a retired snapshot are checked for their end.
+const SEAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
 /// The freeze timeout under an older `clusterd`, which sends none and waits 15 s for the whole call.
 pub(super) const FREEZE_TIMEOUT_UNSET: Duration = Duration::from_secs(10);
 
@@ -140,6 +143,74 @@ impl Monitor {
             self.machine.thaw_file_systems();
         }
         kept
+    }
+
+    /// Stops writing the `retired` snapshots: the older one of `wanted` takes their place. Closes those that have been merged.
+    /// Refuses if the snapshot `before` or a newer one has been taken. No guest write is waited for, so a full volume is no obstacle.
+    ///
+    /// # Errors
+    /// See [`KeepError`].
+    pub async fn retire_snapshots(
+        &self,
+        (token, nonce): (Token, u64),
+        (entry, before): (u64, Option<SnapshotId>),
+        wanted: &[KeptSnapshot],
+        retired: &[KeptSnapshot],
+    ) -> Result<(), KeepError> {
+        self.check_call(token, Some(nonce), true)?;
+        // The call that saves memory must stay the latest one; `keep_snapshots` answers others meanwhile.
+        if self.lock().saving.is_some() {
+            return Ok(());
+        }
+        let disks = self.machine.disks();
+        let current = || disks.first()?.keeping().written_snapshot();
+        let contents = wanted.iter().filter(|it| it.keeps == Keeps::Contents);
+        let older = contents.max_by_key(|it| it.id);
+        let (opened_for, mut resumed) = (current(), Vec::new());
+        if let Some(older) = older.filter(|older| Some(older.id) < opened_for) {
+            for index in 0..disks.len() {
+                let path = older.files.get(index).map_or("", String::as_str);
+                let file = self.open_snapshot(index, older, path, token).await?;
+                let retired = retired.iter().map(|it| self.open_retired(index, it, token));
+                resumed.push((file, try_join_all(retired).await?));
+            }
+        }
+        let operation = self.operation.lock().await;
+        self.check_call(token, Some(nonce), true)?;
+        let has_taken = |before: SnapshotId| self.snapshots().iter().any(|id| *id >= before.0);
+        let ways = {
+            let mut state = self.lock();
+            if entry < state.snapshots_by
+                || before.is_some_and(has_taken)
+                || current() != opened_for
+            {
+                return Err(KeepError::Late);
+            }
+            state.snapshots_by = entry;
+            state.ways.clone()
+        };
+        for (disk, (older, retired)) in disks.iter().zip(resumed) {
+            if let Some(ways) = &ways {
+                let files = retired.iter().chain([&older]);
+                files.for_each(|file| file.take_ways(ways));
+            }
+            disk.keeping().resume(older, retired);
+        }
+        // Until a newer snapshot has taken over, `retired` does not describe the current one.
+        if older.map(|older| older.id) == current() {
+            let ids: Vec<SnapshotId> = retired.iter().map(|it| it.id).collect();
+            for disk in disks {
+                disk.keeping().retain_retired(&ids);
+            }
+        }
+        drop(operation);
+        let sealed = async {
+            while !disks.iter().all(|disk| disk.keeping().is_sealed()) {
+                tokio::time::sleep(SEAL_POLL_INTERVAL).await;
+            }
+        };
+        let sealed = tokio::time::timeout(STILL_MAX, sealed).await;
+        sealed.map_err(|_| KeepError::StorageWaits)
     }
 
     /// The guest stands still from before its memory is saved until its disks are kept, so both are of one moment. Memory that
@@ -295,6 +366,33 @@ impl Monitor {
         Ok(())
     }
 
+    pub(super) async fn open_file(
+        &self,
+        disk: usize,
+        path: &str,
+        token: Token,
+    ) -> Result<Arc<dyn Disk>, KeepError> {
+        let ways = self.lock().ways.clone();
+        let opened = self.machine.open_snapshot(disk, path, token, ways.as_ref());
+        opened.await.map_err(|source| KeepError::Open {
+            path: path.to_owned(),
+            source,
+        })
+    }
+
+    /// A merge may have truncated the file, so its size is not checked.
+    async fn open_retired(
+        &self,
+        disk: usize,
+        snapshot: &KeptSnapshot,
+        token: Token,
+    ) -> Result<Kept, KeepError> {
+        let path = snapshot.files.get(disk).map_or("", String::as_str);
+        let file = self.open_file(disk, path, token).await?;
+        let disk_bytes = self.machine.disks()[disk].size_bytes();
+        Ok(Kept::new(snapshot.id, snapshot.keeps, file, disk_bytes))
+    }
+
     async fn open_snapshot(
         &self,
         disk: usize,
@@ -302,15 +400,7 @@ impl Monitor {
         path: &str,
         token: Token,
     ) -> Result<Kept, KeepError> {
-        let ways = self.lock().ways.clone();
-        let opened = self
-            .machine
-            .open_snapshot(disk, path, token, ways.as_ref())
-            .await;
-        let file = opened.map_err(|source| KeepError::Open {
-            path: path.to_owned(),
-            source,
-        })?;
+        let file = self.open_file(disk, path, token).await?;
         let disk_bytes = self.machine.disks()[disk].size_bytes();
         let (found, expected) = (file.size_bytes(), snapshot.keeps.file_bytes(disk_bytes));
         if found != expected {

@@ -27,6 +27,12 @@ pub fn wire_phase(phase: Phase) -> wire::Phase {
     }
 }
 
+/// Saving a VM's memory pauses it too, but it resumes by itself, and the hypervisor's last report may be from before that.
+fn migration_blocker(reported: Option<String>, is_paused: bool) -> String {
+    let applies = |why: &String| is_paused || why != crate::hypervisor::SENT_WHILE_PAUSED;
+    reported.filter(applies).unwrap_or_default()
+}
+
 impl Monitor {
     /// How the monitor stands now.
     pub fn status(&self) -> wire::MonitorStatus {
@@ -67,6 +73,7 @@ impl Monitor {
                 frozen: quiesce.frozen,
             }),
             snapshots: self.snapshots(),
+            resumes_snapshots: true,
             reboots: state.reboots,
             wishes: Some(state.wishes_heard.0),
             could_not: state.could_not.clone(),
@@ -79,7 +86,7 @@ impl Monitor {
                 .flatten()
                 .map(ToString::to_string)
                 .collect(),
-            move_blocked: tidings.move_blocked.unwrap_or_default(),
+            move_blocked: migration_blocker(tidings.move_blocked, machine.gate().is_paused()),
             to_restart: state.to_restart,
             channel_fingerprint: self.identity.fingerprint().0.to_vec(),
             measures: measures.into_iter().map(Into::into).collect(),
@@ -265,5 +272,19 @@ fn receiving(status: &ReceiveStatus) -> wire::MigrationProgress {
         .into(),
         missing_bytes: status.missing_bytes,
         ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::migration_blocker;
+    use crate::hypervisor::SENT_WHILE_PAUSED;
+
+    #[test]
+    fn saved_memory_blocks_a_migration_only_while_a_user_keeps_the_vm_paused() {
+        let blocker = |why: &str, is_paused| migration_blocker(Some(why.into()), is_paused);
+        assert_eq!(blocker(SENT_WHILE_PAUSED, false), "");
+        assert_eq!(blocker(SENT_WHILE_PAUSED, true), SENT_WHILE_PAUSED);
+        assert_eq!(blocker("a device", false), "a device");
     }
 }

@@ -40,7 +40,7 @@ use crate::tls::ClientTls;
 use crate::volume::{DiskPath, VolumeUrl};
 
 pub use fenced::FencedDisk;
-pub use local::{LocalDisk, LocalFile};
+pub use local::{LocalDisk, LocalFile, WriteGuard};
 pub use open::OpenError;
 pub(crate) use open::{find, open_beneath};
 
@@ -323,6 +323,11 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// See [`DiskError`].
     async fn discard(&self, offset: u64, length: u64) -> Result<(), DiskError> {
         check_range(offset, length, self.size_bytes())
+    }
+
+    /// Whether [`Disk::discard`] may change what a range reads as.
+    fn can_discard(&self) -> bool {
+        true
     }
 
     /// Which stretches of a range are known to read as zeroes, in order and without gaps from `offset` on. They may end

@@ -14,6 +14,8 @@
 //! Which files there are is for the caller to say ([`cluster_model::snapshots`]).
 
 mod keeping;
+mod kept;
+mod merge;
 mod view;
 
 #[cfg(test)]
@@ -22,7 +24,9 @@ mod tests;
 pub use cluster_model::snapshots::{BLOCK_BYTES, ENTRY_BYTES};
 use xxhash_rust::xxh3::xxh3_64;
 
-pub use self::keeping::{KeepingDisk, Kept, StandStill};
+pub use self::keeping::{KeepingDisk, StandStill};
+pub use self::kept::{Kept, Observer};
+pub use self::merge::Merge;
 pub use self::view::{SnapshotView, Through, ViewError};
 
 /// Entries that are read at a time, and how many bytes of the disk they stand for: 32 MiB.

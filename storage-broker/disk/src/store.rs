@@ -12,6 +12,7 @@ mod error;
 pub mod files;
 pub(crate) mod image;
 mod nfs;
+mod space;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

@@ -9,6 +9,7 @@ use cluster_model::{
 
 use crate::monitor::{Guest, MonitorCall};
 use crate::raft::RaftMessage;
+use crate::snapshots::BrokerWrite;
 use crate::storage::{Answer, Call};
 
 /// Who can be spoken to.
@@ -158,6 +159,10 @@ pub enum Event {
         rpc: u64,
         to: Place,
     },
+    /// A broker gets round to a write.
+    BrokerWrite(Box<BrokerWrite>),
+    /// Somebody wants a machine reverted, and has asked so often.
+    Revert { vm: VmId, tries: u32 },
     /// Trouble.
     Fault,
     /// Somebody asks for something.

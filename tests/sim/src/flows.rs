@@ -7,8 +7,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster_model::agent::{Ended, Work};
-use cluster_model::flow::{Answer, Failure, FailureKind, Flow as Core, Next, Ready, Seen, Step};
+use cluster_model::agent::{Act, Ended, Work};
+use cluster_model::flow::{
+    Answer, DiskPosition, Failure, FailureKind, Flow as Core, Next, Ready, Seen, Step,
+};
 use cluster_model::fuse::permit::Offered;
 use cluster_model::phase::Phase;
 use cluster_model::{
@@ -20,6 +22,7 @@ use rand::Rng;
 use crate::matrix::{self, Mark, When};
 use crate::monitor::{Monitor, MonitorCall, Part};
 use crate::mutants::Mutant;
+use crate::snapshots::BrokerWrite;
 use crate::storage::{self, Call};
 use crate::world::{Event, MS, Message, Place, S, World, node_id, node_of};
 
@@ -78,6 +81,7 @@ enum Asked {
     Claim,
     VerifyAndCommit,
     Look,
+    Write,
 }
 
 /// Work under way.
@@ -91,6 +95,8 @@ pub struct Flow {
     wait: u64,
     /// The monitor that was begun.
     built: Option<u64>,
+    /// The answer to the broker's write under way, if that succeeds.
+    written: Option<Answer>,
     /// The crash matrix: the step that was sent last.
     mark: Option<Mark>,
 }
@@ -122,6 +128,7 @@ impl World {
             waits: Waits::Nothing,
             wait: 0,
             built: None,
+            written: None,
             mark: None,
         };
         self.keep(node, flow);
@@ -289,11 +296,50 @@ impl World {
             Step::LookAtDisks { vm } => {
                 self.call(node, flow, Asked::Look, (vm, None), Token(0));
             }
-            // Nobody goes back to a snapshot here: what a guest was promised would be lost on purpose.
-            Step::Revert { .. } => self.wait_for(node, flow, Waits::Time(Answer::Done), soon),
+            Step::Revert {
+                vm,
+                token,
+                from,
+                deadline_ns,
+            } => {
+                let machine = &flow.core.state().vms[&vm];
+                let snapshot = machine
+                    .reverts_to
+                    .and_then(|id| self.truth.snapshots.get(&id));
+                let blocks = snapshot.and_then(|disks| disks.get(from.disk));
+                let call = Call::Revert {
+                    file: self.file(&machine.disks[from.disk]),
+                    token,
+                    blocks: Box::new(blocks.copied().unwrap_or_default()),
+                };
+                let disk = from.disk + 1;
+                let answer = match disk < machine.disks.len() {
+                    true => Answer::RevertFrom(DiskPosition { disk, offset: 0 }),
+                    false => Answer::Done,
+                };
+                self.write_by_broker(node, flow, call, deadline_ns, answer);
+            }
+            Step::Merge { vm, deadline_ns } => {
+                let merge = flow.core.state().vms[&vm].merge().expect("a merge");
+                let mut remaining = merge.remaining.to_vec();
+                let disk = remaining.iter().position(|bytes| *bytes > 0).unwrap_or(0);
+                remaining[disk] = 0;
+                let file = self.file(&merge.target.files[disk]);
+                let answer = Answer::Remaining(remaining);
+                self.write_by_broker(node, flow, Call::Merge { file }, deadline_ns, answer);
+            }
+            Step::ClaimRetired { vm, token } => {
+                self.call(node, flow, Asked::Claim, (vm, None), token);
+            }
+            Step::CommitRetired { vm, token } => {
+                self.call(node, flow, Asked::VerifyAndCommit, (vm, None), token);
+            }
             Step::KeepSnapshots { nonce, snapshots } => {
                 let known = flow.core.state().vms.get(&flow.core.vm());
                 let token = known.map_or(Token(0), |known| known.ownership.token);
+                if let Some(known) = known {
+                    crate::invariants::snapshots_given(self, known, &snapshots);
+                }
                 let call = MonitorCall::KeepSnapshots(token, snapshots);
                 self.ask_monitor(node, flow, nonce, call);
             }
@@ -448,6 +494,10 @@ impl World {
                 let files = machine.disks.iter().chain(snapshots);
                 files.filter(|file| !file.made).cloned().collect()
             }
+            Some(machine) if flow.core.act().is_some_and(Act::is_merge) => {
+                let files = flow.core.state().files_to_seal(&machine);
+                files.into_iter().cloned().collect()
+            }
             Some(machine) => machine.written().cloned().collect(),
         };
         if asked == Asked::Make && files.is_empty() {
@@ -462,7 +512,7 @@ impl World {
                 Asked::Make => Call::Make { file, token, since },
                 Asked::Claim => Call::Claim { file, token },
                 Asked::VerifyAndCommit => Call::VerifyAndCommit { file, token },
-                Asked::Look => Call::Look { file },
+                Asked::Look | Asked::Write => Call::Look { file },
             };
             let rpc = self.rpc(node, flow.id);
             open.insert(rpc, at);
@@ -472,6 +522,35 @@ impl World {
         let waits = Waits::Calls {
             asked,
             open,
+            failures: BTreeMap::new(),
+            done: 0,
+            newest: Token(0),
+        };
+        let until = self.now + CALL_PATIENCE;
+        self.wait_for(node, flow, waits, until);
+    }
+
+    fn write_by_broker(
+        &mut self,
+        node: usize,
+        mut flow: Flow,
+        call: Call,
+        deadline_ns: u64,
+        answer: Answer,
+    ) {
+        let rpc = self.rpc(node, flow.id);
+        self.ask_broker(BrokerWrite {
+            node,
+            incarnation: self.hosts[node].incarnation,
+            vm: flow.core.vm(),
+            deadline_ns,
+            rpc,
+            call,
+        });
+        flow.written = Some(answer);
+        let waits = Waits::Calls {
+            asked: Asked::Write,
+            open: [(rpc, 0)].into(),
             failures: BTreeMap::new(),
             done: 0,
             newest: Token(0),
@@ -690,6 +769,7 @@ impl World {
                 // As the broker says it: the first file's that failed.
                 match failures.pop_first() {
                     Some((_, failure)) if !hasty => Answer::Failed(failure),
+                    _ if *asked == Asked::Write => flow.written.take().unwrap_or(Answer::Done),
                     _ if *newest > Token(0) => Answer::Newest {
                         token: *newest,
                         apart: 1,

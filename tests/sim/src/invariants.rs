@@ -20,6 +20,7 @@ mod renewals;
 mod replicas;
 mod requests;
 mod served;
+mod snapshots;
 mod storm;
 mod tokens;
 mod writes;
@@ -27,12 +28,14 @@ mod writes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_model::{
-    ClusterState, Command, LogIndex, MigrationId, NodeId, Reply, RequestId, Token, VmId, VolumeId,
+    ClusterState, Command, LogIndex, MigrationId, NodeId, Reply, RequestId, SnapshotId, Token,
+    VmId, VolumeId,
 };
 
+pub use self::snapshots::{broker_writes, snapshots_given};
 use crate::mutants::{self, Mutant};
 use crate::raft::{Entry, Vote};
-use crate::storage::File;
+use crate::storage::{BLOCKS, Block, File};
 use crate::world::World;
 
 /// The entry that brought a node up, that of the absence that it announced, and the longest lost-time of a lease then, ms.
@@ -47,6 +50,10 @@ pub struct Truth {
     pub state: ClusterState,
     /// The highest number that a guest's flush was answered for.
     pub witness: BTreeMap<VmId, u64>,
+    /// What each disk held at each snapshot.
+    pub snapshots: BTreeMap<SnapshotId, Vec<[Block; BLOCKS]>>,
+    /// The token of each machine's latest revert.
+    pub reverted: BTreeMap<VmId, Token>,
     /// Files, and tokens that the server has set as their groups.
     pub claimed: BTreeSet<(File, Token)>,
     /// The first digest seen of each applied index.
@@ -82,6 +89,8 @@ impl Truth {
             log: Vec::new(),
             state: ClusterState::default(),
             witness: BTreeMap::new(),
+            snapshots: BTreeMap::new(),
+            reverted: BTreeMap::new(),
             claimed: BTreeSet::new(),
             digests: BTreeMap::new(),
             ended: BTreeMap::new(),
@@ -143,6 +152,7 @@ pub fn commit(world: &mut World, entry: Entry) {
         };
         world.say(|| format!("entry {index}: {:?}: {said}", envelope.command));
     }
+    world.remember_snapshots();
     discarded::note(world);
     tokens::check(world, &before);
     storm::granted(world, &before);

@@ -33,6 +33,7 @@ mod queue;
 pub mod raft;
 mod recovery;
 mod setup;
+mod snapshots;
 mod storage;
 mod world;
 

@@ -744,7 +744,7 @@ impl World {
             (Pending::Write(number), Answer::Done { verifier }) => {
                 monitor.guest.uncommitted.insert(number, verifier);
                 if mutant == Some(Mutant::FlushBeforeCommit) {
-                    self.flushed(vm, number);
+                    self.flushed(vm, token, number);
                 }
             }
             (Pending::Commit(file, upto), Answer::Done { verifier }) => {
@@ -764,7 +764,7 @@ impl World {
                 monitor.guest.uncommitted = left;
                 // The guest hears of its flush when every file has answered.
                 if all {
-                    self.flushed(vm, before.min(upto));
+                    self.flushed(vm, token, before.min(upto));
                 }
             }
             (Pending::Read(file, witness), Answer::Content { blocks }) => {
@@ -779,7 +779,10 @@ impl World {
         }
     }
 
-    fn flushed(&mut self, vm: VmId, number: u64) {
+    fn flushed(&mut self, vm: VmId, token: Token, number: u64) {
+        if self.truth.reverted.get(&vm) > Some(&token) {
+            return;
+        }
         self.counts.flushes += 1;
         let known = self.truth.witness.entry(vm).or_insert(0);
         *known = (*known).max(number);

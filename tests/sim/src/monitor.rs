@@ -283,6 +283,7 @@ impl Monitor {
             snapshots: self.snapshots.clone(),
             attends: Attends {
                 wishes: Some(self.wishes),
+                resumes_snapshots: true,
                 ..Attends::default()
             },
             migration: self.part.as_ref().map(|part| MonitorMigration {

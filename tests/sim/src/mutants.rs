@@ -11,6 +11,8 @@ pub enum Mutant {
     NoConfirm,
     /// A permit lasts as long as the lease of the moment, which may have been granted after the machine went elsewhere.
     PermitOutlivesLease,
+    /// The broker reverts and merges without a deadline.
+    BrokerOutlivesLease,
     /// A leader that was deposed answers reads.
     ConfirmIsLocal,
     /// A leader grants leases on a quorum's word of before.
@@ -119,9 +121,10 @@ pub enum Mutant {
 
 impl Mutant {
     /// Every one of them.
-    pub const ALL: [Mutant; 54] = [
+    pub const ALL: [Mutant; 55] = [
         Mutant::NoConfirm,
         Mutant::PermitOutlivesLease,
+        Mutant::BrokerOutlivesLease,
         Mutant::ConfirmIsLocal,
         Mutant::LeaseWithoutQuorum,
         Mutant::LeaseFromReceipt,
@@ -211,6 +214,7 @@ impl Mutant {
             | Mutant::RunWithoutCutover
             | Mutant::RecoversAtOnce => &TWO,
             Mutant::CarrierLeftOn | Mutant::ContBeforeCompleted => &["only the owner sends"],
+            Mutant::BrokerOutlivesLease => &["the broker writes only under a lease"],
             Mutant::NoSwallow => &["gates are the second line"],
             Mutant::SourceEndsAtCutover => &["memory is served to the end"],
             Mutant::VoidMonitorsStay => &["void monitors end", "a drained node has no process"],
@@ -270,6 +274,7 @@ pub fn safeguards(mutant: Option<Mutant>) -> Safeguards {
     let without = match mutant {
         Some(Mutant::NoConfirm) => Guard::ConfirmAfterClaim,
         Some(Mutant::PermitOutlivesLease) => Guard::LeaseOfTheConfirm,
+        Some(Mutant::BrokerOutlivesLease) => Guard::BrokerWritesExpire,
         Some(Mutant::NoSettle) => Guard::SettleOnTakeover,
         Some(Mutant::NoCommitOnTakeover) => Guard::CommitOnTakeover,
         Some(Mutant::RunBeforeClaim) => Guard::ClaimBeforeRun,

@@ -62,6 +62,11 @@ pub fn named(path: &str) -> u64 {
     first + moved * NAMES_MAX
 }
 
+/// Whether a file is a snapshot's.
+pub fn is_snapshot(name: u64) -> bool {
+    name >= SNAPSHOTS_FROM
+}
+
 /// Whether two files are one disk, before and after it moved.
 pub fn same_disk(name: u64, other: u64) -> bool {
     name < SNAPSHOTS_FROM && name % NAMES_MAX == other % NAMES_MAX
@@ -100,6 +105,14 @@ pub enum Call {
     Claim { file: File, token: Token },
     /// The broker looks at the group and commits the whole file.
     VerifyAndCommit { file: File, token: Token },
+    /// The broker puts a snapshot's blocks back and commits them.
+    Revert {
+        file: File,
+        token: Token,
+        blocks: Box<[Block; BLOCKS]>,
+    },
+    /// The broker merges blocks into a snapshot's file, under whichever token that is.
+    Merge { file: File },
     /// The broker looks whether the server answers for a file.
     Look { file: File },
 }
@@ -115,6 +128,8 @@ impl Call {
             | Call::Remove { file, .. }
             | Call::Claim { file, .. }
             | Call::VerifyAndCommit { file, .. }
+            | Call::Revert { file, .. }
+            | Call::Merge { file }
             | Call::Look { file } => *file,
         }
     }
@@ -235,6 +250,18 @@ impl Server {
                     self.disks.insert(file.name, made);
                     done
                 }
+            },
+            Call::Revert {
+                file,
+                token,
+                ref blocks,
+            } => match self.copy(file, token, **blocks) {
+                true => done,
+                false => Answer::Refused,
+            },
+            Call::Merge { file } => match self.disk(file) {
+                Some(_) => done,
+                None => Answer::Denied,
             },
             Call::Look { file } => match self.disks.get(&file.name) {
                 Some(disk) => Answer::Found {

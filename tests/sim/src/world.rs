@@ -225,6 +225,10 @@ pub struct Counts {
     pub copies: u64,
     /// Times that a monitor was told which snapshots to keep up.
     pub snapshots: u64,
+    /// Reverts that began to write.
+    pub reverts: u64,
+    /// Steps of snapshot merges.
+    pub merges: u64,
     /// Machines that were deleted.
     pub deletes: u64,
     /// Machines that were made in the place of a deleted one.
@@ -632,6 +636,8 @@ impl World {
             Event::Delete { vm, tries } => self.delete_machine(vm, tries),
             Event::Remove { node, tries } => self.remove_node(node, tries),
             event @ Event::Create { .. } => self.create_machine(event),
+            Event::BrokerWrite(write) => self.broker_writes(*write),
+            Event::Revert { vm, tries } => self.revert_machine(vm, tries),
             Event::Fault => self.fault(),
             Event::Operate => self.operate(),
             Event::StartDaemon { node } => self.start_daemon(node),
@@ -750,6 +756,14 @@ impl World {
             (&call, &processed)
         {
             self.truth.claimed.insert((*file, *token));
+        }
+        // A snapshot's file is created under the token that its monitor already has.
+        if let (Call::Make { file, token, .. }, Processed::Now(Answer::Done { .. })) =
+            (&call, &processed)
+            && storage::is_snapshot(file.name)
+            && let Some(made) = self.servers[server].disks.get(&file.name).map(|it| it.made)
+        {
+            self.truth.claimed.insert((File { made, ..*file }, *token));
         }
         match processed {
             Processed::Now(answer) => {

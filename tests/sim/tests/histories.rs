@@ -38,9 +38,12 @@ fn much_happens_in_them() {
     let mut flushes = 0;
     let (mut in_part, mut replaced, mut failed) = (0, 0, 0);
     let (mut left, mut let_in, mut voters, mut installs, mut restarts) = (0, 0, 0, 0, 0);
+    let (mut reverts, mut merges) = (0, 0);
     for seed in 1..=60 {
         let mut world = World::new(seed, None, false);
         world.run();
+        reverts += world.counts.reverts;
+        merges += world.counts.merges;
         cutovers += world.counts.cutovers;
         losses += world.counts.losses;
         flushes += world.counts.flushes;
@@ -54,6 +57,7 @@ fn much_happens_in_them() {
         restarts += world.counts.from_snapshot;
     }
     assert!(cutovers > 10 && losses > 5 && flushes > 1_000);
+    assert!(reverts > 0 && merges > 0);
     assert!(in_part > 0 && replaced > 0 && failed > 0);
     assert!(left > 0 && let_in > 0 && voters > 10 && installs > 0 && restarts > 0);
 }
@@ -105,6 +109,7 @@ fn faults_put_in_on_purpose_are_caught() {
         Mutant::OwnedDeleted,
         Mutant::RemovesByName,
         Mutant::PermitOutlivesLease,
+        Mutant::BrokerOutlivesLease,
         Mutant::LeaseFromReceipt,
         Mutant::TokenSentAgain,
         Mutant::BehindIsGranted,

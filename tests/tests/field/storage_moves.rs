@@ -8,6 +8,7 @@ use proto::admin::MigrationState;
 use tests::chaos::checker::check_blocks;
 use tests::cluster::{Machine, TestCluster};
 
+use super::snapshot_merges::{Scene, snapshot_files};
 use super::{moves, setup};
 
 /// So slowly that a disk is on its way for seconds.
@@ -125,4 +126,49 @@ async fn a_machine_takes_its_disk_along_where_nothing_is_shared_and_no_copy_is_l
     let files = super::files(&cluster)?;
     let file = files.first().context("its disk on the shared volume")?;
     check_blocks(&std::fs::read(file)?, id, promised)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshots_follow_the_disks_of_a_running_vm_from_nfs_to_a_directory_and_back()
+-> anyhow::Result<()> {
+    let cluster = TestCluster::start(setup()).await?;
+    let folder = tempfile::tempdir()?;
+    let mut scene = Scene::new(&cluster, "vol-a").await?;
+    let add = format!("volume add own dir:{} --nodes n2", folder.path().display());
+    scene.ctl(&add).await?;
+    scene.write(0, 6, 1).await?;
+    scene.ctl("vm snapshot create db first").await?;
+    let first = scene.expected.clone();
+    scene.write(1, 2, 2).await?;
+    scene.ctl("vm snapshot create db second").await?;
+    scene.write(2, 5, 3).await?;
+    scene.stop().await?;
+    scene.ctl("vm start db --on n1").await?;
+    cluster.wait_progress("db").await?;
+    scene.ctl("vm snapshot create db running").await?;
+    let guest = cluster.wait_progress("db").await?;
+
+    scene.ctl("vm migrate db --to n2 --to-volume own").await?;
+    ensure!(snapshot_files(folder.path())?.len() == 6);
+    scene.ctl("vm move-storage db --to-volume vol-a").await?;
+    ensure!(cluster.wait_progress("db").await?.errors == guest.errors);
+    let root = cluster.local.nfs_root();
+    let one_copy = async || {
+        let counts = (
+            snapshot_files(folder.path())?.len(),
+            snapshot_files(&root)?.len(),
+        );
+        Ok((counts == (0, 6)).then_some(()))
+    };
+    cluster
+        .wait("the old files to be deleted", one_copy)
+        .await?;
+
+    // The guest wrote its first disk throughout both moves, and checks it when it boots.
+    cluster.stop("db").await?;
+    scene.ctl("vm snapshot revert db running").await?;
+    cluster.start_vm("db").await?;
+    ensure!(cluster.wait_progress("db").await?.errors == 0);
+    cluster.stop("db").await?;
+    scene.check("first", &first).await
 }

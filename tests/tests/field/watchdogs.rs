@@ -95,3 +95,47 @@ async fn a_host_without_a_lease_is_reset_unless_its_machines_of_shared_directori
     );
     cluster.no_loss("db")
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_daemon_feeds_its_watchdog_though_other_nodes_share_a_directory_that_it_lacks()
+-> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    let watchdog = folder.path().join("watchdog");
+    std::fs::write(&watchdog, "")?;
+    let config = folder.path().join("clusterd.toml");
+    std::fs::write(&config, format!("watchdog = {watchdog:?}\n"))?;
+    let mut cluster = TestCluster::start(Setup {
+        environment: [("BATON_CONFIG".to_owned(), config.display().to_string())].into(),
+        ..super::setup()
+    })
+    .await?;
+    for (name, nodes) in [("san", "n2,n3"), ("rack", "n1,n2")] {
+        std::fs::create_dir(folder.path().join(name))?;
+        let url = format!("dir:{}", folder.path().join(name).display());
+        let add = ["volume", "add", name, &url, "--nodes", nodes];
+        cluster.ctl(&add).await?.ended(0)?;
+    }
+    let machine = Machine {
+        volume: "san".into(),
+        ..Machine::small("db")
+    };
+    cluster.create_on(&machine, Some("n3")).await?;
+    cluster.wait_progress("db").await?;
+    // All nodes of a test share one file system.
+    std::fs::rename(folder.path().join("rack"), folder.path().join("elsewhere"))?;
+    let host = cluster.local.index_of("n3")?;
+    cluster.local.kill_clusterd(host);
+    cluster.local.start_node(host)?;
+    // A start waits for a successful feed.
+    let second = Machine {
+        volume: "san".into(),
+        ..Machine::small("web")
+    };
+    cluster
+        .wait("n3", async || Ok(Some(cluster.seen_by("db", "n3").await?)))
+        .await?;
+    cluster.create_on(&second, Some("n3")).await?;
+    cluster.wait_progress("web").await?;
+    ensure!(cluster.vm("web").await?.node == "n3");
+    Ok(())
+}

@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use migration_core::{
     HostError, MemorySource, OwnStream, PAGE_SIZE, Region, RoundStats, STREAM_BYTES_MAX, Streamed,
 };
+use monitor_core::hypervisor::SENT_WHILE_PAUSED;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
@@ -70,9 +71,7 @@ pub(super) fn blocked(status: &Value, migration: &Value) -> Option<String> {
     /// Of what QEMU says: it rides in heartbeats.
     const SAID_MAX: usize = 200;
     if status["status"] == "postmigrate" {
-        return Some(
-            "QEMU has sent it once since it was paused, and does not again: resume it first".into(),
-        );
+        return Some(SENT_WHILE_PAUSED.into());
     }
     let reason = migration["blocked-reasons"][0].as_str()?;
     let reason = reason

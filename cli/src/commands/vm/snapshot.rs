@@ -25,13 +25,16 @@ pub enum Command {
         #[arg(long)]
         memory: bool,
     },
-    /// Those of a machine.
+    /// List a VM's snapshots and the space that they use.
     #[command(alias = "ls")]
     List {
         /// The machine.
         vm: String,
+        /// Include snapshots that are being deleted in JSON and YAML output too.
+        #[arg(long)]
+        all: bool,
     },
-    /// Forget one. Its room becomes free when no older one needs it.
+    /// Delete a snapshot. Its space is freed in the background.
     #[command(alias = "rm")]
     Delete {
         /// The machine.
@@ -79,13 +82,22 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 ))?,
             }
         }
-        Command::List { vm } => {
-            let snapshots = find(&mut connection, &vm).await?.snapshots;
+        Command::List { vm, all } => {
+            let mut snapshots =
+                match ask(c, &mut connection, &vm, SnapshotAction::Measure, "").await {
+                    Ok(measured) => measured.snapshots,
+                    // Viewers may not measure, and older servers cannot. Any other error repeats here.
+                    Err(_) => find(&mut connection, &vm).await?.snapshots,
+                };
             match c.output {
-                Format::Json => output::json(&snapshots)?,
+                Format::Json => {
+                    // Scripts expect a deleted snapshot to be gone from the list.
+                    snapshots.retain(|snapshot| all || !snapshot.deleting);
+                    output::json(&snapshots)?;
+                }
                 Format::Table => {
                     output::table(
-                        &["NAME", "TAKEN", "KEEPS"],
+                        &["NAME", "TAKEN", "USED", "KEEPS"],
                         snapshots.iter().map(row).collect(),
                     )?;
                 }
@@ -153,6 +165,7 @@ pub(super) fn consistency(quiesced: Option<bool>) -> &'static str {
 
 fn row(snapshot: &SnapshotView) -> Vec<String> {
     let keeps = match snapshot.changes_only {
+        _ if snapshot.deleting => "nothing (deleting)",
         true => "where something is written, for the next backup",
         false if snapshot.temporary => "contents (temporary, for a backup or clone)",
         false if snapshot.memory => "contents and memory",
@@ -164,7 +177,13 @@ fn row(snapshot: &SnapshotView) -> Vec<String> {
             true => output::utc(snapshot.at_ms),
             false => "not yet".into(),
         },
-        format!("{keeps}{}", consistency(snapshot.quiesced)),
+        snapshot
+            .used_bytes
+            .map_or_else(|| "-".into(), output::bytes),
+        format!(
+            "{keeps}{}",
+            consistency(snapshot.quiesced.filter(|_| !snapshot.deleting))
+        ),
     ]
 }
 

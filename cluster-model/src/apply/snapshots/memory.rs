@@ -83,7 +83,7 @@ impl ClusterState {
             qemu_cpu_extras: known.qemu_cpu_extras.clone(),
         };
         let bytes = known.spec.memory_mib << 20;
-        self.take_snapshot(entry, vm, name, Keeps::Contents)?;
+        self.take_snapshot(entry, vm, name, Keeps::Contents, false)?;
         if let Some(snapshot) = self.vm_mut(vm)?.snapshots.last_mut()
             && let Some(first) = snapshot.files.first()
         {

@@ -145,8 +145,9 @@ fn of_two_that_were_asked_for_together_both_have_the_same_moment() {
 }
 
 #[test]
-fn what_a_destination_has_open_is_not_deleted_while_a_machine_moves() {
+fn at_level_2_what_a_destination_has_open_is_not_deleted_while_a_machine_moves() {
     let mut world = World::new(2, 1_024);
+    world.state.level = 2;
     let vm = running(&mut world);
     let snapshot = taken(&mut world, vm, "a", Keeps::Contents);
     made(&mut world, vm);
@@ -192,8 +193,9 @@ fn a_machine_that_is_off_has_its_snapshot_at_once_and_the_file_before_it_runs() 
 }
 
 #[test]
-fn a_deleted_snapshot_stays_out_of_sight_as_long_as_an_older_one_is_read_through_it() {
+fn at_level_2_a_deleted_snapshot_stays_hidden_as_long_as_an_older_one_is_read_through_it() {
     let mut world = World::new(1, 1_024);
+    world.state.level = 2;
     let vm = running(&mut world);
     let ids = ["a", "b", "c"].map(|label| {
         let id = taken(&mut world, vm, label, Keeps::Contents);
@@ -291,7 +293,7 @@ fn what_cannot_have_a_snapshot_is_told_why() {
     taken(&mut world, vm, "a", Keeps::Contents);
     let refused = world.refused(take(vm, "a", Keeps::Contents));
     assert!(refused.to_string().contains("already"), "{refused}");
-    for number in 1..crate::snapshots::SNAPSHOTS_MAX {
+    for number in 1..crate::snapshots::USER_SNAPSHOTS_MAX {
         taken(&mut world, vm, &format!("s{number}"), Keeps::Contents);
     }
     let refused = world.refused(take(vm, "more", Keeps::Contents));

@@ -5,7 +5,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use cluster_model::{ClusterState, Keeps, Snapshot, Token, Vm};
+use cluster_model::{ClusterState, Keeps, Snapshot, SnapshotId, Token, Vm};
 use proto::machine_file::MachineWishes;
 use proto::monitor as wire;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
@@ -53,14 +53,27 @@ impl Monitor {
         snapshots: &[&Snapshot],
     ) -> Result<(), MonitorError> {
         let known = &self.status.snapshots;
-        for snapshot in snapshots.iter().filter(|new| !known.contains(&new.id.0)) {
-            for file in &snapshot.files {
+        let ids: Vec<SnapshotId> = snapshots.iter().map(|snapshot| snapshot.id).collect();
+        let retired: Vec<&Snapshot> = vm.retired_after(&ids).collect();
+        let before = vm.first_pending_snapshot();
+        let before = before.filter(|pending| ids.iter().all(|id| id < pending));
+        // A monitor that still writes a retired snapshot opens them all again.
+        let resumes = retired.iter().any(|it| known.contains(&it.id.0));
+        let new = snapshots.iter().filter(|new| !known.contains(&new.id.0));
+        for snapshot in new.chain(retired.iter().filter(|_| resumes)) {
+            // An unused descriptor would keep a deleted file's space occupied.
+            let is_saving = vm.saving().is_some_and(|saving| saving.id == snapshot.id);
+            for file in snapshot
+                .files
+                .iter()
+                .take(vm.disks.len() + usize::from(is_saving))
+            {
                 let volume = state.volumes.get(&file.volume);
                 self.hand_over(volume.map_or("", |volume| &volume.url), &file.path)
                     .await?;
             }
         }
-        let snapshots = snapshots.iter().map(|snapshot| wire::KeptSnapshot {
+        let to_wire = |snapshot: &&Snapshot| wire::KeptSnapshot {
             id: snapshot.id.0,
             changes_only: snapshot.keeps == Keeps::Changes,
             memory: vm.saving().is_some_and(|saving| saving.id == snapshot.id),
@@ -69,7 +82,7 @@ impl Monitor {
                 .iter()
                 .map(|file| file.path.clone())
                 .collect(),
-        });
+        };
         let grown = vm.disks.iter().zip(0..);
         let grown = grown.filter(|(disk, _)| disk.grows_to == Some(disk.size_bytes));
         let grown = grown.map(|(disk, number)| wire::GrownDisk {
@@ -81,7 +94,9 @@ impl Monitor {
         let request = wire::KeepSnapshotsRequest {
             nonce: self.nonce(),
             token: vm.ownership.token.0,
-            snapshots: snapshots.collect(),
+            snapshots: snapshots.iter().map(to_wire).collect(),
+            retired: retired.iter().map(to_wire).collect(),
+            before: before.map(|id| id.0),
             grown: grown.collect(),
             entry: state.applied.0,
             freeze_timeout_s,
@@ -94,7 +109,7 @@ impl Monitor {
     }
 
     /// A monitor opens what is on a server by itself, and nothing of this host.
-    async fn hand_over(&self, volume: &str, file: &str) -> Result<(), MonitorError> {
+    pub(crate) async fn hand_over(&self, volume: &str, file: &str) -> Result<(), MonitorError> {
         let refused = |why: String| MonitorError::Refused {
             vm: self.vm(),
             pid: self.pid,

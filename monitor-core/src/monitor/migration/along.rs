@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cluster_model::ids::{SnapshotId, Token};
 use migration_core::{
     Connector, CopyStatus, Credentials, DiskSink, DiskSource, Finish, HostError, SendOptions,
     copy_disks,
 };
 use storage_disk::disk::DiskStatus;
 use storage_disk::disk::watched::Written;
+use storage_disk::snapshot::Through;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -20,10 +22,46 @@ use crate::hypervisor::{Disk, DiskState, WatchedDisk};
 /// How long the last of what was written may take to arrive while the guest stands still.
 const LAST_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// A disk of this machine that goes along.
-struct Leaving {
+/// A snapshot's file that follows its disk.
+#[derive(Clone, Debug)]
+pub(crate) struct MovedSnapshotFile {
+    pub(crate) disk: usize,
+    pub(crate) snapshot: SnapshotId,
+    pub(crate) path: String,
+    /// The token that the file is under: older snapshots are not claimed with the disks.
+    pub(crate) token: Token,
+}
+
+/// A disk or snapshot file of this machine that goes along.
+pub(super) struct Leaving {
     disk: Arc<WatchedDisk>,
     written: Arc<Written>,
+    snapshot: Option<Through>,
+}
+
+impl Leaving {
+    pub(super) fn disk(disk: Arc<WatchedDisk>) -> Leaving {
+        Leaving {
+            written: disk.look(),
+            disk,
+            snapshot: None,
+        }
+    }
+
+    /// A snapshot's file of `disk`, read through a second handle.
+    pub(super) fn snapshot(disk: &WatchedDisk, id: SnapshotId, file: Arc<dyn Disk>) -> Leaving {
+        let mut leaving = Leaving::disk(Arc::new(WatchedDisk::new(file.clone(), Vec::new())));
+        let written = Arc::downgrade(&leaving.written);
+        let observer = move |offset, length| {
+            if let Some(written) = written.upgrade() {
+                written.note(offset, length);
+            }
+        };
+        disk.keeping().observe(id, Box::new(observer));
+        let disk_bytes = disk.size_bytes();
+        leaving.snapshot = Some(Through { file, disk_bytes });
+        leaving
+    }
 }
 
 impl Drop for Leaving {
@@ -63,6 +101,11 @@ impl DiskSource for Leaving {
     }
 
     async fn read(&self, offset: u64, length: u32) -> Result<Option<Bytes>, HostError> {
+        if let Some(snapshot) = &self.snapshot
+            && snapshot.is_unused(offset, length.into()).await?
+        {
+            return Ok(None);
+        }
         let known = self.disk.extents(offset, length.into()).await?;
         if known
             .first()
@@ -138,18 +181,14 @@ impl Drop for Along {
 impl Along {
     /// Begins to copy; `failed` is cancelled where that ends otherwise than by [`Along::finish`].
     pub(super) fn begin(
-        disks: Vec<Arc<WatchedDisk>>,
+        disks: Vec<Leaving>,
         connector: Arc<dyn Connector>,
         credentials: Credentials,
         options: SendOptions,
         status: watch::Sender<CopyStatus>,
         failed: CancellationToken,
     ) -> Along {
-        let leaving = disks.into_iter().map(|disk| {
-            let written = disk.look();
-            Arc::new(Leaving { disk, written })
-        });
-        let disks: Vec<Arc<Leaving>> = leaving.collect();
+        let disks: Vec<Arc<Leaving>> = disks.into_iter().map(Arc::new).collect();
         let sources = disks.iter().map(|disk| disk.clone() as Arc<dyn DiskSource>);
         let (finish, seen) = (Finish::new(), status.subscribe());
         let copy = copy_disks(

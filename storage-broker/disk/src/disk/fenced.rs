@@ -167,6 +167,10 @@ impl Disk for FencedDisk {
         Ok(())
     }
 
+    fn can_discard(&self) -> bool {
+        false
+    }
+
     async fn flush(&self) -> Result<(), DiskError> {
         self.request(|reply| Request::Flush { reply }).await
     }

@@ -76,6 +76,12 @@ impl LocalFile {
     }
 }
 
+/// Decides whether a write may still start. It is asked on the writing thread, just before the system call.
+pub trait WriteGuard: std::fmt::Debug + Send + Sync {
+    /// Whether writing is allowed at this moment.
+    fn allows_writes(&self) -> bool;
+}
+
 /// A disk in a directory or on a device.
 #[derive(Debug)]
 pub struct LocalDisk {
@@ -90,6 +96,7 @@ pub struct LocalDisk {
     read_bytes: AtomicU64,
     written_bytes: AtomicU64,
     latency: LatencyHistogram,
+    guard: Option<Arc<dyn WriteGuard>>,
 }
 
 /// Requests that have begun and not ended, their blocking threads included.
@@ -198,6 +205,16 @@ impl LocalDisk {
             read_bytes: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
             latency: LatencyHistogram::new(Instant::now()),
+            guard: None,
+        }
+    }
+
+    /// Makes every write depend on `guard`. A write that is under way keeps the guard alive.
+    #[must_use]
+    pub fn guarded_by(self, guard: Arc<dyn WriteGuard>) -> LocalDisk {
+        LocalDisk {
+            guard: Some(guard),
+            ..self
         }
     }
 
@@ -238,9 +255,16 @@ impl LocalDisk {
             let Some(under_way) = self.begin(counted.clone()) else {
                 continue;
             };
-            let result = self.once(under_way, operation.clone()).await?;
+            let guard = self.guard.clone().filter(|_| counted.is_write);
+            let operation = operation.clone();
+            let guarded = move |file: &File| match &guard {
+                Some(guard) if !guard.allows_writes() => Ok(None),
+                _ => operation(file).map(Some),
+            };
+            let result = self.once(under_way, guarded).await?;
             match result {
-                Ok(value) => {
+                Ok(None) => return Err(DiskError::Closed),
+                Ok(Some(value)) => {
                     self.set_state(DiskState::Ready);
                     return Ok(value);
                 }

@@ -1,237 +1,24 @@
 //! A disk whose old contents go into snapshots' files before they are written over.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use cluster_model::Keeps;
 use cluster_model::ids::{SnapshotId, Token};
 use futures::future::{join_all, try_join_all};
-use tokio::sync::{Notify, OwnedRwLockWriteGuard, RwLock, watch};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock, watch};
 
-use super::{BLOCK_BYTES, ENTRY_BYTES, Entry, PAGE_ENTRIES, entries};
+use super::kept::{Kept, Observer};
 use crate::disk::{
     Disk, DiskError, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
     RekeyError, Ways,
 };
 
-/// Blocks that are copied together: 1 MiB, so that a large write waits for a few requests and not for hundreds.
-const TOGETHER_MAX: usize = 16;
-
 /// How much of a disk is made zeroes before the next part is copied, bytes.
 const ZEROES_AT_ONCE: u64 = 8 << 20;
-
-/// A snapshot's file of one disk, as its writer has it.
-pub struct Kept {
-    /// Whose it is.
-    pub id: SnapshotId,
-    keeps: Keeps,
-    file: Arc<dyn Disk>,
-    disk_bytes: u64,
-    table: Mutex<Table>,
-    /// Told when blocks have been kept, or could not be.
-    changed: Notify,
-    /// Nobody wants it any more: whoever waits for its file goes on without.
-    given_up: CancellationToken,
-}
-
-/// Which blocks need nothing more.
-#[derive(Debug, Default)]
-struct Table {
-    /// By page of the file's table, as far as it was looked at: a bit for each block that has an entry.
-    pages: BTreeMap<u64, [u64; PAGE_ENTRIES as usize / 64]>,
-    /// On their way into the file.
-    busy: BTreeSet<u64>,
-}
-
-impl fmt::Debug for Kept {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Kept").field(&self.id).finish()
-    }
-}
-
-/// What there is to do before some blocks may be written.
-enum Next {
-    Nothing,
-    /// Somebody else copies one of them.
-    Wait,
-    /// This page of the table is not known yet.
-    Look(u64),
-    /// These are to be copied, by whoever has the answer.
-    Copy(Vec<u64>),
-}
-
-/// Blocks that are being copied; whoever copies them may give up.
-struct Busy<'k> {
-    kept: &'k Kept,
-    blocks: Vec<u64>,
-    done: bool,
-}
-
-impl Drop for Busy<'_> {
-    fn drop(&mut self) {
-        let mut table = self.kept.table();
-        for block in &self.blocks {
-            table.busy.remove(block);
-            if self.done {
-                table.mark(*block);
-            }
-        }
-        drop(table);
-        self.kept.changed.notify_waiters();
-    }
-}
-
-impl Table {
-    fn mark(&mut self, block: u64) {
-        if let Some(page) = self.pages.get_mut(&(block / PAGE_ENTRIES)) {
-            let at = block % PAGE_ENTRIES;
-            page[(at / 64) as usize] |= 1 << (at % 64);
-        }
-    }
-
-    /// Whether a block has an entry; `None` where that is not known.
-    fn has(&self, block: u64) -> Option<bool> {
-        let page = self.pages.get(&(block / PAGE_ENTRIES))?;
-        let at = block % PAGE_ENTRIES;
-        Some(page[(at / 64) as usize] & 1 << (at % 64) != 0)
-    }
-}
-
-impl Kept {
-    /// From now on its server is reached so.
-    pub fn take_ways(&self, ways: &Ways) {
-        self.file.take_ways(ways);
-    }
-
-    /// A snapshot's file of a disk of that size. What it has already is found out when it matters.
-    pub fn new(id: SnapshotId, keeps: Keeps, file: Arc<dyn Disk>, disk_bytes: u64) -> Kept {
-        Kept {
-            id,
-            keeps,
-            file,
-            disk_bytes,
-            table: Mutex::default(),
-            changed: Notify::new(),
-            given_up: CancellationToken::new(),
-        }
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn next(&self, blocks: Range<u64>) -> Next {
-        let mut table = self.table();
-        let (mut copy, mut waits) = (Vec::new(), false);
-        for block in blocks {
-            match table.has(block) {
-                None => return Next::Look(block / PAGE_ENTRIES),
-                Some(true) => {}
-                Some(false) if table.busy.contains(&block) => waits = true,
-                Some(false) if copy.len() < TOGETHER_MAX => copy.push(block),
-                Some(false) => break,
-            }
-        }
-        if !copy.is_empty() {
-            table.busy.extend(&copy);
-            Next::Copy(copy)
-        } else if waits {
-            Next::Wait
-        } else {
-            Next::Nothing
-        }
-    }
-
-    /// Returns when everything that `disk` holds in that range is in the file, as far as it has to be.
-    async fn keep(&self, disk: &dyn Disk, offset: u64, length: u64) -> Result<(), DiskError> {
-        // What a disk has grown by since was not there at the time.
-        let end = offset.saturating_add(length).min(self.disk_bytes);
-        if offset >= end {
-            return Ok(());
-        }
-        let blocks = offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES);
-        loop {
-            let changed = self.changed.notified();
-            match self.next(blocks.clone()) {
-                Next::Nothing => return Ok(()),
-                Next::Wait => changed.await,
-                Next::Look(page) => self.look(page).await?,
-                Next::Copy(blocks) => {
-                    let mut busy = Busy {
-                        kept: self,
-                        blocks,
-                        done: false,
-                    };
-                    self.copy(disk, &busy.blocks).await?;
-                    busy.done = true;
-                }
-            }
-        }
-    }
-
-    async fn look(&self, page: u64) -> Result<(), DiskError> {
-        let bytes = PAGE_ENTRIES * ENTRY_BYTES;
-        let table = self.file.read(page * bytes, bytes as u32).await?;
-        let mut bits = [0_u64; PAGE_ENTRIES as usize / 64];
-        for (at, entry) in entries(&table).enumerate() {
-            bits[at / 64] |= u64::from(entry != Entry::Unkept) << (at % 64);
-        }
-        // Somebody else may have looked too, and noted more since.
-        self.table().pages.entry(page).or_insert(bits);
-        Ok(())
-    }
-
-    async fn copy(&self, disk: &dyn Disk, blocks: &[u64]) -> Result<(), DiskError> {
-        let runs = blocks.chunk_by(|one, next| one + 1 == *next);
-        let kept = try_join_all(runs.map(|run| self.copy_run(disk, run))).await?;
-        if kept.iter().any(|(_, has_blocks)| *has_blocks) {
-            self.file.flush().await?;
-        }
-        let written = kept.into_iter().map(|((first, entries), _)| {
-            let at = first * ENTRY_BYTES;
-            self.file.write(at, entries)
-        });
-        try_join_all(written).await?;
-        self.file.flush().await
-    }
-
-    /// Puts neighbouring blocks into the file; answers with their entries, which are not there yet, and whether there was
-    /// anything to put.
-    async fn copy_run(
-        &self,
-        disk: &dyn Disk,
-        run: &[u64],
-    ) -> Result<((u64, Bytes), bool), DiskError> {
-        let first = run.first().copied().unwrap_or(0);
-        let mut numbers = BytesMut::with_capacity(run.len() * ENTRY_BYTES as usize);
-        if self.keeps == Keeps::Changes {
-            for _ in run {
-                numbers.extend_from_slice(&Entry::Noted.number().to_le_bytes());
-            }
-            return Ok(((first, numbers.freeze()), false));
-        }
-        let offset = first * BLOCK_BYTES;
-        let end = (offset + run.len() as u64 * BLOCK_BYTES).min(self.disk_bytes);
-        let content = disk.read(offset, (end - offset) as u32).await?;
-        let mut has_blocks = false;
-        for block in content.chunks(BLOCK_BYTES as usize) {
-            let entry = Entry::of(block);
-            has_blocks |= entry != Entry::Zeroes;
-            numbers.extend_from_slice(&entry.number().to_le_bytes());
-        }
-        if has_blocks {
-            let at = Keeps::blocks_at(self.disk_bytes) + offset;
-            self.file.write(at, content).await?;
-        }
-        Ok(((first, numbers.freeze()), has_blocks))
-    }
-}
 
 /// See the [module](self).
 pub struct KeepingDisk {
@@ -243,6 +30,8 @@ struct Inner {
     /// Whoever writes has it with others, whoever changes what is kept has it alone.
     writers: Arc<RwLock<()>>,
     kept: Mutex<Vec<Arc<Kept>>>,
+    /// Held files of retired snapshots, whose last writes may still be under way.
+    abandoned: Mutex<Vec<Arc<dyn Disk>>>,
     /// Of the disk and of its snapshots' files: the worst of them.
     status: watch::Sender<DiskStatus>,
 }
@@ -285,9 +74,15 @@ impl Inner {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn abandoned(&self) -> MutexGuard<'_, Vec<Arc<dyn Disk>>> {
+        self.abandoned
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The disk and the files.
     fn all(&self) -> Vec<Arc<dyn Disk>> {
-        let kept = self.kept().into_iter().map(|kept| kept.file.clone());
+        let kept = self.kept().into_iter().flat_map(|kept| kept.files());
         std::iter::once(self.disk.clone()).chain(kept).collect()
     }
 
@@ -318,14 +113,21 @@ impl Inner {
     }
 
     async fn keep(&self, offset: u64, length: u64) -> Result<(), DiskError> {
-        let kept = self.kept();
-        let kept = kept.iter().map(|kept| async move {
-            tokio::select! {
-                done = kept.keep(&*self.disk, offset, length) => done,
-                () = kept.given_up.cancelled() => Ok(()),
+        loop {
+            let kept = self.kept();
+            let keeping = kept.iter().map(|kept| async move {
+                tokio::select! {
+                    biased;
+                    () = kept.given_up.cancelled() => Ok(()),
+                    done = kept.keep(&*self.disk, offset, length) => done,
+                }
+            });
+            try_join_all(keeping).await?;
+            // An older snapshot may have taken the place of one that was given up.
+            if !kept.iter().any(|kept| kept.given_up.is_cancelled()) {
+                return Ok(());
             }
-        });
-        try_join_all(kept).await.map(drop)
+        }
     }
 }
 
@@ -343,17 +145,27 @@ fn attend(inner: &Arc<Inner>, disk: &Arc<dyn Disk>) {
 }
 
 impl KeepingDisk {
-    /// That disk, with these snapshots' files.
-    pub fn new(disk: Arc<dyn Disk>, kept: Vec<Kept>) -> KeepingDisk {
+    /// That disk, with these snapshots' files. Of those with contents the last one is written, and newer ones before it are
+    /// retired; see [`cluster_model::Vm::written_snapshots`].
+    pub fn new(disk: Arc<dyn Disk>, mut kept: Vec<Kept>) -> KeepingDisk {
         let status = watch::Sender::new(disk.watch().borrow().clone());
         let inner = Arc::new(Inner {
             disk: disk.clone(),
             writers: Arc::default(),
             kept: Mutex::default(),
+            abandoned: Mutex::default(),
             status,
         });
         attend(&inner, &disk);
         let disk = KeepingDisk { inner };
+        let has_contents = |kept: &Kept| kept.keeps == Keeps::Contents;
+        let written = kept.iter().rfind(|kept| has_contents(kept));
+        let written = written.map(|kept| kept.id);
+        let retired = kept.extract_if(.., |kept| has_contents(kept) && Some(kept.id) > written);
+        let retired: Vec<Arc<Kept>> = retired.map(Arc::new).collect();
+        if let Some(written) = kept.iter().rfind(|kept| has_contents(kept)) {
+            *written.retired() = retired;
+        }
         disk.take(kept.into_iter().map(Arc::new).collect());
         disk
     }
@@ -369,10 +181,7 @@ impl KeepingDisk {
         let mut present = self.inner.lock();
         let is_new = |kept: &&Arc<Kept>| present.iter().all(|known| known.id != kept.id);
         for new in kept.iter().filter(is_new) {
-            if self.inner.disk.is_held() {
-                new.file.hold();
-            }
-            attend(&self.inner, &new.file);
+            self.adopt(new);
         }
         for old in present.iter() {
             if kept.iter().all(|kept| kept.id != old.id) {
@@ -381,6 +190,71 @@ impl KeepingDisk {
         }
         *present = kept;
         drop(present);
+        self.inner.publish();
+    }
+
+    /// Makes a snapshot's files follow the disk. The caller holds the lock on the list.
+    fn adopt(&self, kept: &Kept) {
+        for file in kept.files() {
+            if self.inner.disk.is_held() {
+                file.hold();
+            }
+            attend(&self.inner, &file);
+        }
+    }
+
+    /// Reports later changes of a snapshot's file to `observer`, in place of any earlier one. Only written files change.
+    pub fn observe(&self, id: SnapshotId, observer: Observer) {
+        if let Some(kept) = self.inner.lock().iter().find(|kept| kept.id == id) {
+            *kept.observer() = Some(observer);
+        }
+    }
+
+    /// The snapshot into which overwritten contents go.
+    pub fn written_snapshot(&self) -> Option<SnapshotId> {
+        let kept = self.inner.lock();
+        let written = kept.iter().find(|kept| kept.keeps == Keeps::Contents);
+        written.map(|kept| kept.id)
+    }
+
+    /// Writes an older snapshot in place of the current one. `retired` are all newer ones, including the current one.
+    ///
+    /// Waits for no write, so it works on a full volume. [`KeepingDisk::is_sealed`] tells when the last one has ended.
+    pub fn resume(&self, older: Kept, retired: Vec<Kept>) {
+        let mut present = self.inner.lock();
+        let has_contents = |kept: &&mut Arc<Kept>| kept.keeps == Keeps::Contents;
+        let Some(written) = present.iter_mut().find(has_contents) else {
+            return;
+        };
+        // A write that passes its check for cancellation has marked its blocks before the table is copied.
+        written.given_up.cancel();
+        written.file.hold();
+        self.inner.abandoned().push(written.file.clone());
+        if let Some(same) = retired.iter().find(|retired| retired.id == written.id) {
+            same.inherit_table(written);
+        }
+        *older.retired() = retired.into_iter().map(Arc::new).collect();
+        self.adopt(&older);
+        *written = Arc::new(older);
+        present.sort_by_key(|kept| kept.id);
+        drop(present);
+        self.inner.publish();
+    }
+
+    /// Whether no write to a retired snapshot's file can arrive any more.
+    pub fn is_sealed(&self) -> bool {
+        let mut abandoned = self.inner.abandoned();
+        abandoned.retain(|file| file.writes_unanswered());
+        abandoned.is_empty()
+    }
+
+    /// Closes the files of all retired snapshots but these: the others have been merged.
+    pub fn retain_retired(&self, ids: &[SnapshotId]) {
+        for kept in self.inner.kept() {
+            for merged in kept.retired().extract_if(.., |it| !ids.contains(&it.id)) {
+                merged.given_up.cancel();
+            }
+        }
         self.inner.publish();
     }
 
@@ -465,13 +339,28 @@ impl Disk for KeepingDisk {
         }
     }
 
-    /// What is given back would have to be copied first: with a snapshot it stays where it is.
+    /// With a snapshot of the contents nothing is discarded: the data would have to be copied first.
     async fn discard(&self, offset: u64, length: u64) -> Result<(), DiskError> {
         let _writer = self.inner.writers.read().await;
-        if !self.inner.lock().is_empty() {
+        let disk = &self.inner.disk;
+        if self.inner.lock().is_empty() || !disk.can_discard() {
+            return disk.discard(offset, length).await;
+        }
+        if self.written_snapshot().is_some() {
             return Ok(());
         }
-        self.inner.disk.discard(offset, length).await
+        // Holes do not change, and noting them would put all of a guest's free space into the next backup.
+        let (mut at, end) = (offset, offset.saturating_add(length));
+        while at < end {
+            for extent in disk.extents(at, end - at).await? {
+                if !extent.zeroes {
+                    self.inner.keep(at, extent.length).await?;
+                    disk.discard(at, extent.length).await?;
+                }
+                at += extent.length;
+            }
+        }
+        Ok(())
     }
 
     async fn extents(&self, offset: u64, length: u64) -> Result<Vec<Extent>, DiskError> {
@@ -487,15 +376,15 @@ impl Disk for KeepingDisk {
         // Held with the lock: a file that is taken at this moment is held too.
         let kept = self.inner.lock();
         self.inner.disk.hold();
-        for kept in kept.iter() {
-            kept.file.hold();
+        for file in kept.iter().flat_map(|kept| kept.files()) {
+            file.hold();
         }
     }
 
     fn release(&self) {
         let kept = self.inner.lock();
-        for kept in kept.iter() {
-            kept.file.release();
+        for file in kept.iter().flat_map(|kept| kept.files()) {
+            file.release();
         }
         self.inner.disk.release();
     }
@@ -517,10 +406,12 @@ impl Disk for KeepingDisk {
     }
 
     fn writes_unanswered(&self) -> bool {
-        self.inner.all().iter().any(|disk| disk.writes_unanswered())
+        !self.is_sealed() || self.inner.all().iter().any(|disk| disk.writes_unanswered())
     }
 
     async fn rekey(&self, token: Token, timeout: Duration) -> Result<(), RekeyError> {
+        // The claim of the new token has locked out whatever was under way.
+        self.inner.abandoned().clear();
         let all = self.inner.all();
         let rekeyed = all.iter().map(|disk| async move {
             let status = disk.watch().borrow().clone();

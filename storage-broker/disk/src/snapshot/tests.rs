@@ -262,3 +262,185 @@ async fn a_held_disk_holds_its_snapshots_too_and_drains_with_them() {
     waits.await.unwrap();
     disk.drain(soon).await.unwrap();
 }
+
+impl Scene {
+    async fn merge(&self, source: u64, target: u64, remaining_bytes: u64) -> Merge {
+        let through = async |id| Through {
+            file: self.file(id, Keeps::Contents).await,
+            disk_bytes: DISK_BYTES,
+        };
+        Merge::new(
+            through(source).await,
+            through(target).await,
+            remaining_bytes,
+        )
+    }
+
+    /// Merges as the broker does: each batch in a new call, and the merged part of the source freed after it.
+    async fn merge_all(&self, source: u64, target: u64) {
+        let file = self.file(source, Keeps::Contents).await;
+        let mut remaining = DISK_BYTES;
+        while remaining > 0 {
+            let mut merge = self.merge(source, target, remaining).await;
+            for _ in 0..4 {
+                merge.advance().await.unwrap();
+            }
+            remaining = merge.remaining_bytes();
+            let from = Keeps::blocks_at(DISK_BYTES) + remaining;
+            file.discard(from, DISK_BYTES - remaining).await.unwrap();
+        }
+    }
+
+    /// Takes snapshots 1 and 2 with writes after each. Returns the disk, and its contents at snapshot 1.
+    async fn two_snapshots(&self) -> (Arc<KeepingDisk>, Vec<u8>) {
+        let disk = self.disk().await;
+        for number in 0..200 {
+            write(&*disk, number).await;
+        }
+        let held = whole(&*disk).await;
+        for snapshot in [1, 2] {
+            self.take(&disk, snapshot, Keeps::Contents).await;
+            for number in 0..60 {
+                write(&*disk, snapshot * 1_001 + number * 3).await;
+            }
+        }
+        (disk, held)
+    }
+
+    fn used_bytes(&self, name: &str) -> u64 {
+        use std::os::unix::fs::MetadataExt;
+        let path = self.directory.path().join(name);
+        std::fs::metadata(path).unwrap().blocks() * 512
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_newest_snapshot_is_merged_beside_writers_readers_and_a_second_merge() {
+    let scene = Scene::new();
+    let (disk, held) = scene.two_snapshots().await;
+    let merged = tokio_util::sync::CancellationToken::new();
+    let writers = (0..4).map(|writer| {
+        let (disk, merged) = (disk.clone(), merged.clone());
+        tokio::spawn(async move {
+            for number in (0..).take_while(|number| *number < 50 || !merged.is_cancelled()) {
+                write(&*disk, writer * 37 + number * 11).await;
+            }
+        })
+    });
+    let writers: Vec<_> = writers.collect();
+    let older = scene.kept(1, Keeps::Contents).await;
+    disk.resume(older, vec![scene.kept(2, Keeps::Contents).await]);
+    assert_eq!(disk.ids(), [SnapshotId(1)]);
+    while !disk.is_sealed() {
+        tokio::task::yield_now().await;
+    }
+    let view = scene.view(&[1, 2]).await;
+    let (_, _, during) = tokio::join!(
+        scene.merge_all(2, 1),
+        // It may find that the other has freed a block, which fails its call and changes nothing.
+        async { scene.merge(2, 1, DISK_BYTES).await.advance().await },
+        all(&view),
+    );
+    assert!(during == held);
+    disk.retain_retired(&[]);
+    merged.cancel();
+    futures::future::try_join_all(writers).await.unwrap();
+    assert!(all(&scene.view(&[1]).await).await == held);
+    assert!(scene.used_bytes("2.snap") <= 2 * BLOCK_BYTES);
+}
+
+#[tokio::test]
+async fn a_writer_that_starts_during_a_merge_skips_the_blocks_of_the_retired_snapshot() {
+    let scene = Scene::new();
+    let (disk, held) = scene.two_snapshots().await;
+    drop(disk);
+    scene.merge(2, 1, DISK_BYTES).await.advance().await.unwrap();
+    let kept = vec![
+        scene.kept(2, Keeps::Contents).await,
+        scene.kept(1, Keeps::Contents).await,
+    ];
+    let disk = KeepingDisk::new(scene.open("disk.raw", DISK_BYTES).await, kept);
+    let used = scene.used_bytes("2.snap");
+    let ones = Bytes::from(vec![1; DISK_BYTES as usize]);
+    disk.write(0, ones).await.unwrap();
+    assert_eq!(scene.used_bytes("2.snap"), used);
+    scene.merge_all(2, 1).await;
+    assert!(all(&scene.view(&[1]).await).await == held);
+}
+
+#[tokio::test]
+async fn blocks_that_both_snapshots_have_are_freed_without_any_copy() {
+    let scene = Scene::new();
+    let disk = scene.disk().await;
+    let fill = async |byte| disk.write(0, vec![byte; 1 << 20].into()).await.unwrap();
+    fill(1).await;
+    let held = whole(&*disk).await;
+    for snapshot in [1, 2] {
+        scene.take(&disk, snapshot, Keeps::Contents).await;
+        fill(1 + snapshot as u8).await;
+    }
+    let merge = scene.merge(2, 1, DISK_BYTES).await;
+    merge.discard_duplicates().await.unwrap();
+    assert!(scene.used_bytes("2.snap") <= BLOCK_BYTES);
+    assert!(all(&scene.view(&[1, 2]).await).await == held);
+}
+
+/// The blocks that tracker 1 has noted.
+async fn noted(scene: &Scene) -> Vec<u64> {
+    let through = Through {
+        file: scene.file(1, Keeps::Changes).await,
+        disk_bytes: DISK_BYTES,
+    };
+    let present = through.present(0..u64::MAX).await.unwrap();
+    present.into_iter().map(|(block, _)| block).collect()
+}
+
+#[tokio::test]
+async fn with_only_trackers_a_discard_frees_space_and_notes_what_it_changed() {
+    let scene = Scene::new();
+    let disk = scene.disk().await;
+    let data = Bytes::from(vec![7; 2 * BLOCK_BYTES as usize]);
+    disk.write(5 * BLOCK_BYTES, data).await.unwrap();
+    scene.take(&disk, 1, Keeps::Changes).await;
+    disk.discard(0, DISK_BYTES).await.unwrap();
+    assert!(scene.used_bytes("disk.raw") < BLOCK_BYTES);
+    assert_eq!(noted(&scene).await, [5, 6]);
+}
+
+#[tokio::test]
+async fn a_tracker_notes_ahead_of_a_long_sequential_write_by_a_bounded_amount() {
+    let scene = Scene::new();
+    let disk = scene.disk().await;
+    scene.take(&disk, 1, Keeps::Changes).await;
+    let (mut updates, mut count) = (0, 0);
+    for block in 0..400 {
+        disk.write(block * BLOCK_BYTES, vec![1; 512].into())
+            .await
+            .unwrap();
+        let now = noted(&scene).await.len();
+        updates += usize::from(std::mem::replace(&mut count, now) != now);
+    }
+    assert!(
+        updates < 80 && (400..=500).contains(&count),
+        "{updates} {count}"
+    );
+    assert_eq!(noted(&scene).await, Vec::from_iter(0..count as u64));
+}
+
+#[tokio::test]
+async fn a_search_skips_holes_and_finds_data_that_only_the_snapshot_still_has() {
+    let scene = Scene::new();
+    let disk = scene.disk().await;
+    for block in [2, 550] {
+        disk.write(block * BLOCK_BYTES, vec![1; 512].into())
+            .await
+            .unwrap();
+    }
+    scene.take(&disk, 1, Keeps::Contents).await;
+    disk.write_zeroes(550 * BLOCK_BYTES, BLOCK_BYTES, true)
+        .await
+        .unwrap();
+    let view = scene.view(&[1]).await;
+    assert_eq!(view.search(0, true).await.unwrap(), (vec![2], 512));
+    assert_eq!(view.search(3, true).await.unwrap(), (vec![550], 601));
+}

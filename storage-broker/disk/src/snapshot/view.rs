@@ -1,20 +1,28 @@
 //! Reading a disk as it was at a snapshot, while others write it.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use cluster_model::Keeps;
 use futures::StreamExt;
+use futures::future::try_join_all;
 
 use super::{BLOCK_BYTES, ENTRY_BYTES, Entry, PAGE_ENTRIES, entries, is_zeroes};
 use crate::disk::{Disk, DiskError};
-use crate::snapshot::KeepingDisk;
+use crate::snapshot::keeping::KeepingDisk;
 
 /// A block that changes again and again while it is read is read so often; each time an entry has come, and no more than one comes in a file.
 const TRIES_MAX: usize = 1_000;
 
 /// Blocks that are put back at once.
 const PUT_AT_ONCE: usize = 16;
+
+/// Blocks that one call puts back: 4 MiB, so that slow storage finishes a call well within a lease.
+const PUT_PER_CALL: usize = 64;
+
+/// Entries that a search reads at once at most: 1 MiB of the table, 8 GiB of the disk.
+pub(super) const SEARCH_ENTRIES_MAX: u64 = 256 * PAGE_ENTRIES;
 
 /// Why a disk cannot be read as it was.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -47,7 +55,7 @@ pub struct Through {
 
 impl Through {
     /// What it says of some blocks.
-    async fn entries(&self, first: u64, count: u64) -> Result<Vec<Entry>, ViewError> {
+    pub(super) async fn entries(&self, first: u64, count: u64) -> Result<Vec<Entry>, ViewError> {
         let blocks = self.disk_bytes.div_ceil(BLOCK_BYTES);
         let there = blocks.saturating_sub(first).min(count);
         let mut said = Vec::with_capacity(count as usize);
@@ -60,12 +68,55 @@ impl Through {
         Ok(said)
     }
 
+    /// The blocks of a range that have an entry, in order. A hole in the table is not read.
+    pub(super) async fn present(&self, blocks: Range<u64>) -> Result<Vec<(u64, Entry)>, ViewError> {
+        let end = blocks.end.min(self.disk_bytes.div_ceil(BLOCK_BYTES));
+        if end <= blocks.start {
+            return Ok(Vec::new());
+        }
+        let (offset, length) = (
+            blocks.start * ENTRY_BYTES,
+            (end - blocks.start) * ENTRY_BYTES,
+        );
+        if let [only] = self.file.extents(offset, length).await?[..]
+            && only.zeroes
+            && only.length == length
+        {
+            return Ok(Vec::new());
+        }
+        let table = self.file.read(offset, length as u32).await?;
+        if is_zeroes(&table) {
+            return Ok(Vec::new());
+        }
+        let numbered = (blocks.start..).zip(entries(&table));
+        Ok(numbered
+            .filter(|(_, entry)| *entry != Entry::Unkept)
+            .collect())
+    }
+
+    /// Whether a range of the file lies behind the table and holds no block, so that a copy can skip it.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub async fn is_unused(&self, offset: u64, length: u64) -> Result<bool, ViewError> {
+        let Some(at) = offset.checked_sub(self.place(0)) else {
+            return Ok(false);
+        };
+        let blocks = at / BLOCK_BYTES..(at + length).div_ceil(BLOCK_BYTES);
+        let present = self.present(blocks).await?;
+        Ok(!present.iter().any(|(_, it)| matches!(it, Entry::Kept(_))))
+    }
+
+    /// The offset of a block in the file.
+    pub(super) fn place(&self, block: u64) -> u64 {
+        Keeps::blocks_at(self.disk_bytes) + block * BLOCK_BYTES
+    }
+
     /// A block that is in it.
-    async fn block(&self, block: u64, entry: Entry) -> Result<Bytes, ViewError> {
+    pub(super) async fn block(&self, block: u64, entry: Entry) -> Result<Bytes, ViewError> {
         let begins = block * BLOCK_BYTES;
         let length = BLOCK_BYTES.min(self.disk_bytes.saturating_sub(begins));
-        let place = Keeps::blocks_at(self.disk_bytes) + begins;
-        let kept = self.file.read(place, length as u32).await?;
+        let kept = self.file.read(self.place(block), length as u32).await?;
         if Entry::of(&kept) != entry {
             return Err(ViewError::Damaged { offset: begins });
         }
@@ -102,21 +153,52 @@ impl SnapshotView {
         Ok(all)
     }
 
-    /// The blocks of a page that were written since, by their numbers.
-    async fn written(&self, page: u64) -> Result<Vec<u64>, ViewError> {
-        let first = page * PAGE_ENTRIES;
-        let blocks = self.disk_bytes.div_ceil(BLOCK_BYTES);
-        let count = PAGE_ENTRIES.min(blocks.saturating_sub(first));
-        let all = self.entries(first, count).await?;
-        let has_one = |at: &u64| {
-            let mut files = all.iter();
-            files.any(|entries| {
-                entries
-                    .get(*at as usize)
-                    .is_some_and(|it| *it != Entry::Unkept)
-            })
-        };
-        Ok((0..count).filter(has_one).map(|at| first + at).collect())
+    /// The blocks of a range that were written since, in order.
+    async fn written(&self, blocks: Range<u64>) -> Result<Vec<u64>, ViewError> {
+        let end = blocks.end.min(self.disk_bytes.div_ceil(BLOCK_BYTES));
+        let files = self.through.iter();
+        let present = try_join_all(files.map(|file| file.present(blocks.start..end))).await?;
+        let mut written: Vec<u64> = present.iter().flatten().map(|(block, _)| *block).collect();
+        written.sort_unstable();
+        written.dedup();
+        Ok(written)
+    }
+
+    /// Searches the next part of the disk for blocks that were written since; with `with_data`, also for all that may hold
+    /// data. Returns them in order, and the block at which the search ended. `from` must be within the disk.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub async fn search(&self, from: u64, with_data: bool) -> Result<(Vec<u64>, u64), ViewError> {
+        let disk_blocks = self.disk_bytes.div_ceil(BLOCK_BYTES);
+        let (mut first, mut count) = (from, PAGE_ENTRIES);
+        loop {
+            let mut end = (first + count).min(disk_blocks);
+            let mut found = Vec::new();
+            if with_data {
+                // The disk is asked first: a block that becomes a hole gets its entry before that.
+                let mut at = first * BLOCK_BYTES;
+                let length = (end * BLOCK_BYTES).min(self.disk_bytes) - at;
+                for extent in self.disk.extents(at, length).await? {
+                    if !extent.zeroes {
+                        found.extend(at / BLOCK_BYTES..(at + extent.length).div_ceil(BLOCK_BYTES));
+                    }
+                    at += extent.length;
+                }
+                if at < first * BLOCK_BYTES + length {
+                    // The extents ended early, perhaps within a block.
+                    found.push(at / BLOCK_BYTES);
+                    end = at / BLOCK_BYTES + 1;
+                }
+            }
+            found.extend(self.written(first..end).await?);
+            found.sort_unstable();
+            found.dedup();
+            if !found.is_empty() || end >= disk_blocks || count == SEARCH_ENTRIES_MAX {
+                return Ok((found, end));
+            }
+            (first, count) = (end, count * 16);
+        }
     }
 
     /// Reads what a range held; whole blocks, or up to the disk's end. `None` for all zeroes.
@@ -128,50 +210,55 @@ impl SnapshotView {
         let count = u64::from(length).div_ceil(BLOCK_BYTES);
         let mut said = self.entries(first, count).await?;
         for _ in 0..TRIES_MAX {
-            let mut content = BytesMut::from(&self.disk.read(offset, length).await?[..]);
-            // An entry that came meanwhile: what was read may be newer than the snapshot.
+            let content = self.disk.read(offset, length).await?;
+            let restored = self.put_back(content, offset, &said).await;
+            // An entry that came meanwhile: what was read may be newer than the snapshot, or a merge has moved a block.
             let again = self.entries(first, count).await?;
-            if again != said {
-                said = again;
-                continue;
+            if again == said {
+                return restored.map(|content| (!is_zeroes(&content)).then_some(content));
             }
-            for (block, at) in (first..first + count).zip(0..) {
-                self.put_back(&mut content, offset, block, &said, at)
-                    .await?;
-            }
-            return Ok((!is_zeroes(&content)).then(|| content.freeze()));
+            said = again;
         }
         Err(DiskError::Closed.into())
     }
 
-    /// Puts into `content`, which begins at `offset` of the disk, what a block held if it was written since.
+    /// Puts into `content`, which begins at `offset` of the disk, what the blocks held that were written since.
     async fn put_back(
         &self,
-        content: &mut BytesMut,
+        content: Bytes,
         offset: u64,
-        block: u64,
         said: &[Vec<Entry>],
-        at: usize,
-    ) -> Result<(), ViewError> {
-        let begins = block * BLOCK_BYTES;
-        let within = (begins - offset) as usize;
-        let ends = content.len().min(within + BLOCK_BYTES as usize);
-        let said = said.iter().map(|entries| entries.get(at).copied());
-        let mut kept = said.zip(&self.through);
-        let found = kept.find(|(entry, _)| entry.is_some_and(|entry| entry != Entry::Unkept));
-        let Some((Some(entry), through)) = found else {
-            return Ok(());
-        };
-        match entry {
-            Entry::Unkept => {}
-            Entry::Zeroes => content[within..ends].fill(0),
-            Entry::Noted => return Err(ViewError::NotKept { offset: begins }),
-            Entry::Kept(_) => {
-                let old = through.block(block, entry).await?;
-                content[within..ends].copy_from_slice(&old[..ends - within]);
+    ) -> Result<Bytes, ViewError> {
+        let first = offset / BLOCK_BYTES;
+        let count = said.first().map_or(0, Vec::len);
+        let old = (0..count).filter_map(|at| {
+            let mut files = said.iter().map(|entries| entries[at]).zip(&self.through);
+            let (entry, through) = files.find(|(entry, _)| *entry != Entry::Unkept)?;
+            let block = first + at as u64;
+            Some(async move {
+                match entry {
+                    Entry::Unkept | Entry::Zeroes => Ok((at, None)),
+                    Entry::Noted => Err(ViewError::NotKept {
+                        offset: block * BLOCK_BYTES,
+                    }),
+                    Entry::Kept(_) => Ok((at, Some(through.block(block, entry).await?))),
+                }
+            })
+        });
+        let old = try_join_all(old).await?;
+        if old.is_empty() {
+            return Ok(content);
+        }
+        let mut content = BytesMut::from(content);
+        for (at, old) in old {
+            let within = at * BLOCK_BYTES as usize;
+            let ends = content.len().min(within + BLOCK_BYTES as usize);
+            match old {
+                Some(old) => content[within..ends].copy_from_slice(&old[..ends - within]),
+                None => content[within..ends].fill(0),
             }
         }
-        Ok(())
+        Ok(content.freeze())
     }
 
     /// What was written since, from `offset` on: the first stretch of blocks, `max_bytes` long at most. All that the disk, which
@@ -186,8 +273,7 @@ impl SnapshotView {
         now_bytes: u64,
     ) -> Result<Option<(u64, u32)>, ViewError> {
         while offset < self.disk_bytes {
-            let page = offset / BLOCK_BYTES / PAGE_ENTRIES;
-            let written = self.written(page).await?;
+            let (written, end) = self.search(offset / BLOCK_BYTES, false).await?;
             let mut written = written.into_iter().filter(|at| at * BLOCK_BYTES >= offset);
             if let Some(first) = written.next() {
                 let follow = written.zip(first + 1..).take_while(|(at, next)| at == next);
@@ -197,13 +283,13 @@ impl SnapshotView {
                 let length = length.min(self.disk_bytes - begins);
                 return Ok(Some((begins, length as u32)));
             }
-            offset = ((page + 1) * PAGE_ENTRIES * BLOCK_BYTES).min(self.disk_bytes);
+            offset = (end * BLOCK_BYTES).min(self.disk_bytes);
         }
         let grown = now_bytes.saturating_sub(offset).min(max_bytes.into());
         Ok((grown > 0).then_some((offset, grown as u32)))
     }
 
-    /// Puts the disk back to what this is, from `offset` on, as much as there is in one page of the tables; answers with where
+    /// Puts the disk back to what this is, from `offset` on, a few blocks at a time; answers with where
     /// to go on, or nothing when the end was reached. `disk` is the same disk, and keeps what it holds now for the snapshots
     /// that there are.
     ///
@@ -214,9 +300,14 @@ impl SnapshotView {
         disk: &KeepingDisk,
         offset: u64,
     ) -> Result<Option<u64>, ViewError> {
-        let page = offset / BLOCK_BYTES / PAGE_ENTRIES;
-        let written = self.written(page).await?.into_iter();
-        let put = written.map(|block| async move {
+        if offset >= self.disk_bytes {
+            return Ok(None);
+        }
+        let (mut written, end) = self.search(offset / BLOCK_BYTES, false).await?;
+        let next = written.get(PUT_PER_CALL).copied().unwrap_or(end) * BLOCK_BYTES;
+        written.truncate(PUT_PER_CALL);
+        let writes = !written.is_empty();
+        let put = written.into_iter().map(|block| async move {
             let at = block * BLOCK_BYTES;
             let length = BLOCK_BYTES.min(self.disk_bytes - at);
             match self.read(at, length as u32).await? {
@@ -227,8 +318,9 @@ impl SnapshotView {
         });
         let mut put = futures::stream::iter(put).buffer_unordered(PUT_AT_ONCE);
         while put.next().await.transpose()?.is_some() {}
-        let next = (page + 1) * PAGE_ENTRIES * BLOCK_BYTES;
-        disk.flush().await?;
+        if writes {
+            disk.flush().await?;
+        }
         Ok((next < self.disk_bytes).then_some(next))
     }
 }

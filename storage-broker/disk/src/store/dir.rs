@@ -83,7 +83,7 @@ impl DirVolume {
         move |source| VolumeError::from_io(&self.name, what, source)
     }
 
-    fn open(&self, path: &str, flags: OFlag) -> io::Result<std::fs::File> {
+    pub(super) fn open(&self, path: &str, flags: OFlag) -> io::Result<std::fs::File> {
         open_beneath(&self.directory, path, flags, file_mode(flags))
     }
 

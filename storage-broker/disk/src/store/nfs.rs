@@ -370,6 +370,11 @@ impl NfsVolume {
             .map_err(|error| self.failed(&format!("grow disk `{path}`"), error))
     }
 
+    pub(super) async fn used_bytes(&self, path: &DiskPath) -> Result<u64> {
+        let found = self.look(path).await?;
+        Ok(found.map_or(0, |(_, _, attributes)| attributes.used_bytes))
+    }
+
     pub(super) async fn list(&self) -> Result<Vec<(String, DiskStat)>> {
         let client = self.client().await?;
         self.list_in(&client, client.root()).await

@@ -72,6 +72,11 @@ pub fn check(world: &mut World) {
             let what = format!("{}: {:?}, and {kept:?} are kept up", vm.name, vm.snapshots);
             return world.violate("every snapshot is taken or goes", what);
         }
+        let deleted = vm.snapshots.iter().find(|snapshot| snapshot.deleted);
+        if let Some(deleted) = deleted.filter(|_| state.active_migration(vm.id).is_none()) {
+            let what = format!("{}: {deleted:?}", vm.name);
+            return world.violate("every deleted snapshot is merged", what);
+        }
         if let Some(why) = &vm.held {
             return world.violate(
                 "every machine comes back",

@@ -1,0 +1,135 @@
+//! Copies the blocks of a deleted snapshot's file into its predecessor's.
+//!
+//! The copy runs backwards from the end of the disk, because truncation is the only way to free space on NFSv3.
+//! [`cluster_model::snapshots::merge`] explains why it is safe beside readers and a monitor.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+
+use super::view::{SEARCH_ENTRIES_MAX, Through, ViewError};
+use super::{BLOCK_BYTES, ENTRY_BYTES, Entry, PAGE_ENTRIES};
+
+/// Blocks per flush at most: 8 MiB.
+const BATCH_BLOCKS_MAX: usize = 128;
+
+/// The merge of one disk's files.
+#[derive(Debug)]
+pub struct Merge {
+    source: Through,
+    target: Through,
+    /// The target has every block from this one on.
+    remaining: u64,
+    /// Batches start small, so that a nearly full volume has room for one.
+    batch_blocks: usize,
+    /// Searches grow while they find nothing.
+    search_entries: u64,
+    copied_bytes: u64,
+}
+
+impl Merge {
+    /// Continues a merge whose target has all blocks from `remaining_bytes` on.
+    pub fn new(source: Through, target: Through, remaining_bytes: u64) -> Merge {
+        Merge {
+            remaining: remaining_bytes.min(source.disk_bytes).div_ceil(BLOCK_BYTES),
+            source,
+            target,
+            batch_blocks: 1,
+            search_entries: PAGE_ENTRIES,
+            copied_bytes: 0,
+        }
+    }
+
+    /// The offset from which the target has all blocks. Those that somebody else has copied may not be flushed yet.
+    pub fn remaining_bytes(&self) -> u64 {
+        (self.remaining * BLOCK_BYTES).min(self.source.disk_bytes)
+    }
+
+    /// How much has been copied, and so occupies space twice until the source is shortened.
+    pub fn copied_bytes(&self) -> u64 {
+        self.copied_bytes
+    }
+
+    /// Copies the next batch. May be cancelled at any point.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub async fn advance(&mut self) -> Result<(), ViewError> {
+        let blocks = self.remaining.saturating_sub(self.search_entries)..self.remaining;
+        let (_, mut missing) = self.compare(blocks.clone()).await?;
+        self.search_entries = match missing.is_empty() {
+            true => SEARCH_ENTRIES_MAX.min(self.search_entries * 16),
+            false => PAGE_ENTRIES,
+        };
+        let batch = missing.split_off(missing.len().saturating_sub(self.batch_blocks));
+        if let Some((last, _)) = batch.last() {
+            // This much is progress even if the volume has no room for the batch.
+            self.remaining = last + 1;
+            self.copy(&batch).await?;
+            self.batch_blocks = BATCH_BLOCKS_MAX.min(self.batch_blocks * 2);
+        }
+        self.remaining = missing.last().map_or(blocks.start, |(block, _)| block + 1);
+        Ok(())
+    }
+
+    /// Splits the source's blocks in a range into those that the target has, and those that it lacks.
+    async fn compare(
+        &self,
+        blocks: Range<u64>,
+    ) -> Result<(Vec<(u64, Entry)>, Vec<(u64, Entry)>), ViewError> {
+        let source = self.source.present(blocks.clone()).await?;
+        let target = match source.is_empty() {
+            true => Vec::new(),
+            false => self.target.present(blocks).await?,
+        };
+        let has = |block: &u64| target.binary_search_by_key(block, |(at, _)| *at).is_ok();
+        Ok(source.into_iter().partition(|(block, _)| has(block)))
+    }
+
+    async fn copy(&mut self, batch: &[(u64, Entry)]) -> Result<(), ViewError> {
+        let (source, target) = (&self.source, &self.target);
+        let stored = batch.iter().filter(|(_, it)| matches!(it, Entry::Kept(_)));
+        let copied = try_join_all(stored.map(|&(block, entry)| async move {
+            let content = source.block(block, entry).await?;
+            Ok::<_, ViewError>(target.file.write(target.place(block), content).await?)
+        }));
+        let copied = copied.await?.len() as u64;
+        target.file.flush().await?;
+        // Only these entries are written: a monitor may be writing their neighbours.
+        let runs = batch.chunk_by(|(one, _), (next, _)| one + 1 == *next);
+        try_join_all(runs.map(|run| {
+            let numbers = run.iter().flat_map(|(_, it)| it.number().to_le_bytes());
+            let numbers = Bytes::from(numbers.collect::<Vec<u8>>());
+            target.file.write(run[0].0 * ENTRY_BYTES, numbers)
+        }))
+        .await?;
+        target.file.flush().await?;
+        self.copied_bytes += copied * BLOCK_BYTES;
+        Ok(())
+    }
+
+    /// Makes room on a full volume that can punch holes: discards the source's blocks that the target has too.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub async fn discard_duplicates(&self) -> Result<(), ViewError> {
+        let source = &self.source;
+        if !source.file.can_discard() {
+            return Ok(());
+        }
+        for first in (0..self.remaining).step_by(SEARCH_ENTRIES_MAX as usize) {
+            let (duplicates, _) = self.compare(first..first + SEARCH_ENTRIES_MAX).await?;
+            if !duplicates.is_empty() {
+                self.target.file.flush().await?;
+            }
+            for run in duplicates.chunk_by(|(one, _), (next, _)| one + 1 == *next) {
+                let offset = source.place(run[0].0);
+                let left = source.file.size_bytes().saturating_sub(offset);
+                let length = left.min(run.len() as u64 * BLOCK_BYTES);
+                source.file.discard(offset, length).await?;
+            }
+        }
+        Ok(())
+    }
+}

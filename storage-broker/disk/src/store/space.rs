@@ -1,0 +1,106 @@
+//! Measures and frees the space of files, without claiming them.
+
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+
+use cluster_model::ids::Token;
+use nix::fcntl::OFlag;
+
+use super::nfs::NfsVolume;
+use super::{Open, Store, VolumeError, VolumeRef};
+use crate::fence::data_credential;
+use crate::nfs::client::SetAttributes;
+use crate::nfs::{Credential, FileHandle};
+use crate::volume::DiskPath;
+
+/// The unit of `st_blocks`.
+const STAT_BLOCK_BYTES: u64 = 512;
+
+impl Store {
+    /// The space that a file occupies; 0 if it does not exist.
+    pub async fn used_bytes(
+        &self,
+        volume: &VolumeRef,
+        path: &DiskPath,
+    ) -> Result<u64, VolumeError> {
+        match self.open(volume) {
+            Open::Nfs(open) => open.used_bytes(path).await,
+            Open::Dir(open) => {
+                let (what, path) = ("measuring a file", path.clone());
+                open.work(what, move |volume| {
+                    let file = volume.open(path.as_str(), OFlag::O_RDONLY);
+                    match file.and_then(|file| file.metadata()) {
+                        Ok(metadata) => Ok(metadata.blocks() * STAT_BLOCK_BYTES),
+                        Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
+                        Err(error) => Err(volume.failed(what)(error)),
+                    }
+                })
+                .await
+            }
+            Open::Device(open) => Err(open.no_files()),
+        }
+    }
+
+    /// Puts a file on stable storage, whoever has written it.
+    pub async fn commit(&self, volume: &VolumeRef, path: &DiskPath) -> Result<(), VolumeError> {
+        let what = "commit a file";
+        match self.open(volume) {
+            Open::Nfs(open) => {
+                let (file, credential, _) = find(&open, path).await?;
+                // The shared connection carries claims, which must not wait for the server's disk.
+                let committed = open.copy_client().await?.commit(credential, &file).await;
+                committed
+                    .map(drop)
+                    .map_err(|error| open.failed(what, error))
+            }
+            Open::Dir(open) => {
+                let path = path.clone();
+                open.work(what, move |volume| {
+                    let file = volume.open(path.as_str(), OFlag::O_RDWR);
+                    let synced = file.and_then(|file| file.sync_data());
+                    synced.map_err(volume.failed(what))
+                })
+                .await
+            }
+            Open::Device(open) => Err(open.no_files()),
+        }
+    }
+
+    /// Shortens a file on NFS. Other volumes are left alone: they free space by [`crate::disk::Disk::discard`].
+    pub async fn truncate(
+        &self,
+        volume: &VolumeRef,
+        path: &DiskPath,
+        size_bytes: u64,
+    ) -> Result<(), VolumeError> {
+        let Open::Nfs(open) = self.open(volume) else {
+            return Ok(());
+        };
+        let (file, credential, present_bytes) = find(&open, path).await?;
+        if present_bytes <= size_bytes {
+            return Ok(());
+        }
+        let size = SetAttributes {
+            size_bytes: Some(size_bytes),
+            ..SetAttributes::default()
+        };
+        let client = open.copy_client().await?;
+        let truncated = client.setattr(credential, &file, size).await;
+        truncated.map_err(|error| open.failed(&format!("truncate `{path}`"), error))
+    }
+}
+
+/// A file, the credential of the token that it is under, and its size.
+async fn find(
+    volume: &NfsVolume,
+    path: &DiskPath,
+) -> Result<(FileHandle, Credential, u64), VolumeError> {
+    let missing = || VolumeError::NotFound {
+        volume: volume.name.clone(),
+        path: path.clone(),
+    };
+    let (file, stat) = volume.stat(path).await?.ok_or_else(missing)?;
+    let token = Token::from_gid(stat.gid).ok_or_else(missing)?;
+    let credential = data_credential(volume.reference.broker_uid, token);
+    Ok((file, credential, stat.size_bytes))
+}

@@ -1,0 +1,122 @@
+//! Reverts and merges: the broker writes a VM's files by itself, and may stall between a request and its writes.
+
+use cluster_model::{Command, Desired, Keeps, OnIsolation, SnapshotChange, Token, VmId};
+use rand::Rng;
+
+use crate::storage::Call;
+use crate::world::{Event, MS, Message, Place, S, World};
+
+/// How often a user checks whether the VM has stopped, so that it can revert.
+const TRIES: u32 = 8;
+
+/// A write that a daemon has requested from its broker.
+#[derive(Clone, Debug)]
+pub struct BrokerWrite {
+    pub node: usize,
+    /// The life of the host: the broker outlives the daemon, but not a reboot.
+    pub incarnation: u64,
+    pub vm: VmId,
+    pub deadline_ns: u64,
+    pub rpc: u64,
+    pub call: Call,
+}
+
+impl World {
+    /// A user stops a VM, reverts it to one of its snapshots and starts it again.
+    pub fn revert_machine(&mut self, vm: VmId, tries: u32) {
+        let Some(known) = self
+            .truth
+            .state
+            .vms
+            .get(&vm)
+            .filter(|_| self.now < self.calm_at)
+        else {
+            return;
+        };
+        let mut wanted = known.snapshots.iter();
+        let snapshot = wanted.find(|it| !it.deleted && it.taken && it.keeps == Keeps::Contents);
+        let Some(snapshot) = snapshot.map(|snapshot| snapshot.id) else {
+            return;
+        };
+        let desire = |desired| Command::SetDesired {
+            vm,
+            desired,
+            forced: false,
+            on: None,
+        };
+        // Such a guest may go on writing after the log has taken the VM for stopped.
+        let may_outlive_lease = known.spec.on_isolation == OnIsolation::RunUntilFenced;
+        if may_outlive_lease && tries == 0 {
+            return;
+        }
+        if known.reverts_to.is_some() || tries >= TRIES {
+            return self.ask_for(desire(Desired::Running));
+        }
+        self.ask_for(match known.ownership.owner {
+            Some(_) => desire(Desired::Stopped),
+            None => Command::Snapshot {
+                vm,
+                change: SnapshotChange::Revert { snapshot },
+            },
+        });
+        let tries = tries + 1;
+        self.at(self.now + 400 * MS, Event::Revert { vm, tries });
+    }
+
+    /// Remembers what the disks hold at each snapshot that the last entry has recorded as taken.
+    pub fn remember_snapshots(&mut self) {
+        let mut taken = Vec::new();
+        for vm in self.truth.state.vms.values() {
+            for snapshot in vm.snapshots.iter().filter(|snapshot| snapshot.taken) {
+                if !self.truth.snapshots.contains_key(&snapshot.id) {
+                    let disks = self.files(vm).into_iter().map(|file| {
+                        let disk = self.servers[file.server].disks.get(&file.name);
+                        disk.map(|disk| disk.blocks).unwrap_or_default()
+                    });
+                    taken.push((snapshot.id, disks.collect()));
+                }
+            }
+        }
+        self.truth.snapshots.extend(taken);
+    }
+
+    /// The broker receives a request. Sometimes it stalls for longer than a lease, alone or with its daemon.
+    pub fn ask_broker(&mut self, write: BrokerWrite) {
+        let mut at = self.now + self.rng.random_range(MS..20 * MS);
+        if self.now < self.calm_at && self.rng.random_ratio(1, 8) {
+            at += self.rng.random_range(S..12 * S);
+            if self.rng.random_ratio(1, 2) {
+                let host = &mut self.hosts[write.node];
+                host.paused_until = host.paused_until.max(at);
+            }
+        }
+        self.at(at, Event::BrokerWrite(Box::new(write)));
+    }
+
+    /// The broker writes, unless its deadline has passed.
+    pub fn broker_writes(&mut self, write: BrokerWrite) {
+        let BrokerWrite { node, vm, rpc, .. } = write;
+        let host = &self.hosts[node];
+        let lives = host.up && host.incarnation == write.incarnation;
+        if !lives || self.clock(node) * 1_000 >= write.deadline_ns {
+            return;
+        }
+        crate::invariants::broker_writes(self, node, vm);
+        match write.call {
+            Call::Revert { token, .. } => self.forget_flushes(vm, token),
+            _ => self.counts.merges += 1,
+        }
+        let (call, to) = (write.call.clone(), Place::Server(write.call.file().server));
+        self.send(Place::Daemon(node), to, Message::Call { rpc, call });
+    }
+
+    /// A revert discards on purpose what was flushed under earlier tokens.
+    fn forget_flushes(&mut self, vm: VmId, token: Token) {
+        let reverted = self.truth.reverted.entry(vm).or_default();
+        if token > *reverted {
+            *reverted = token;
+            self.truth.witness.remove(&vm);
+            self.counts.reverts += 1;
+        }
+    }
+}
