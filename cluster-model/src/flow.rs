@@ -125,14 +125,14 @@ pub enum Step {
         token: Token,
         /// Where to continue.
         from: DiskPosition,
-        /// The lease deadline. Nothing may be written after it.
+        /// The lease deadline. Nothing may be written after it, unless the lease is renewed before.
         deadline_ns: u64,
     },
     /// Free the space of what the VM's [merge](Vm::merge) has copied, and copy more. Answer: [`Answer::Remaining`].
     Merge {
         /// The VM.
         vm: VmId,
-        /// The lease deadline. Nothing may be written after it.
+        /// The lease deadline. Nothing may be written after it, unless the lease is renewed before.
         deadline_ns: u64,
     },
     /// Claim the VM's [`ClusterState::files_to_seal`]. Answer: [`Answer::Done`].

@@ -467,6 +467,15 @@ impl Broker for BrokerService {
         merged.await.map(Response::new)
     }
 
+    async fn renew_lease(
+        &self,
+        request: Request<wire::RenewLeaseRequest>,
+    ) -> Result<Response<wire::RenewLeaseReply>, Status> {
+        let request = request.into_inner();
+        self.writers.renew(request.lease_id, request.deadline_ns);
+        Ok(Response::new(wire::RenewLeaseReply {}))
+    }
+
     async fn measure_files(
         &self,
         request: Request<wire::MeasureFilesRequest>,

@@ -1,7 +1,7 @@
 //! Binds the broker's writes to a VM's files to the node's lease.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use proto::clock::boottime_ns;
@@ -11,38 +11,47 @@ use tonic::Status;
 /// Timers do not count the time for which a host sleeps, so the clock is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Counts the calls that may still write. Clones share the count.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Writers(Arc<AtomicU32>);
+/// The calls that may still write.
+#[derive(Debug, Default)]
+pub(crate) struct Writers(Mutex<Vec<Weak<WriteLease>>>);
 
 impl Writers {
+    fn live(&self) -> MutexGuard<'_, Vec<Weak<WriteLease>>> {
+        let mut leases = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        leases.retain(|lease| lease.strong_count() > 0);
+        leases
+    }
+
     pub(crate) fn count(&self) -> u32 {
-        self.0.load(Ordering::SeqCst)
+        self.live().len() as u32
     }
 
     /// Admits a call that may write until `deadline_ns`.
-    pub(crate) fn admit(&self, deadline_ns: u64) -> Arc<WriteLease> {
-        self.0.fetch_add(1, Ordering::SeqCst);
-        Arc::new(WriteLease {
-            deadline_ns,
-            writers: self.clone(),
-        })
+    pub(crate) fn admit(&self, id: u64, deadline_ns: u64) -> Arc<WriteLease> {
+        let deadline_ns = AtomicU64::new(deadline_ns);
+        let lease = Arc::new(WriteLease { id, deadline_ns });
+        self.live().push(Arc::downgrade(&lease));
+        lease
+    }
+
+    /// Extends a lease. One that has expired stays so: the VM may have had another owner since.
+    pub(crate) fn renew(&self, id: u64, deadline_ns: u64) {
+        for lease in self.live().iter().filter_map(Weak::upgrade) {
+            if lease.id == id && lease.allows_writes() {
+                lease.deadline_ns.fetch_max(deadline_ns, Ordering::SeqCst);
+            }
+        }
     }
 }
 
-/// One call's right to write. It is counted until the call and the last of its system calls have ended.
+/// One call's right to write. It lives until the call and the last of its system calls have ended.
 #[derive(Debug)]
 pub(crate) struct WriteLease {
-    deadline_ns: u64,
-    writers: Writers,
+    id: u64,
+    deadline_ns: AtomicU64,
 }
 
 impl WriteLease {
-    /// The time until the deadline.
-    pub(crate) fn left(&self) -> Duration {
-        Duration::from_nanos(self.deadline_ns.saturating_sub(boottime_ns()))
-    }
-
     /// Runs `work`, and cancels it at the deadline.
     pub(crate) async fn bound<T>(
         &self,
@@ -64,12 +73,23 @@ impl WriteLease {
 
 impl WriteGuard for WriteLease {
     fn allows_writes(&self) -> bool {
-        boottime_ns() < self.deadline_ns
+        boottime_ns() < self.deadline_ns.load(Ordering::SeqCst)
     }
 }
 
-impl Drop for WriteLease {
-    fn drop(&mut self) {
-        self.writers.0.fetch_sub(1, Ordering::SeqCst);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renewal_extends_only_its_own_lease_and_never_an_expired_one() {
+        let (writers, soon_ns) = (Writers::default(), boottime_ns() + 3_600_000_000_000);
+        let leases = [(1, soon_ns), (2, soon_ns), (1, 5)];
+        let leases = leases.map(|(id, deadline_ns)| writers.admit(id, deadline_ns));
+        writers.renew(1, u64::MAX);
+        assert_eq!(writers.count(), 3);
+        let deadlines = leases.map(|lease| lease.deadline_ns.load(Ordering::SeqCst));
+        assert_eq!(deadlines, [u64::MAX, soon_ns, 5]);
+        assert_eq!(writers.count(), 0);
     }
 }

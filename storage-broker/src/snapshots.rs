@@ -181,7 +181,7 @@ pub(crate) async fn revert(
     writers: &Writers,
     request: wire::RevertDiskRequest,
 ) -> Result<wire::RevertDiskReply, Status> {
-    let lease = writers.admit(request.deadline_ns.unwrap_or(u64::MAX));
+    let lease = writers.admit(request.lease_id, request.deadline_ns.unwrap_or(u64::MAX));
     let opener = Opener::new(store, dialer, volume(request.volume)?, request.uid);
     let opener = opener.under(lease.clone());
     let under = token(request.token)?;
@@ -200,7 +200,7 @@ pub(crate) async fn revert(
         let through = self::through(&opener, &request.through).await?;
         let view = SnapshotView::new(through, disk.clone(), request.disk_bytes);
         let keeping = KeepingDisk::new(disk, kept);
-        let until = Instant::now() + WORK_FOR.min(lease.left() / 3);
+        let until = Instant::now() + WORK_FOR;
         let mut next = Some(request.offset);
         while let Some(offset) = next
             && Instant::now() < until
@@ -238,7 +238,7 @@ pub(crate) async fn merge(
     }
     let volume = volume(request.volume)?;
     let (source_path, target_path) = (path(&source.path)?, path(&target.path)?);
-    let lease = writers.admit(request.deadline_ns);
+    let lease = writers.admit(request.lease_id, request.deadline_ns);
     let opener = Opener::new(store, dialer, volume.clone(), request.uid).under(lease.clone());
     let copy = lease.bound(async {
         let (source, target) = (open(&opener, source).await?, open(&opener, target).await?);
@@ -251,7 +251,7 @@ pub(crate) async fn merge(
             truncated.map_err(to_status)?;
         }
         let mut merge = Merge::new(source, target, before);
-        let until = Instant::now() + WORK_FOR.min(lease.left() / 3);
+        let until = Instant::now() + WORK_FOR;
         let batches = async {
             while merge.remaining_bytes() > 0
                 && merge.copied_bytes() < MERGE_BYTES_MAX

@@ -402,7 +402,7 @@ impl Flow {
         }
     }
 
-    /// One part of a revert. Each part confirms the token again, which extends its deadline to the renewed lease.
+    /// One part of a revert. Each part confirms the token again, and gets its deadline from that.
     pub(super) fn revert_from(&self, token: Token, from: DiskPosition) -> [Op; 3] {
         [self.confirm(), Op::Allowed(token), Op::Revert(token, from)]
     }

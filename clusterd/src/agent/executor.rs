@@ -330,7 +330,8 @@ impl Executor {
         }
         let (_watched, writer) = self.begin_writing(machine, deadline_ns).await?;
         let broker = &self.means.host.broker;
-        let next = broker.revert(&state, machine, writer, token, from).await?;
+        let reverted = broker.revert(&state, machine, writer, token, from);
+        let next = self.renewing(writer, reverted).await?;
         Ok(next.map_or(Answer::Done, Answer::RevertFrom))
     }
 
@@ -338,9 +339,27 @@ impl Executor {
         let vm = self.vm(vm)?;
         let (_watched, writer) = self.begin_writing(vm, deadline_ns).await?;
         let broker = &self.means.host.broker;
-        Ok(Answer::Remaining(
-            broker.merge(&self.state, vm, writer).await?,
-        ))
+        let merged = self.renewing(writer, broker.merge(&self.state, vm, writer));
+        Ok(Answer::Remaining(merged.await?))
+    }
+
+    /// Passes lease renewals on to the broker during a call, which on slow storage takes longer than one lease.
+    async fn renewing<T>(&self, writer: Writer, call: impl Future<Output = T>) -> T {
+        let mut lease = self.means.lease.watch();
+        // The lease may have been renewed since the log was confirmed.
+        lease.mark_changed();
+        let renewals = async {
+            while lease.changed().await.is_ok() {
+                let deadline_ns = lease.borrow_and_update().deadline_ns;
+                self.means.host.broker.renew(writer, deadline_ns).await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            result = call => result,
+            never = renewals => never,
+        }
     }
 
     /// Arms the watchdog for the broker's writes to a VM's files, if they are in a shared directory.
@@ -353,7 +372,15 @@ impl Executor {
         let watched = self.means.host.watchdog.watch_broker(directories).await?;
         let node = self.state.nodes.get(&self.means.me.node);
         let uid = node.map_or(0, |node| node.uid);
-        Ok((watched, Writer { uid, deadline_ns }))
+        let lease_id = rand::random();
+        Ok((
+            watched,
+            Writer {
+                uid,
+                deadline_ns,
+                lease_id,
+            },
+        ))
     }
 
     async fn keep_snapshots(&self, nonce: u64, snapshots: &[SnapshotId]) -> Result<(), StepError> {

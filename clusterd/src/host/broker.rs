@@ -69,6 +69,8 @@ pub struct Writer {
     pub uid: u32,
     /// The node's lease deadline, which the broker enforces.
     pub deadline_ns: u64,
+    /// Identifies its calls to [`Broker::renew`].
+    pub lease_id: u64,
 }
 
 /// Why the broker did not do it.
@@ -705,6 +707,7 @@ impl Broker {
             kept: kept.filter_map(|it| snapshot_file(it, from.disk)).collect(),
             offset: from.offset,
             deadline_ns: Some(writer.deadline_ns),
+            lease_id: writer.lease_id,
         };
         let reverted = self.call("revert a disk", SNAPSHOT_TIMEOUT, |mut client| async move {
             client.revert_disk(request).await
@@ -740,6 +743,7 @@ impl Broker {
                 target: snapshot_file(merge.target, number),
                 remaining_bytes: *remaining,
                 deadline_ns: writer.deadline_ns,
+                lease_id: writer.lease_id,
             };
             let what = "merge a deleted snapshot";
             calls.push(self.call(what, SNAPSHOT_TIMEOUT, |mut client| async move {
@@ -759,6 +763,20 @@ impl Broker {
         match failure {
             Some(error) if remaining == merge.remaining => Err(error),
             _ => Ok(remaining),
+        }
+    }
+
+    /// Extends the deadline of a writer's calls in progress. If this fails, they end at the old one.
+    pub async fn renew(&self, writer: Writer, deadline_ns: u64) {
+        let request = wire::RenewLeaseRequest {
+            lease_id: writer.lease_id,
+            deadline_ns,
+        };
+        let renewed = self.call("renew a lease", CALL_TIMEOUT, |mut client| async move {
+            client.renew_lease(request).await
+        });
+        if let Err(error) = renewed.await {
+            tracing::debug!(%error, "the broker's lease was not renewed");
         }
     }
 

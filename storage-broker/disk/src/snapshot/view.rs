@@ -18,7 +18,7 @@ const TRIES_MAX: usize = 1_000;
 /// Blocks that are put back at once.
 const PUT_AT_ONCE: usize = 16;
 
-/// Blocks that one call puts back: 4 MiB, so that slow storage finishes a call well within a lease.
+/// Blocks that one call puts back: 4 MiB, so that a call ends soon on slow storage too.
 const PUT_PER_CALL: usize = 64;
 
 /// Entries that a search reads at once at most: 1 MiB of the table, 8 GiB of the disk.
