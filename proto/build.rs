@@ -159,6 +159,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     ] {
         config = config.bytes(field);
     }
+    config = config.field_attribute(".baton.admin.v1.DiskChunk.data", "#[serde(skip)]");
     config.compile_fds(descriptors)?;
     Ok(())
 }

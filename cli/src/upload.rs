@@ -225,7 +225,7 @@ async fn source(
     let _ = send.send(to.begins(c, size_bytes, None)).await;
     let part = |chunk: proto::admin::DiskChunk| ImagePart {
         offset: chunk.offset,
-        data: chunk.contents,
+        data: chunk.data.into(),
         end: chunk.end,
         ..ImagePart::default()
     };

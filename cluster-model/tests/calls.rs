@@ -7,14 +7,10 @@ use cluster_model::Call;
 
 #[test]
 fn every_method_of_the_admin_service_is_in_the_table_of_calls() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/proto/admin.proto");
-    let proto = fs::read_to_string(path).expect("the admin API's contract");
-    let service = proto
-        .split_once("service Admin {")
-        .and_then(|(_, rest)| rest.split_once("\n}"))
-        .map(|(service, _)| service)
-        .expect("service Admin");
-    let methods: Vec<&str> = service
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/proto");
+    let read = |file| fs::read_to_string(directory.join(file)).expect("the admin API's contract");
+    let services = read("admin.proto") + &read("operations.proto");
+    let methods: Vec<&str> = services
         .lines()
         .filter_map(|line| line.trim_start().strip_prefix("rpc "))
         .filter_map(|line| line.split('(').next())

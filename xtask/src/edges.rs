@@ -51,6 +51,9 @@ const EDGES: &[&str] = &[
     "clusterd/src/lease/leader.rs", // a heartbeat becomes the model's, its grant the reply
     "clusterd/src/node/handle.rs",  // asks the leader for what nodes report
     "clusterd/src/node/predecessor.rs", // asks the broker whose a volume was
+    "clusterd/src/operations/snapshot_reader.rs", // turns the broker's pieces into extents
+    "clusterd/src/operations/source.rs", // reads through another node
+    "clusterd/src/volume_files.rs", // the client of the broker's file service
     "clusterd/src/own_daemon.rs",   // the way to it
     "clusterd/src/peer_service.rs",
     "clusterd/raft/src/",
@@ -61,6 +64,7 @@ const EDGES: &[&str] = &[
     "monitor-core/src/control.rs",
     "monitor-core/src/monitor/status.rs",
     "storage-broker/src/daemon.rs",
+    "storage-broker/src/files.rs",
     "storage-broker/src/fuzzing.rs",
     "storage-broker/src/images.rs", // calls of the daemon's that carry a disk's content
     "storage-broker/src/parse.rs",  // what they name

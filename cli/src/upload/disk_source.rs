@@ -22,7 +22,7 @@ fn chunk(offset: u64, length: u64, data: Bytes) -> DiskChunk {
     DiskChunk {
         offset,
         length,
-        contents: data.into(),
+        data,
         end: false,
     }
 }

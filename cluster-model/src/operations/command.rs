@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{BackedUpDisk, Ending, Failure, Repository, ScheduleSpec, Task};
 use crate::ids::{Name, NodeId, OperationId, VmId};
 use crate::state::ClusterState;
-use crate::trust::{Call, Denied, Sha256, Who, authorise_new, authorise_tagged};
+use crate::trust::{Call, Denied, Sha256, Who, authorise_tagged};
 
 /// A change to an operation or a schedule.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -149,14 +149,13 @@ impl Task {
             Task::Clone { target, .. }
             | Task::Restore { target, .. }
             | Task::Apply { target, .. } => {
-                let disks = match self {
-                    Task::Apply {
-                        existing: Some((vm, _)),
-                        ..
-                    } => state.new_disks(*vm, &target.disks),
-                    _ => target.disks.clone(),
+                let existing = match self {
+                    Task::Apply { existing, .. } => existing.and_then(|(vm, _)| state.vms.get(&vm)),
+                    _ => None,
                 };
-                authorise_new(who, &target.spec, &disks)
+                let disks = existing.map(|vm| state.new_disks(vm.id, &target.disks));
+                let disks = disks.as_ref().unwrap_or(&target.disks);
+                state.authorize_spec(who, existing.map(|vm| &vm.spec), &target.spec, disks)
             }
             _ => Ok(()),
         }

@@ -155,7 +155,7 @@ macro_rules! handlers {
             ) -> Result<Response<Self::OperationWatchStream>, Status> {
                 let asker = self.admin.asker("OperationWatch", &request).await?;
                 let views = OperationsService::operation_watch(self, &asker, request.into_inner()).await?;
-                Ok(Response::new(views))
+                Ok(Response::new(self.admin.while_authorized(&asker, None, views)))
             }
 
             async fn operation_upload(

@@ -425,7 +425,6 @@ pub(super) fn describe(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> w
 
 /// Gives a specification that was saved below level 3 the UUID that its guest saw, if its file names tell:
 /// the cluster names a new VM's disks `NAME-NUMBER-DISK.raw`, and the UUID was derived from that number.
-#[allow(dead_code)]
 pub(super) fn infer_uuid(spec: &mut wire::VmSpec) {
     let number = |disk: &wire::DiskSpec| {
         let path = cluster_model::state::first_path(&disk.path);
@@ -440,7 +439,6 @@ pub(super) fn infer_uuid(spec: &mut wire::VmSpec) {
 }
 
 /// Removes what identifies a VM from its specification, so that a copy gets an identity of its own.
-#[allow(dead_code)]
 pub(super) fn forget_identity(spec: &mut wire::VmSpec) {
     for nic in &mut spec.nics {
         nic.mac.clear();

@@ -87,7 +87,7 @@ pub(crate) fn extent_of(chunk: DiskChunk) -> Extent {
     Extent {
         offset: chunk.offset,
         length: chunk.length,
-        data: chunk.contents.into(),
+        data: chunk.data,
     }
 }
 

@@ -36,12 +36,6 @@ const REFUSALS: &[Refusal] = &[
         message: "E-SNAPSHOT",
     },
     Refusal {
-        page: "storage.md",
-        commands: &["vm move-storage"],
-        applies: |vm| !vm.running,
-        message: "does not run",
-    },
-    Refusal {
         page: "snapshots.md",
         commands: &["vm snapshot revert"],
         applies: |vm| vm.running,

@@ -19,13 +19,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use proto::admin::vm_spec::Boot;
-use proto::admin::{DiskBoot, DiskSpec, Firmware, ImageView, NicSpec, Os, VmSpec};
+use proto::admin::{DiskBoot, DiskSpec, Firmware, ImageView, NicSpec, Os, VmSpec, VmView};
 
 use self::found::{Content, Found, Nic, is_there, printable};
 use self::ova::Package;
 use super::{clone, devices, find};
 use crate::Context;
-use crate::client::CliError;
+use crate::client::{CliError, Connection};
 use crate::commands::volume;
 use crate::output::{self, Format};
 use crate::upload;
@@ -128,6 +128,25 @@ fn files(found: &Found, mut package: Option<&mut Package>) -> Result<Vec<PathBuf
     Ok(files)
 }
 
+/// The source's UUID, unless the cluster cannot record it or another VM has it.
+async fn usable_uuid(
+    connection: &mut Connection,
+    found: &Found,
+) -> Result<Option<String>, CliError> {
+    if found.uuid.is_none() || !crate::operations::are_available(connection).await? {
+        return Ok(None);
+    }
+    let has_it = |vm: &VmView| vm.spec.as_ref().is_some_and(|spec| spec.uuid == found.uuid);
+    if let Some(other) = super::list(connection, "").await?.into_iter().find(has_it) {
+        eprintln!(
+            "warning: {} has the same UUID, so {} gets a new one",
+            other.name, found.name
+        );
+        return Ok(None);
+    }
+    Ok(found.uuid.clone())
+}
+
 /// What the cluster is asked for: the machine that was found, with the disks that were brought in from its [`files`].
 fn spec(found: &Found, volume: &str, brought: &[ImageView]) -> VmSpec {
     let firmware = match (found.uefi, found.secure_boot) {
@@ -212,10 +231,14 @@ pub async fn run(c: &Context, args: ImportArgs) -> Result<ExitCode, CliError> {
         Some(volume) => volume,
         None => volume::only_one(&mut connection).await?,
     };
+    let uuid = usable_uuid(&mut connection, &found).await?;
     let files = files(&found, package.as_mut()).map_err(refused)?;
     let files = files.into_iter().map(|file| (file, volume.clone()));
     let disks = upload::disks(c, &mut connection, &found.name, files).await?;
-    let spec = spec(&found, &volume, &disks);
+    let spec = VmSpec {
+        uuid,
+        ..spec(&found, &volume, &disks)
+    };
     let machine = (found.name.as_str(), spec, !args.no_start);
     clone::make(c, &mut connection, machine, &disks).await
 }

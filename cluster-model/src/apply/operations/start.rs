@@ -91,6 +91,7 @@ impl ClusterState {
                 if let Some(volume) = to {
                     self.check_backup_writer(&operation.subject, *volume)?;
                 }
+                self.check_sizes(self.vm(*vm)?)?;
                 let name = Name::new(operation.tracker_name());
                 let name = name.or_else(|error| refuse(error.to_string()))?;
                 let keeps = Keeps::Changes;
@@ -283,6 +284,7 @@ impl ClusterState {
                 "another host may have written the disks of {name}; start it once, then move them"
             ));
         }
+        self.check_sizes(vm)?;
         for disk in &vm.disks {
             self.file_volume(disk.volume)?;
         }

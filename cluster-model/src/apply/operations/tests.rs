@@ -198,6 +198,15 @@ fn a_clone_resumes_on_another_node_only_where_the_storage_fences_the_old_one() {
         let id = scene.start(scene.clone_task("copy"));
         scene.checkpoint(id, 0, false);
         let (before, late) = (scene.get(id).clone(), scene.report_command(id, finish()));
+        let Command::Operation(report) = &late else {
+            unreachable!()
+        };
+        for node in [1, 2, 3].map(NodeId) {
+            assert_eq!(
+                report.is_runners(&scene.world.state, node),
+                before.runner == Some(node)
+            );
+        }
         scene.world.lose(before.runner.unwrap());
         scene.settle();
         let file = scene.get(id).files[0].clone();

@@ -26,6 +26,11 @@ fn tagged(tags: &[&str]) -> (World, VmId) {
 
 /// What each role may do that the one below may not, in the API's own words.
 const VIEWER: &[&str] = &[
+    "VmBackupList",
+    "ScheduleList",
+    "OperationList",
+    "OperationWatch",
+    "OperationRead",
     "Version",
     "ClusterStatus",
     "SettingsGet",
@@ -48,6 +53,19 @@ const VIEWER: &[&str] = &[
     "NetworkList",
 ];
 const OPERATOR: &[&str] = &[
+    "VmClone",
+    "VmApply",
+    "VmShutdown",
+    "VmMoveDisks",
+    "VmRestore",
+    "VmBackupCreate",
+    "VmBackupVerify",
+    "VmBackupPrune",
+    "ImageImport",
+    "ScheduleSet",
+    "OperationCancel",
+    "OperationUpload",
+    "OperationReport",
     "ImagePut",
     "ImageVerify",
     "ImageDelete",

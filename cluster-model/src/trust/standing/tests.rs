@@ -98,8 +98,9 @@ fn rule(command: &Command) -> Rule {
         | Command::ReportMigration { .. }
         | Command::FileGone { .. }
         | Command::VolumeMeasured { .. }
-        | Command::Operation(_)
         | Command::Note { .. } => Rule::Own,
+        // The listed command is a user's; reports are tested with the operations.
+        Command::Operation(_) => Rule::Machine(Role::Operator),
         Command::AbortMigration { .. } => Rule::OwnOrMachine(Role::Operator),
         Command::Snapshot { change, .. } => match change {
             SnapshotChange::Made { .. }

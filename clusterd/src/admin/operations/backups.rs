@@ -296,11 +296,13 @@ fn restored_spec(
     for (disk, saved) in spec.disks.iter_mut().zip(&manifest.disks) {
         disk.size_bytes = saved.size_bytes;
     }
+    spec::infer_uuid(&mut spec);
     let mut warnings = Vec::new();
     let macs: Vec<_> = spec.nics.iter().map(|nic| parse_mac(&nic.mac)).collect();
     let original = state.vms.values().find(|vm| {
         let mut nics = vm.spec.nics.iter();
-        vm.name != *name && nics.any(|nic| macs.contains(&parse_mac(&nic.mac)))
+        let has_uuid = spec.uuid == Some(vm.uuid().to_string());
+        vm.name != *name && (has_uuid || nics.any(|nic| macs.contains(&parse_mac(&nic.mac))))
     });
     if name.as_str() != manifest.vm {
         spec::forget_identity(&mut spec);

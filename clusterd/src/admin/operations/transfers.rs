@@ -115,6 +115,7 @@ impl OperationsService {
         if first.offset > file.checkpoint {
             return Err(retry("the upload must resume from the current checkpoint"));
         }
+        let input = self.admin.while_authorized(asker, None, Box::pin(input));
         let source = Source::spawn(move |extents| receive(input, extents));
         // A task of its own, so that a disconnect does not abandon writes in flight.
         let filled = tokio::spawn(async move {
@@ -208,7 +209,7 @@ impl OperationsService {
                     let chunk = DiskChunk {
                         offset: extent.offset,
                         length: extent.length,
-                        contents: extent.data.into(),
+                        data: extent.data,
                         end: false,
                     };
                     (chunk, Some(source))
@@ -227,12 +228,12 @@ impl OperationsService {
 }
 
 async fn receive(
-    mut input: Streaming<OperationUploadRequest>,
+    mut input: Answers<OperationUploadRequest>,
     extents: source::Extents,
 ) -> Result<(), Fault> {
     loop {
-        let message = tokio::time::timeout(SILENCE_MAX, input.message()).await;
-        let chunk = message.ok().and_then(|message| message.ok()??.chunk);
+        let message = tokio::time::timeout(SILENCE_MAX, input.next()).await;
+        let chunk = message.ok().and_then(|message| message?.ok()?.chunk);
         match chunk.ok_or_else(|| Fault::Transient("the upload was interrupted".into()))? {
             chunk if chunk.end => return Ok(()),
             chunk => source::send(&extents, source::extent_of(chunk)).await?,

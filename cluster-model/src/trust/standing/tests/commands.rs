@@ -433,6 +433,15 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             kind: AlertKind::RootEnds,
             says: None,
         },
+        Command::Operation(Box::new(crate::operations::OperationCommand::Start {
+            task: Box::new(crate::operations::Task::Backup {
+                vm,
+                to: None,
+                full: false,
+            }),
+            client_key: None,
+            resume: false,
+        })),
         Command::RaiseLevel { to: 2 },
         Command::Recover {
             gone: BTreeSet::from([node]),
