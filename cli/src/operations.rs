@@ -240,27 +240,42 @@ pub(crate) async fn take_part<T>(
             signal.and(Err(CliError::Interrupted(format!("cancelled {id}"))))
         }
     };
-    let give_up = async {
-        match &result {
-            // The operation stays open, so that the command can resume it.
-            Err(error) if error.is_about_the_connection() => {}
-            Err(CliError::Interrupted(_)) => {
-                let (change, id) = (c.change_of("cancel"), id.clone());
-                let request = OperationCancelRequest { change, id };
-                let _ = connection.operations.operation_cancel(request).await;
-            }
-            Err(error) => {
-                let json = error.json();
-                let text = |key: &str| json["error"][key].as_str().unwrap_or_default().to_owned();
-                let failed = OperationFailed {
-                    code: text("code"),
-                    message: text("message"),
-                };
-                let _ = report(connection, operation, Report::Failed(failed)).await;
-            }
-            Ok(_) => {}
-        }
-    };
-    let _ = tokio::time::timeout(GIVE_UP_TIMEOUT, give_up).await;
+    // After a lost connection the operation stays open, so that the command can resume it.
+    if let Some(error) = result
+        .as_ref()
+        .err()
+        .filter(|it| !it.is_about_the_connection())
+    {
+        let _ = tokio::time::timeout(GIVE_UP_TIMEOUT, give_up(c, connection, id, error)).await;
+    }
     result
+}
+
+/// Records the error, or cancels the operation if there is no node to report it to.
+async fn give_up(c: &Context, connection: &mut Connection, id: &str, error: &CliError) {
+    if !matches!(error, CliError::Interrupted(_)) {
+        let json = error.json();
+        let text = |key: &str| json["error"][key].as_str().unwrap_or_default().to_owned();
+        let failed = OperationFailed {
+            code: text("code"),
+            message: text("message"),
+        };
+        let request = OperationReportRequest {
+            id: id.to_owned(),
+            report: Some(Report::Failed(failed)),
+        };
+        if connection
+            .operations
+            .operation_report(request)
+            .await
+            .is_ok()
+        {
+            return;
+        }
+    }
+    let request = OperationCancelRequest {
+        change: c.change_of("cancel"),
+        id: id.to_owned(),
+    };
+    let _ = connection.operations.operation_cancel(request).await;
 }

@@ -46,7 +46,8 @@ async fn running(
     kind: &str,
     condition: fn(&Value) -> bool,
 ) -> anyhow::Result<Value> {
-    let found = cluster.wait(&format!("a running {kind}"), async || {
+    let what = format!("a running {kind}");
+    let found = cluster.wait(&what, async || {
         let all = json(cluster, "operation list").await?;
         let mut all = all.as_array().context("a list")?.iter();
         Ok(all
@@ -211,7 +212,7 @@ async fn a_stopped_vm_moves_between_local_volumes_with_its_snapshot() -> anyhow:
             .await?;
     }
     ensure!(contents(&cluster, "db").await? == latest);
-    cluster.does("vm snapshot revert db before").await?;
+    cluster.does("-y vm snapshot revert db before").await?;
     cluster.does("vm export db --run true").await?;
     ensure!(contents(&cluster, "db").await? == expected);
     Ok(())

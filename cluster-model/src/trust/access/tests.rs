@@ -199,7 +199,9 @@ fn a_narrowed_token_touches_its_own_machines_and_only_looks_at_the_rest() {
             let role_will_do = role >= call.role();
             let of_machine = OPERATOR.contains(&call.as_str())
                 && (call.as_str().starts_with("Vm")
-                    || [Call::MigrationCancel, Call::MigrationLimit].contains(&call));
+                    || call.as_str().starts_with("Operation")
+                    || [Call::MigrationCancel, Call::MigrationLimit].contains(&call))
+                && ![Call::VmBackupVerify, Call::VmBackupPrune].contains(&call);
             let looks = VIEWER.contains(&call.as_str());
             let may = |who: &Who, on| authorise(who, call, on).is_ok();
             let touches = role_will_do && (of_machine || looks);

@@ -50,7 +50,14 @@ pub(super) async fn back_up(
         .into_inner();
     let write = async |connection: &mut Connection| {
         let operation = operations::watch(connection, started.clone(), |it| it.transfer.is_some());
-        let operation = operation.await?;
+        let operation = tokio::time::timeout(c.timeout, operation)
+            .await
+            .map_err(|_| {
+                CliError::timed_out(format!(
+                    "the backup's snapshot was not taken in time; see: clusterctl why vm/{}",
+                    started.vm
+                ))
+            })??;
         let Some(transfer) = &operation.transfer else {
             // A repeated request ID: the backup is already there.
             return Ok(repository.manifest(&operation.backup).await?);
