@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 use crate::command::{Command, Envelope};
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, VmId};
-use crate::state::{ClusterState, Desired, ImageChange, MigrationCause, Node};
+use crate::state::{ClusterState, Desired, ImageChange, MigrationCause, Node, SnapshotChange};
 use crate::trust::access::{Denied, Who, authorise_tagged};
 use crate::trust::call::Call;
 
@@ -231,6 +231,10 @@ impl ClusterState {
             | Command::Absent { node, .. }
             | Command::Returned { node, .. } => *node == me,
             Command::DisksMade { vm, .. } | Command::DisksGrown { vm, .. } => owns(vm),
+            Command::Snapshot {
+                vm,
+                change: SnapshotChange::Merge(_),
+            } => self.vms.get(vm).and_then(|vm| self.merging_node(vm)) == Some(me),
             Command::Snapshot { vm, change } => change.is_owners() && owns(vm),
             Command::FileGone { volume, .. } | Command::VolumeMeasured { volume, .. } => self
                 .volumes

@@ -43,6 +43,8 @@ pub enum Drill {
     /// One of five nodes leaves, and the others are parted while two votes go at once: the leader is left with one of those
     /// that keep theirs.
     Split,
+    /// A host stands still between the request for a revert and its first write, while the machine goes elsewhere.
+    StalledRevert,
 }
 
 /// A drill under way.
@@ -81,7 +83,21 @@ impl World {
             let first = Event::Remove { node: 4, tries: 6 };
             world.at(world.now + 10 * S, first);
         }
+        if drill == Drill::StalledRevert {
+            world.at(world.now + 10 * S, Event::UseSnapshots { step: 0 });
+        }
         world
+    }
+
+    /// Until when a drill stops a broker and its daemon before this call.
+    pub fn broker_stalled_by_drill(&mut self, node: usize, call: &Call) -> Option<u64> {
+        let drilled = self.drill.filter(|drilled| drilled.victim.is_none())?;
+        if drilled.drill != Drill::StalledRevert || !matches!(call, Call::Revert { .. }) {
+            return None;
+        }
+        self.is_about(node, None);
+        self.hosts[node].paused_until = self.now + STOPPED + S;
+        Some(self.now + STOPPED)
     }
 
     /// A leader changes the votes; in a drill the group is parted before anybody hears of it.
@@ -173,7 +189,9 @@ impl World {
         match drill {
             Drill::OldConfirm => self.hosts[node].paused_until = self.now + STOPPED,
             Drill::Hangs => self.hosts[node].hangs_until = self.now + HANGS,
-            Drill::LateGrants | Drill::LateClaim | Drill::Split => return false,
+            Drill::LateGrants | Drill::LateClaim | Drill::Split | Drill::StalledRevert => {
+                return false;
+            }
         }
         self.is_about(node, None);
         self.say(|| format!("n{}: {drill:?}", node + 1));

@@ -161,6 +161,8 @@ pub enum Event {
     },
     /// A broker gets round to a write.
     BrokerWrite(Box<BrokerWrite>),
+    /// The next step of a user who works with snapshots.
+    UseSnapshots { step: u32 },
     /// Somebody wants a machine reverted, and has asked so often.
     Revert { vm: VmId, tries: u32 },
     /// Trouble.

@@ -427,12 +427,6 @@ impl World {
             return;
         }
         let vm = vms[self.rng.random_range(0..vms.len())];
-        if !state.vms[&vm].snapshots.is_empty() && self.rng.random_ratio(1, 5) {
-            return match self.rng.random_ratio(1, 4) {
-                true => self.revert_machine(vm, 0),
-                false => self.ask_for_snapshot(&state.vms[&vm]),
-            };
-        }
         if self.rng.random_ratio(1, 8) {
             return self.ask_for_snapshot(&state.vms[&vm]);
         }

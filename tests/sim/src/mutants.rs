@@ -185,6 +185,7 @@ impl Mutant {
     pub fn drill(self) -> Option<Drill> {
         match self {
             Mutant::PermitOutlivesLease => Some(Drill::OldConfirm),
+            Mutant::BrokerOutlivesLease => Some(Drill::StalledRevert),
             Mutant::LeaseFromReceipt => Some(Drill::LateGrants),
             Mutant::TokenSentAgain => Some(Drill::LateClaim),
             Mutant::BehindIsGranted => Some(Drill::Hangs),

@@ -4,7 +4,7 @@ use cluster_model::{Command, Desired, Keeps, OnIsolation, SnapshotChange, Token,
 use rand::Rng;
 
 use crate::storage::Call;
-use crate::world::{Event, MS, Message, Place, S, World};
+use crate::world::{Event, MS, Message, Place, S, World, name};
 
 /// How often a user checks whether the VM has stopped, so that it can revert.
 const TRIES: u32 = 8;
@@ -22,6 +22,31 @@ pub struct BrokerWrite {
 }
 
 impl World {
+    /// A user takes two snapshots of the first VM, deletes the newer one, reverts to the older one, and starts over.
+    pub fn use_snapshots(&mut self, step: u32) {
+        let vm = self.truth.state.vms.values().next();
+        let Some(vm) = vm.filter(|_| self.now < self.calm_at || self.drill.is_some() && step < 4)
+        else {
+            return;
+        };
+        let newest = vm.snapshots.iter().rfind(|snapshot| !snapshot.deleted);
+        let (vm, newest) = (vm.id, newest.map(|snapshot| snapshot.id));
+        let next = Event::UseSnapshots { step: step + 1 };
+        let change = match (step % 4, newest) {
+            (3, _) => {
+                self.at(self.now + 10 * S, next);
+                return self.revert_machine(vm, 0);
+            }
+            (2, Some(snapshot)) => SnapshotChange::Delete { snapshot },
+            _ => SnapshotChange::Take {
+                name: name(&format!("step{step}")),
+                keeps: Keeps::Contents,
+            },
+        };
+        self.at(self.now + 2 * S, next);
+        self.ask_for(Command::Snapshot { vm, change });
+    }
+
     /// A user stops a VM, reverts it to one of its snapshots and starts it again.
     pub fn revert_machine(&mut self, vm: VmId, tries: u32) {
         let Some(known) = self
@@ -29,7 +54,7 @@ impl World {
             .state
             .vms
             .get(&vm)
-            .filter(|_| self.now < self.calm_at)
+            .filter(|_| self.now < self.calm_at || self.drill.is_some())
         else {
             return;
         };
@@ -83,7 +108,9 @@ impl World {
     /// The broker receives a request. Sometimes it stalls for longer than a lease, alone or with its daemon.
     pub fn ask_broker(&mut self, write: BrokerWrite) {
         let mut at = self.now + self.rng.random_range(MS..20 * MS);
-        if self.now < self.calm_at && self.rng.random_ratio(1, 8) {
+        if let Some(until) = self.broker_stalled_by_drill(write.node, &write.call) {
+            at = until;
+        } else if self.now < self.calm_at && self.rng.random_ratio(1, 8) {
             at += self.rng.random_range(S..12 * S);
             if self.rng.random_ratio(1, 2) {
                 let host = &mut self.hosts[write.node];

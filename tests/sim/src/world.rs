@@ -324,6 +324,9 @@ impl World {
         let first = world.now + 6 * S;
         world.at(first, Event::Fault);
         world.at(first, Event::Operate);
+        if seed.is_multiple_of(5) {
+            world.at(first, Event::UseSnapshots { step: 0 });
+        }
         world.at(world.calm_at, Event::Calm);
         if seed >= MAJORITIES_FROM || mutant.is_some_and(Mutant::is_of_recovery) {
             let lost = world.rng.random_range(first..world.calm_at);
@@ -638,6 +641,7 @@ impl World {
             event @ Event::Create { .. } => self.create_machine(event),
             Event::BrokerWrite(write) => self.broker_writes(*write),
             Event::Revert { vm, tries } => self.revert_machine(vm, tries),
+            Event::UseSnapshots { step } => self.use_snapshots(step),
             Event::Fault => self.fault(),
             Event::Operate => self.operate(),
             Event::StartDaemon { node } => self.start_daemon(node),

@@ -105,6 +105,7 @@ fn rule(command: &Command) -> Rule {
             SnapshotChange::Made { .. }
             | SnapshotChange::Kept { .. }
             | SnapshotChange::Resumed { .. }
+            | SnapshotChange::Merge(_)
             | SnapshotChange::Reverted { .. } => Rule::Own,
             SnapshotChange::Take { .. }
             | SnapshotChange::Delete { .. }
@@ -474,4 +475,23 @@ fn a_learners_own_entries_are_small() {
     let too_large = Err(NotYours::TooLarge { node: name("l1") });
     assert_eq!(note(OWN_ENTRY_BYTES_MAX, 1), too_large);
     assert_eq!(note(1, OWN_REQUEST_BYTES_MAX + 1), too_large);
+}
+
+#[test]
+fn a_learner_reports_the_merges_of_a_stopped_vm_only_if_no_voter_reaches_its_disks() {
+    let mut scene = scene();
+    let (me, vm, _) = scene.sides[0];
+    let mut ownership = scene.world.vm(vm).ownership.clone();
+    ownership.owner = None;
+    scene.world.state.vms.give(vm, ownership);
+    let change = SnapshotChange::Merge(crate::state::MergeChange::Copied {
+        snapshot: crate::ids::SnapshotId(1),
+        remaining: vec![0],
+    });
+    let command = Command::Snapshot { vm, change };
+    assert!(scene.hands(me, "node/l1", None, &command).is_err());
+    for volume in scene.world.state.volumes.values_mut() {
+        volume.nodes = BTreeSet::from([me]);
+    }
+    assert!(scene.hands(me, "node/l1", None, &command).is_ok());
 }
