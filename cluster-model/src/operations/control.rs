@@ -8,7 +8,7 @@ use super::{
 use crate::command::Command;
 use crate::fleet::Observed;
 use crate::ids::{NodeId, NodeRole, OperationId, VolumeId};
-use crate::state::{ClusterState, Desired, Liveness, Node, Vm};
+use crate::state::{ClusterState, Desired, Keeps, Liveness, Node, Snapshot, Vm};
 
 /// An operation fails after this long without progress, unless it is only waiting for its turn.
 pub const STALL_MS: u64 = 600_000;
@@ -109,6 +109,10 @@ impl Controller {
     }
 }
 
+fn is_merging(snapshot: &Snapshot) -> bool {
+    snapshot.deleted && snapshot.keeps == Keeps::Contents
+}
+
 fn stalled(operation: &Operation, waits: &str) -> OperationCommand {
     let cause = operation.last_error.as_deref().unwrap_or(waits);
     let message = format!("no progress for {} minutes: {cause}", STALL_MS / 60_000);
@@ -182,6 +186,11 @@ impl Look<'_> {
             ),
             Task::MoveDisks { .. } if vm.ownership.owner.is_some() => {
                 Next::Progress("the VM has not stopped")
+            }
+            // A merge writes and truncates snapshot files.
+            Task::MoveDisks { .. } if vm.merge().is_some() => Next::Turn,
+            Task::MoveDisks { .. } if vm.snapshots.iter().any(is_merging) => {
+                Next::Progress("a deleted snapshot has not been merged")
             }
             Task::MoveDisks { .. } if operation.source != Some(SourceFiles::of(vm)) => {
                 Next::Do(OperationCommand::Prepare { id: operation.id })

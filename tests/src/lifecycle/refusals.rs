@@ -32,8 +32,8 @@ const REFUSALS: &[Refusal] = &[
     Refusal {
         page: "snapshots.md",
         commands: &["vm move-storage", "migrate"],
-        applies: |vm| vm.running && !vm.snapshots.is_empty(),
-        message: "E-SNAPSHOT",
+        applies: |vm| vm.running,
+        message: "is still being deleted",
     },
     Refusal {
         page: "snapshots.md",

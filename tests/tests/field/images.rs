@@ -143,7 +143,7 @@ async fn a_clone_has_what_its_machine_had_at_one_moment_while_that_goes_on() -> 
     let newest = blocks(&cluster.local.nfs_root().join(disk), machine, before)?;
     ensure!(newest <= later + 1, "{newest} came after it: {later}");
     let again = cluster.ctl(&clone).await?;
-    ensure!(again.refuses_with(&["db-2 already"]), "{again:?}");
+    ensure!(again.refuses_with(&["`db-2` already"]), "{again:?}");
     // Nothing of the copying stays with the machine, and the new one is as any other.
     let snapshots = cluster.vm("db").await?.snapshots;
     ensure!(snapshots.is_empty(), "{snapshots:?}");
