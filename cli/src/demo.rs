@@ -47,19 +47,20 @@ const OWN_VOLUME: &str = "own-disks";
 /// `demo`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The same as `-o json`: one JSON object on stdout.
+    /// Print one JSON object on standard output, like `-o json`.
     #[arg(long)]
     json: bool,
-    /// Leave the cluster's folder (logs, data) behind and say where it is.
+    /// Keep the cluster's directory, with its logs and data, and print its path.
     #[arg(long)]
     keep: bool,
-    /// Where to put it.
+    /// The directory for the demo cluster.
     #[arg(long)]
     folder: Option<PathBuf>,
-    /// Show it with a machine that boots from a copy of this disk image (qcow2, raw), for example a cloud image. Takes QEMU.
+    /// Run the demo with a VM that boots from a copy of this qcow2 or raw disk image, such as a
+    /// cloud image. Requires QEMU.
     #[arg(long, value_name = "IMAGE")]
     guest: Option<PathBuf>,
-    /// What boots that image: bios or uefi.
+    /// The firmware for --guest: bios or uefi.
     #[arg(long, value_name = "KIND", default_value = "bios", value_parser = firmware, requires = "guest")]
     firmware: Firmware,
 }

@@ -36,20 +36,21 @@ use proto::token::Secret;
 /// Shown under the commands.
 const AFTER_HELP: &str = "\
 Examples:
-  clusterctl demo                                 see a migration, a drain and a failover on this machine
-  clusterctl dev up                               a cluster of three on this machine, to try things
-  sudo clusterctl cluster init                    on its first node: make a cluster
-  clusterctl node add n2                          print the line that lets a node in
-  clusterctl context add prod n1:7440             on your own machine: know the cluster, with your token
-  clusterctl vm create web-1 --disk vol-a:40GiB   make and start a machine
-  clusterctl migrate web-1 --to n3                move it while it runs
-  clusterctl drain n1 --dry-run                   what would leave n1, where to, and why
-  clusterctl why web-1                            why it is where it is
+  clusterctl demo                                 Demonstrate a migration, a drain and a failover
+  clusterctl dev up                               Start a three-node test cluster on this host
+  sudo clusterctl cluster init                    Create a cluster on its first node
+  clusterctl node add n2                          Print the join command for a new node
+  clusterctl context add prod n1:7440             Save a connection and token on your workstation
+  clusterctl vm create web-1 --image os.qcow2     Create and start a VM
+  clusterctl migrate web-1 --to n3                Live-migrate the VM
+  clusterctl drain n1 --dry-run                   Show which VMs would migrate, where and why
+  clusterctl why web-1                            Explain the VM's state and placement
 
-Exit codes: 0 done, 1 refused or failed, 2 misused, 3 not found, 4 not allowed, 5 done in part, 6 no majority
-answers, 7 timed out, 130 interrupted (after the last two the work goes on). With -o json errors are JSON on stderr.";
+Exit codes: 0 success, 1 refused or failed, 2 usage error, 3 not found, 4 permission denied,
+5 partial success, 6 no quorum, 7 timed out, 130 interrupted. After 7 and 130, the work continues.
+With -o json, errors are printed as JSON on standard error.";
 
-/// The command line of Baton, a VM cluster manager.
+/// Manage a Baton VM cluster.
 #[derive(Debug, Parser)]
 #[command(
     name = "clusterctl",
@@ -58,9 +59,9 @@ answers, 7 timed out, 130 interrupted (after the last two the work goes on). Wit
     after_help = AFTER_HELP
 )]
 pub struct Args {
-    /// A node of the cluster, `host:port`, or the path of a node's Unix socket; of several with commas
-    /// between them the first that answers is asked. Else the context says where, else it is this host's own
-    /// socket, /var/lib/baton/clusterd.sock.
+    /// The node to connect to: `host:port` or the path of a Unix socket. With a comma-separated
+    /// list, the first node that responds is used. Default: the context's servers, then
+    /// /var/lib/baton/clusterd.sock.
     #[arg(
         long,
         short = 's',
@@ -69,7 +70,7 @@ pub struct Args {
         help_heading = GLOBAL
     )]
     server: Option<String>,
-    /// The cluster to ask, as `context add` named it.
+    /// The context to use, as saved by `context add`.
     #[arg(
         long,
         short = 'C',
@@ -79,14 +80,14 @@ pub struct Args {
         help_heading = GLOBAL
     )]
     context: Option<String>,
-    /// The access token for --server (BT1.…). Others on this host can read arguments: prefer --token-file, or
-    /// CLUSTERCTL_TOKEN in the environment.
+    /// The access token for --server (BT1.…). Other users of this host can read arguments, so
+    /// prefer --token-file or the `CLUSTERCTL_TOKEN` environment variable.
     #[arg(long, global = true, value_parser = secret, conflicts_with = "token_file", help_heading = GLOBAL)]
     token: Option<Secret>,
-    /// A file with the access token.
+    /// Read the access token from this file.
     #[arg(long, global = true, value_name = "FILE", help_heading = GLOBAL)]
     token_file: Option<PathBuf>,
-    /// How to print results.
+    /// The output format.
     #[arg(
         long,
         short = 'o',
@@ -97,25 +98,26 @@ pub struct Args {
         help_heading = GLOBAL
     )]
     output: output::Asked,
-    /// The same as --output json.
+    /// Shortcut for --output json.
     #[arg(long, global = true, hide = true)]
     json: bool,
-    /// Take an answer that no majority confirms, too: what this node last knew.
+    /// Accept the node's last known state, even if no quorum confirms it.
     #[arg(long, global = true, help_heading = GLOBAL)]
     stale_ok: bool,
-    /// Why, for the record: kept with the event and shown by `why`.
+    /// The reason for the change, recorded with the event and shown by `why`.
     #[arg(long, global = true, default_value = "", help_heading = GLOBAL)]
     reason: String,
-    /// An id of your own for this request: repeating it repeats the answer and does nothing twice.
+    /// An idempotency key. Repeating a request with the same ID returns the first result instead of
+    /// applying the change again.
     #[arg(long, global = true, help_heading = GLOBAL)]
     request_id: Option<String>,
-    /// Answer yes to every question.
+    /// Answer yes to all confirmation prompts.
     #[arg(long, short = 'y', global = true, help_heading = GLOBAL)]
     yes: bool,
     /// Return as soon as the work is accepted; follow it with `operation wait`.
     #[arg(long, global = true, help_heading = GLOBAL)]
     no_wait: bool,
-    /// How long to wait for the work: 90, 10m, 2h; a bare number is seconds.
+    /// Maximum time to wait for the work, such as 90, 10m or 2h; a plain number is seconds.
     #[arg(long, global = true, default_value = "10m", value_parser = span::patience_s, help_heading = GLOBAL)]
     timeout: u64,
     #[arg(skip)]
@@ -136,80 +138,82 @@ fn secret(text: &str) -> Result<Secret, Infallible> {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// The cluster: init, status, settings, ca, trust.
+    /// Create, configure, upgrade and recover the cluster.
     #[command(subcommand)]
     Cluster(cluster::Command),
-    /// Nodes: list, show, check, add, join-tokens, remove, drain, uncordon.
+    /// Manage nodes and host maintenance.
     #[command(subcommand)]
     Node(node::Command),
-    /// Machines: create, apply, list, show, set, start, shutdown, console, vnc, migrate, …
+    /// Manage virtual machines (VMs).
     #[command(subcommand)]
     Vm(vm::Command),
-    /// Volumes: add, list, remove.
+    /// Manage storage volumes and their disk files.
     #[command(subcommand)]
     Volume(volume::Command),
-    /// Networks that machines are plugged into: add, list, remove.
+    /// Manage VM networks.
     #[command(subcommand)]
     Network(network::Command),
-    /// Images of disks, CDs and firmware: import, list, verify, delete.
+    /// Manage disk, ISO and firmware images.
     #[command(subcommand)]
     Image(image::Command),
-    /// List, verify, prune and schedule VM backups.
+    /// Manage VM backups and backup schedules.
     #[command(subcommand)]
     Backup(backup::Command),
-    /// List, wait for and cancel clones, backups, restores, migrations and drains.
+    /// Track and cancel long-running operations, such as clones, backups and drains.
     #[command(subcommand)]
     Operation(operation::Command),
-    /// Storage leases: who may write which disk, under which token.
+    /// Show storage leases: which node may write to each disk, and with which fencing token.
     #[command(subcommand)]
     Lease(lease::Command),
-    /// Live migrations: list, show, watch, cancel.
+    /// Monitor and control live migrations.
     #[command(subcommand)]
     Migration(migration::Command),
-    /// Placement rules: set, remove, list.
+    /// Manage VM placement rules.
     #[command(subcommand)]
     Rule(rule::Command),
-    /// The balancer: run, status.
+    /// Balance VMs across nodes.
     #[command(subcommand)]
     Balance(balance::Command),
-    /// Access tokens: create, list, revoke.
+    /// Manage access tokens.
     #[command(subcommand)]
     Token(token::Command),
-    /// Clusters that you know: add, list, use, show, remove.
+    /// Manage saved cluster connections.
     #[command(subcommand)]
     Context(context::Command),
-    /// Who changed what, from where, why.
+    /// Show the audit log: who changed what, from where and why.
     Audit(audit::Args),
-    /// What happened.
+    /// Show cluster events.
     Events(events::Args),
-    /// Why a machine, node or migration is where and as it is.
+    /// Explain the state and placement of a VM, node or migration.
     Why(why::Args),
-    /// The same as `cluster status`.
+    /// Show the cluster's status (same as `cluster status`).
     Status,
-    /// The same as `node drain`.
+    /// Live-migrate all VMs off a node (same as `node drain`).
     #[command(alias = "evacuate")]
     Drain(node::DrainArgs),
-    /// The same as `node uncordon`.
+    /// Allow a node to run VMs again (same as `node uncordon`).
     Uncordon(node::UncordonArgs),
-    /// The same as `vm migrate`.
+    /// Live-migrate a VM to another node (same as `vm migrate`).
     Migrate(vm::MigrateArgs),
-    /// A cluster on this machine, to try things: up, down, kill, start.
+    /// Run a test cluster on this host.
     #[command(subcommand)]
     Dev(dev::Command),
-    /// Show the main job on this machine: three nodes, real machines, a migration, a drain, a failover.
+    /// Demonstrate a migration, a drain and a failover with three nodes and real VMs on this host.
     Demo(demo::Args),
-    /// Print the completion of this command for a shell: clusterctl completion bash > /etc/bash_completion.d/clusterctl
+    /// Print a shell completion script.
+    ///
+    /// For example: `clusterctl completion bash > /etc/bash_completion.d/clusterctl`.
     Completion {
-        /// Which shell.
+        /// The shell to generate the script for.
         shell: clap_complete::Shell,
     },
-    /// Write a manual page for every command into a folder.
+    /// Write a manual page for every command to a directory.
     #[command(hide = true)]
     Man {
-        /// The folder.
+        /// The output directory.
         folder: PathBuf,
     },
-    /// The version of this program.
+    /// Print the version of clusterctl.
     Version,
 }
 

@@ -24,11 +24,11 @@ pub enum Format {
 /// `--output`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Asked {
-    /// A table for people.
+    /// A human-readable table.
     Table,
     /// One JSON value.
     Json,
-    /// The same value as YAML; of `vm show` what `vm apply` takes.
+    /// The same value as YAML. For `vm show`, the format that `vm apply` reads.
     Yaml,
 }
 

@@ -15,27 +15,27 @@ use crate::host::confine::{MONITOR_UIDS, UidRange};
 use crate::host::qemu::Accel;
 use crate::host::watchdog;
 
-/// What machines do when their host stops.
+/// The action for a node's VMs when its host shuts down.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnHostStop {
-    /// They move to other nodes, live.
+    /// Live-migrate the VMs to other nodes.
     Migrate,
-    /// They shut down, and start again here when the host is back.
+    /// Shut down the VMs, and restart them on this host when it returns.
     Stay,
-    /// Nothing is done: they end with the host, and other nodes start them.
+    /// Take no action: the VMs stop with the host and restart on other nodes.
     Failover,
-    /// They move when it is switched off, and stay when it only reboots.
+    /// Migrate for a power-off, and stay for a reboot.
     #[default]
     Conditional,
 }
 
-/// How a host stops.
+/// The type of a host shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Stop {
-    /// It is switched off.
+    /// The host powers off.
     PowerOff,
-    /// It comes back at once.
+    /// The host reboots.
     Reboot,
 }
 
@@ -57,51 +57,57 @@ const STREAM_VERSIONS: (u16, u16) = (1, 1);
 #[derive(Clone, Debug, Default, clap::Parser)]
 #[command(name = "clusterd", version, about = "Baton's node daemon")]
 pub struct Cli {
-    /// Read this TOML file, whose keys are the names of the long flags. Flags override it. Use /dev/null to read no file
-    /// [/etc/baton/clusterd.toml, if it exists].
+    /// Read this TOML file, whose keys are the names of the long flags. Flags override the file.
+    /// Use /dev/null to read no file. Default: /etc/baton/clusterd.toml, if it exists.
     #[arg(long, global = true, value_name = "FILE", env = "BATON_CONFIG")]
     pub config: Option<PathBuf>,
     #[command(flatten)]
     given: Given,
-    /// What to do instead of running the daemon.
+    /// A command to run instead of the daemon.
     #[command(subcommand)]
     pub action: Option<Action>,
 }
 
-/// What `clusterd` does besides running.
+/// Subcommands of `clusterd`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Action {
-    /// Make certificates good again after everything that vouches for them has ended: on one voter, with the recovery key.
+    /// Renew certificates after the certificates that signed them have expired. Run on one voter,
+    /// with the recovery key.
     RecoverTrust {
-        /// A file with the recovery key that `cluster init` showed.
+        /// Read the recovery key, as printed by `cluster init`, from this file.
         #[arg(long, value_name = "FILE")]
         recovery_key_file: PathBuf,
     },
-    /// Go on without nodes that never come back, when most votes are gone with them: on the node whose log has most, with its
-    /// clusterd stopped. Without --confirm it only says what would be.
+    /// Restore quorum after a majority of the voters is permanently lost.
+    ///
+    /// Run on the node with the most complete Raft log, with its clusterd stopped. Without
+    /// --confirm, the command only shows the plan.
     RecoverFromQuorumLoss {
-        /// The nodes that are gone for good.
+        /// Comma-separated nodes that are permanently lost.
         #[arg(long, value_name = "NODE", value_delimiter = ',', required = true)]
         gone: Vec<String>,
-        /// The words that it asks for.
+        /// The confirmation phrase that the command prints when run without this option.
         #[arg(long, value_name = "WORDS")]
         confirm: Option<String>,
-        /// Their hosts have no power, or were installed anew: no guest can still run there, and nothing is waited for.
+        /// Confirm that the lost hosts are powered off or reinstalled, so that no guest can still
+        /// run there, and skip the wait.
         #[arg(long)]
         hosts_are_off: bool,
     },
-    /// End this host's membership of its cluster, with its clusterd stopped: what it kept is put aside, and it may join again.
+    /// Reset this host's cluster membership, so that the host can join again. Stop clusterd first.
+    /// The old state is set aside.
     BeginAnew,
-    /// Go on with a data directory that was moved as a whole while its clusterd was stopped. One that was put back from an older
-    /// copy must not be accepted.
+    /// Accept a data directory that was moved as a whole while clusterd was stopped. Never accept a
+    /// directory restored from an older copy.
     AcceptFolder,
-    /// Do for this host's machines what on-host-stop says, before the host stops. For baton-host.service.
+    /// Apply the on-host-stop policy to this host's VMs before shutdown. Used by
+    /// baton-host.service.
     HostStops {
-        /// How it stops [as systemd says].
+        /// The type of shutdown. Default: as reported by systemd.
         #[arg(long, value_enum)]
         by: Option<Stop>,
     },
-    /// Undo what host-stops did, now that the host is back. For baton-host.service.
+    /// Undo host-stops after the host has started. Used by baton-host.service.
     HostStarted,
     /// Hold the watchdog device for the daemon, which starts this process itself.
     #[command(hide = true)]
@@ -111,98 +117,113 @@ pub enum Action {
         /// The socket on standard input, which identifies the node in process lists.
         socket: PathBuf,
     },
-    /// Only read the configuration, and say whether a node can be started so.
+    /// Validate the configuration without starting the node.
     CheckConfig,
-    /// Let the clusterd that runs on this host join a cluster; the token comes on standard input, as the line that
-    /// `clusterctl node add` prints has it.
+    /// Join the clusterd running on this host to a cluster.
     ///
-    /// First this host is checked: /dev/kvm, processor, memory, disk, MTU, clock, and whether it reaches the
-    /// cluster's volumes. When something fails, nothing is changed.
+    /// The join token is read from standard input, as in the command that `clusterctl node add`
+    /// prints.
+    ///
+    /// The host is checked first: /dev/kvm, CPU, memory, disk, MTU, clock and access to the
+    /// cluster's volumes. If a check fails, nothing is changed.
     Join {
-        /// A file with the token [standard input].
+        /// Read the join token from this file. Default: standard input.
         #[arg(long, value_name = "FILE")]
         token_file: Option<PathBuf>,
-        /// Only check this host, and change nothing. With a token it is compared with the cluster, and the token
-        /// stays good; without (an empty standard input, or a terminal), only the host itself is looked at.
+        /// Only check this host, and change nothing. With a token, the host is compared with the
+        /// cluster and the token stays valid. Without one (standard input is empty or a terminal),
+        /// only local checks run.
         #[arg(long)]
         check: bool,
-        /// Join although the check fails.
+        /// Join even if a check fails.
         #[arg(long, conflicts_with = "check")]
         skip_check: bool,
     },
 }
 
-/// What may be given by flag or in the file.
+/// Settings that can be given as flags or in the configuration file.
 #[derive(Clone, Debug, Default, clap::Args, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 struct Given {
-    /// Where this node keeps its log, its machines' configuration and its sockets [/var/lib/baton].
+    /// The directory for this node's Raft log, VM configuration and sockets. Default:
+    /// /var/lib/baton.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// This node's name [the host's].
+    /// This node's name. Default: the host name.
     #[arg(long)]
     name: Option<String>,
-    /// Where peers and clusterctl reach this node [127.0.0.1:7440].
+    /// The address to listen on for other nodes and clusterctl. Default: 127.0.0.1:7440.
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<SocketAddr>,
-    /// The address that others are told [--listen].
+    /// The address that other nodes and clients use to reach this node. Default: the value of
+    /// --listen.
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// Where Prometheus metrics are served [nowhere].
+    /// Serve Prometheus metrics on this address. Default: disabled.
     #[arg(long, value_name = "IP:PORT")]
     metrics_listen: Option<SocketAddr>,
-    /// Source address for connections to NFS servers [chosen by the kernel from the routing table].
+    /// Source address for connections to NFS servers. Default: chosen by the kernel from the
+    /// routing table.
     #[arg(long, value_name = "IP")]
     storage_address: Option<IpAddr>,
-    /// Memory offered to VMs, MiB [the host's, minus a reserve of 1/16 and at least 1 GiB].
+    /// Memory offered to VMs, in MiB. Default: the host's memory, minus a reserve of 1/16 and at
+    /// least 1 GiB.
     #[arg(long, value_name = "MIB")]
     memory_mib: Option<u64>,
-    /// Logical processors offered to machines [the host's].
+    /// Number of logical CPUs offered to VMs. Default: all of the host's CPUs.
     #[arg(long, value_name = "N")]
     cpus: Option<u32>,
-    /// Where memory streams are accepted: an address, or several with commas between them, over which the connections of
-    /// one migration are dealt out [the address of --listen].
+    /// Comma-separated addresses to listen on for incoming migrations. A migration's connections
+    /// are distributed across them. Default: the address of --listen.
     #[arg(long, value_name = "IP[,IP…]")]
     migration_listen: Option<Addresses>,
-    /// Ports for memory streams [7450-7481].
+    /// The port range for incoming migrations. Default: 7450-7481.
     #[arg(long, value_name = "A-B")]
     migration_ports: Option<PortRange>,
-    /// The host that sources are told to send memory to [--migration-listen].
+    /// The host that source nodes connect to for migrations. Default: the value of
+    /// --migration-listen.
     #[arg(long, value_name = "HOST")]
     migration_advertise: Option<String>,
-    /// How the memory of machines leaves this host when they move, where nobody says it of the machine or the move: tcp (one
-    /// connection, as it is), compression (packed wherever that is quicker), multichannel (the same over more connections), or
-    /// rdma (as many, by RDMA where both hosts can) [the cluster's setting].
+    /// Memory transport for outgoing migrations, unless the VM or the migration specifies one: tcp,
+    /// compression, multichannel or rdma. Default: the cluster setting.
+    ///
+    /// `tcp` uses one uncompressed connection. `compression` compresses memory when that is faster.
+    /// `multichannel` does the same over more connections, to all addresses of the destination.
+    /// `rdma` uses as many connections, over RDMA if both hosts support it.
     #[arg(long, value_name = "HOW", value_parser = transport)]
     migration_transport: Option<Transport>,
-    /// The monitor's program [beside this one, or in PATH].
+    /// The VMM executable. Default: next to clusterd, or in PATH.
     #[arg(long, value_name = "PATH")]
     vmm: Option<PathBuf>,
-    /// The storage broker's program [beside this one, or in PATH].
+    /// The storage broker executable. Default: next to clusterd, or in PATH.
     #[arg(long, value_name = "PATH")]
     broker: Option<PathBuf>,
-    /// A bridge that machines name, and what it is called on this host, as `lan=br0`; may be repeated [the same].
+    /// Map a bridge name that VMs use to a bridge on this host, such as `lan=br0`. Can be repeated.
+    /// Default: the same name.
     #[arg(long, value_name = "NAME=BRIDGE")]
     #[serde(default)]
     bridge: Vec<Bridge>,
-    /// The users that monitors become, one a machine; only where clusterd runs as root [805306368-1073741823].
+    /// The user ID range for VMM processes, one ID per VM. Applies only when clusterd runs as root.
+    /// Default: 805306368-1073741823.
     #[arg(long, value_name = "FIRST-LAST")]
     monitor_uids: Option<UidRange>,
-    /// What machines do when this host stops: migrate, stay, failover, or conditional, which is migrate for a power-off and
-    /// stay for a reboot [conditional].
+    /// Action for VMs when this host shuts down. Default: conditional, which means migrate for a
+    /// power-off and stay for a reboot.
     #[arg(long, value_name = "WHAT", value_enum)]
     on_host_stop: Option<OnHostStop>,
-    /// This host's hardware watchdog, as /dev/watchdog0. With one on every host that mounts it, a shared directory (`dir:`) has a fence, and
-    /// machines on it fail over by themselves [none].
+    /// This host's hardware watchdog, such as /dev/watchdog0. If every host that mounts a shared
+    /// directory (`dir:`) has a watchdog, the directory supports fencing and its VMs fail over
+    /// automatically. Default: none.
     #[arg(long, value_name = "DEVICE")]
     watchdog: Option<PathBuf>,
-    /// The QEMU of machines that boot from their disks [qemu-system-x86_64, in PATH].
+    /// The QEMU executable for VMs that boot from disk. Default: `qemu-system-x86_64` in PATH.
     #[arg(long, value_name = "PROGRAM", env = "BATON_QEMU")]
     qemu: Option<PathBuf>,
-    /// What executes their guests [auto].
+    /// The QEMU accelerator. Default: auto.
     #[arg(long, value_name = "HOW", value_enum, env = "BATON_QEMU_ACCEL")]
     qemu_accel: Option<Accel>,
-    /// How the hosts of other nodes are switched off, by the node's name: in the file alone.
+    /// The fence agents that power off other nodes' hosts, by node name. Available only in the
+    /// configuration file.
     #[arg(skip)]
     #[serde(default)]
     fence: BTreeMap<String, FenceAgent>,

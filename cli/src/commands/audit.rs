@@ -12,16 +12,16 @@ use crate::span;
 /// `audit`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Only what was asked since: 30s, 10m, 2h, 7d.
+    /// Show only requests from this recent period, such as 30s, 10m, 2h or 7d.
     #[arg(long, value_parser = span::millis)]
     since: Option<u64>,
-    /// Only what this user or node asked for.
+    /// Show only requests from this user or node.
     #[arg(long, default_value = "")]
     actor: String,
-    /// Only what was asked about this: vm/NAME, node/NAME, volume/NAME.
+    /// Show only requests about this object: vm/NAME, node/NAME or volume/NAME.
     #[arg(long, default_value = "")]
     object: String,
-    /// The last so many.
+    /// Maximum number of entries; the most recent are shown.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
 }

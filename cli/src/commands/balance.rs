@@ -9,16 +9,16 @@ use crate::Context;
 use crate::client::CliError;
 use crate::output::{self, Format};
 
-/// What can be done with the balancer.
+/// Subcommands of `balance`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make a plan now and carry it out.
+    /// Compute a balancing plan and run it now.
     Run {
-        /// Show the plan and do nothing.
+        /// Show the plan without running it.
         #[arg(long)]
         dry_run: bool,
     },
-    /// How even the cluster is, and whether the balancer moves machines by itself.
+    /// Show the cluster's load balance and whether automatic balancing is enabled.
     Status,
 }
 

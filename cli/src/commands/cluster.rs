@@ -18,32 +18,38 @@ use crate::Context;
 use crate::client::{CliError, exit};
 use crate::output::{self, Format};
 
-/// What can be done with the cluster.
+/// Subcommands of `cluster`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make a cluster of the node on this host (asked on its own socket); prints its secrets, once.
+    /// Create a cluster on this host, through the node's local socket. The cluster's secrets are
+    /// printed only once.
+    #[command(after_help = "\
+Examples:
+  sudo clusterctl cluster init lab
+  sudo clusterctl cluster init lab --takes-over nfs://10.9.0.10/srv/baton")]
     Init(init::Args),
-    /// The certificate authority: show, rotate.
+    /// Manage the cluster's certificate authority (CA).
     #[command(subcommand)]
     Ca(ca::Command),
-    /// From one version to the next: status, finalize.
+    /// Check and finalize a rolling upgrade.
     #[command(subcommand)]
     Upgrade(upgrade::Command),
-    /// Backups of the cluster's state: create, list, verify, restore.
+    /// Back up and restore the cluster's state.
     #[command(subcommand)]
     Backup(backup::Command),
-    /// Make machines again for the disks on a volume that belong to nobody.
+    /// Recreate VMs from the orphaned disks on a volume.
     Recover(scan::Args),
-    /// Other clusters that are trusted: add, list, remove.
+    /// Manage trust in other clusters.
     #[command(subcommand)]
     Trust(trust::Command),
-    /// One screen: quorum, capacity, work, alerts.
+    /// Show quorum, capacity, work in progress and alerts.
     Status,
-    /// Print the settings.
+    /// Show the cluster settings.
     Settings,
-    /// Change settings: `clusterctl cluster set migrations_out_max=4 downtime_max_ms=200`.
+    /// Change cluster settings, for example
+    /// `clusterctl cluster set migrations_out_max=4 downtime_max_ms=200`.
     Set {
-        /// `setting=value`, as many as you like.
+        /// One or more `setting=value` pairs.
         #[arg(required = true)]
         settings: Vec<String>,
     },

@@ -13,35 +13,36 @@ use crate::contexts::{self, Contexts, Entry};
 use crate::output::{self, Format};
 use crate::prompt;
 
-/// What can be done with contexts.
+/// Subcommands of `context`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Keep a cluster under a name; the token comes from --token-file, CLUSTERCTL_TOKEN, --token, or is asked for.
+    /// Save a cluster's addresses and access token under a name. The token comes from --token-file,
+    /// `CLUSTERCTL_TOKEN`, --token or a prompt.
     Add {
-        /// What to call it.
+        /// The context's name.
         name: String,
-        /// Where it answers: `HOST:PORT`, several with commas between them, or a socket's path. The other voters'
+        /// One or more comma-separated `HOST:PORT` addresses, or a socket path. The other voters'
         /// addresses are added, so that the context works when one node is down.
         servers: String,
-        /// Do not try the connection first.
+        /// Skip the connection test.
         #[arg(long)]
         no_check: bool,
     },
-    /// Every context.
+    /// List contexts.
     List,
-    /// Mean this one where none is named.
+    /// Set the default context.
     Use {
-        /// Its name.
+        /// The context's name.
         name: String,
     },
-    /// One context, without its token's secret.
+    /// Show a context, without its token's secret.
     Show {
-        /// Its name; the current one when left out.
+        /// The context's name. Default: the current context.
         name: Option<String>,
     },
-    /// Forget a context and its token.
+    /// Remove a context and its saved token.
     Remove {
-        /// Its name.
+        /// The context's name.
         name: String,
     },
 }

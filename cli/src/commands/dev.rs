@@ -13,49 +13,50 @@ use crate::contexts::{self, Contexts, Entry};
 use crate::local::{API_PORT, LocalCluster, NFS_PORT, NODES_MAX, Plan};
 use crate::output::{self, Format};
 
-/// What can be done with the local cluster.
+/// Subcommands of `dev`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Start it: nodes n1, n2, …, an NFS server, volume vol-a.
+    /// Start a local cluster with nodes n1, n2 and so on, an NFS server and the volume vol-a.
     Up {
-        /// How many nodes.
+        /// Number of nodes.
         #[arg(long, default_value_t = 3)]
         nodes: u8,
-        /// Memory that each node offers, MiB.
+        /// Memory that each node offers to VMs, in MiB.
         #[arg(long, default_value_t = 4096)]
         memory_mib: u64,
-        /// CPUs that each node offers.
+        /// Number of CPUs that each node offers to VMs.
         #[arg(long, default_value_t = 4)]
         cpus: u32,
-        /// Count a node as lost after 2.8 s and not 6.5 s.
+        /// Declare a node lost after 2.8 s instead of 6.5 s.
         #[arg(long)]
         fast: bool,
         /// The cluster's directory. Clusters in different directories run side by side.
         #[arg(long, default_value_os_t = default_folder())]
         folder: PathBuf,
     },
-    /// Stop and forget it, with all its machines.
+    /// Stop and delete the local cluster and all its VMs.
     Down {
-        /// Where it lives.
+        /// The cluster's directory.
         #[arg(long, default_value_os_t = default_folder())]
         folder: PathBuf,
     },
-    /// Kill a node as a power cut does: clusterd, broker and monitors with SIGKILL.
+    /// Simulate a power failure: send SIGKILL to a node's clusterd, storage broker and VMM
+    /// processes.
     Kill {
-        /// n1, n2, …
+        /// The node's name, such as n1.
         node: String,
-        /// Only its clusterd; its machines run on.
+        /// Kill only clusterd; the node's VMs keep running.
         #[arg(long)]
         clusterd: bool,
-        /// Where it lives.
+        /// The cluster's directory.
         #[arg(long, default_value_os_t = default_folder())]
         folder: PathBuf,
     },
-    /// Start a killed node again.
+    /// Restart a killed node.
     Start {
-        /// n1, n2, …
+        /// The node's name, such as n1.
         node: String,
-        /// Where it lives.
+        /// The cluster's directory.
         #[arg(long, default_value_os_t = default_folder())]
         folder: PathBuf,
     },

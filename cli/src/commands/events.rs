@@ -12,19 +12,19 @@ use crate::span;
 /// `events`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Stay, and print what comes.
+    /// Keep running and print new events as they occur.
     #[arg(long, short = 'f')]
     follow: bool,
-    /// Only what happened since: 30s, 10m, 2h, 7d.
+    /// Show only events from this recent period, such as 30s, 10m, 2h or 7d.
     #[arg(long, value_parser = span::millis)]
     since: Option<u64>,
-    /// Only about this: vm/NAME, node/NAME, volume/NAME, migration/ID.
+    /// Show only events about this object: vm/NAME, node/NAME, volume/NAME or migration/ID.
     #[arg(long, default_value = "")]
     object: String,
-    /// info, warn or error: this and worse.
+    /// Minimum severity to show.
     #[arg(long, default_value = "info", value_parser = ["info", "warn", "error"])]
     severity: String,
-    /// Only kinds that begin so: migration., node.
+    /// Show only event types with this prefix, such as `migration.` or `node.`.
     #[arg(long = "type", default_value = "")]
     kind: String,
 }

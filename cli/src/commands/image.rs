@@ -16,35 +16,42 @@ use crate::output::{self, Format};
 use crate::upload::{self, DiskSource, Local, To};
 use crate::{Context, commands::volume};
 
-/// What can be done with images.
+/// Subcommands of `image`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Bring an image to a volume: a disk (raw or qcow2, and with qemu-img here also VMDK, VHDX, VHD and VDI), a CD, or a firmware.
+    /// Upload a disk, ISO or firmware image to a volume.
+    ///
+    /// Disk images can be raw or qcow2. VMDK, VHDX, VHD and VDI require qemu-img on this host.
+    #[command(after_help = "\
+Examples:
+  clusterctl image import debian.qcow2 --volume vol-a
+  clusterctl image import Win11.iso --volume vol-a --name win11")]
     Import {
-        /// The file, here.
+        /// The local image file.
         file: PathBuf,
-        /// The volume.
+        /// The destination volume. Required unless the cluster has only one.
         #[arg(long, value_name = "VOLUME")]
         volume: Option<String>,
-        /// What it is to be called. Left out: like the file.
+        /// The image's name. Default: derived from the file name.
         #[arg(long)]
         name: Option<String>,
-        /// What it is: disk, iso or firmware. Left out: iso for FILE.iso, firmware for FILE.fd, else disk.
+        /// The image type: disk, iso or firmware. Default: iso for FILE.iso, firmware for FILE.fd,
+        /// otherwise disk.
         #[arg(long, value_parser = |word: &str| ImageKind::of_word(word).ok_or("write disk, iso or firmware"))]
         kind: Option<ImageKind>,
     },
-    /// Every image.
+    /// List images.
     #[command(alias = "ls")]
     List,
-    /// Read one to its end, and compare it with what was brought in.
+    /// Read a whole image and check that it is unchanged since the import.
     Verify {
-        /// Its name.
+        /// The image's name.
         name: String,
     },
-    /// Delete one. Machines that were made from it have disks of their own.
+    /// Delete an image. VMs created from the image have their own disks and are not affected.
     #[command(alias = "rm")]
     Delete {
-        /// Its name.
+        /// The image's name.
         name: String,
     },
 }

@@ -9,12 +9,12 @@ use crate::Context;
 use crate::client::CliError;
 use crate::output::{self, Format};
 
-/// What can be done with leases.
+/// Subcommands of `lease`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Every lease, or those of one machine.
+    /// List storage leases.
     List {
-        /// The machine.
+        /// List only this VM's leases.
         #[arg(default_value = "")]
         vm: String,
     },

@@ -15,39 +15,40 @@ use crate::client::{CliError, Connection};
 use crate::commands::vm::parse_bytes;
 use crate::output::{self, Format};
 
-/// What can be done with migrations.
+/// Subcommands of `migration`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Those queued and under way, and with --all the last ones that ended.
+    /// List queued and active migrations.
     List {
-        /// Also those that ended.
+        /// Include recently ended migrations.
         #[arg(long)]
         all: bool,
-        /// Only of this machine.
+        /// List only this VM's migrations.
         #[arg(long, default_value = "")]
         vm: String,
     },
-    /// One migration, whole.
+    /// Show a migration's details.
     Show {
-        /// Its id, as `migration list` shows it.
+        /// The migration's ID, from `migration list`.
         id: String,
     },
-    /// Follow one to its end.
+    /// Show a migration's progress until it ends.
     Watch {
-        /// Its id.
+        /// The migration's ID, from `migration list`.
         id: String,
     },
-    /// Change what one may send, while it waits or copies.
+    /// Change the bandwidth limit of a queued or active migration.
     Limit {
-        /// Its id.
+        /// The migration's ID, from `migration list`.
         id: String,
-        /// Bytes a second, 50MiB; 0: as much as its node may.
+        /// Maximum bytes per second, such as 50MiB. With 0, only the node's limit applies.
         #[arg(long, value_parser = parse_bytes)]
         bandwidth: u64,
     },
-    /// End one; the machine stays where it is. Refused once the cutover is in the log.
+    /// Cancel a migration and leave the VM on its source node. Refused once the cutover is
+    /// committed.
     Cancel {
-        /// Its id.
+        /// The migration's ID, from `migration list`.
         id: String,
     },
 }

@@ -9,31 +9,36 @@ use crate::Context;
 use crate::client::CliError;
 use crate::output;
 
-/// What can be done with networks.
+/// Subcommands of `network`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Add or replace one: clusterctl network add prod --bridge br0 --vlan 20
+    /// Add or replace a VM network.
     #[command(alias = "set")]
+    #[command(after_help = "\
+Examples:
+  clusterctl network add prod --bridge br0
+  clusterctl network add dmz --bridge br0 --vlan 20 --on n2=br1")]
     Add {
-        /// What machines call it.
+        /// The network's name.
         name: String,
-        /// The bridge that the nodes have for it.
+        /// The Linux bridge that carries the network on the nodes.
         #[arg(long)]
         bridge: String,
-        /// The VLAN that its guests are in, without knowing; the bridge has to filter VLANs (vlan_filtering 1).
+        /// Put guests in this VLAN; guests see untagged traffic. The bridge must filter VLANs
+        /// (`vlan_filtering 1`).
         #[arg(long, value_name = "NUMBER")]
         vlan: Option<u32>,
-        /// What the bridge is called on one node, where that is otherwise; as often as there are such nodes.
+        /// Use a different bridge on one node. Can be repeated.
         #[arg(long, value_name = "NODE=BRIDGE", value_parser = on_node)]
         on: Vec<(String, String)>,
     },
-    /// Every network.
+    /// List networks.
     #[command(alias = "ls")]
     List,
-    /// Forget one that no machine is plugged into.
+    /// Remove a network that no VM uses.
     #[command(alias = "rm")]
     Remove {
-        /// Its name.
+        /// The network's name.
         name: String,
     },
 }

@@ -20,43 +20,50 @@ use crate::output::{self, Format};
 pub use add::token_line;
 pub use drain::{DrainArgs, UncordonArgs, drain, plan_text, uncordon, watch_drain};
 
-/// What can be done with nodes.
+/// Subcommands of `node`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Every node.
+    /// List nodes.
     #[command(alias = "ls")]
     List,
-    /// One node, whole.
+    /// Show a node's details.
     Show {
-        /// Its name.
+        /// The node's name.
         name: String,
     },
-    /// Print the one line that lets a new node in: for that node alone, once.
+    /// Print a single-use join command for a new node. The command works only for the named node.
+    #[command(after_help = "\
+Examples:
+  clusterctl node add n2
+  clusterctl node add w1 --role witness --ttl 30m")]
     Add(add::AddArgs),
-    /// Lines that `node add` printed: list, revoke.
+    /// Manage the join tokens that `node add` created.
     #[command(subcommand)]
     JoinTokens(join_tokens::Command),
-    /// Look at nodes' hosts, there and now: KVM, processor, memory, disk, MTU, clock, volumes, and what confines
-    /// the machines' monitors. The exit code is 1 when a check failed; warnings do not count.
+    /// Run health checks on the nodes' hosts.
+    ///
+    /// The checks cover KVM, CPU, memory, disk, MTU, clock, volumes and the VMM sandbox. The exit
+    /// code is 1 if a check fails; warnings do not affect the exit code.
     Check(check::CheckArgs),
-    /// Say that the host of a lost node is off, so that its machines run elsewhere whose storage keeps nobody out. Look first:
-    /// if it is not, two hosts write one disk.
+    /// Confirm that a lost node is powered off, so that its VMs on unfenced storage can fail over.
+    /// Check first: if the host still runs, two hosts write to the same disk.
     ConfirmOff {
-        /// Its name.
+        /// The node's name.
         name: String,
     },
-    /// Take an empty node out of the cluster.
+    /// Remove an empty node from the cluster.
     #[command(alias = "rm")]
     Remove {
-        /// Its name.
+        /// The node's name.
         name: String,
-        /// Remove it even if stopped VMs have disks that only this node reaches.
+        /// Remove the node even if stopped VMs have disks that only this node can access.
         #[arg(long)]
         force: bool,
     },
-    /// Move every machine off a node, live; it takes none until it is uncordoned.
+    /// Live-migrate all VMs off a node for maintenance. The node accepts no VMs until it is
+    /// uncordoned.
     Drain(DrainArgs),
-    /// Let a drained or quarantined node take machines again.
+    /// Allow a drained or quarantined node to run VMs again.
     Uncordon(UncordonArgs),
 }
 

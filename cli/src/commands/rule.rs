@@ -9,42 +9,46 @@ use crate::Context;
 use crate::client::CliError;
 use crate::output::{self, Format};
 
-/// What can be done with rules.
+/// Subcommands of `rule`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Add or replace a rule.
+    /// Add or replace a placement rule.
+    #[command(after_help = "\
+Examples:
+  clusterctl rule set db-apart anti-affinity --vm db1,db2
+  clusterctl rule set web-home preferred-owners --vm web --node n1,n2")]
     Set {
-        /// What to call it.
+        /// The rule's name.
         name: String,
-        /// What it asks for.
+        /// The rule's type.
         #[arg(value_enum)]
         kind: Kind,
-        /// The machines (one for the owners rules).
+        /// Comma-separated VMs. The possible-owners and preferred-owners rules take exactly one.
         #[arg(long, value_delimiter = ',', required = true)]
         vm: Vec<String>,
-        /// The nodes, for the owners rules.
+        /// Comma-separated nodes, for possible-owners and preferred-owners rules.
         #[arg(long, value_delimiter = ',')]
         node: Vec<String>,
     },
-    /// Take a rule away.
+    /// Remove a placement rule.
     Remove {
-        /// Its name.
+        /// The rule's name.
         name: String,
     },
-    /// Every rule.
+    /// List placement rules.
     List,
 }
 
-/// Kinds of rules.
+/// Types of placement rules.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Kind {
-    /// On one node.
+    /// Keep the VMs on the same node.
     Affinity,
-    /// Never two on one node.
+    /// Keep the VMs on different nodes.
     AntiAffinity,
-    /// Only on these nodes.
+    /// Run the VM only on the listed nodes.
     PossibleOwners,
-    /// On these nodes where it can be.
+    /// Run the VM on the listed nodes when possible.
     PreferredOwners,
 }
 

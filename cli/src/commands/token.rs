@@ -12,40 +12,45 @@ use crate::client::CliError;
 use crate::output::{self, Format};
 use crate::span;
 
-/// What can be done with access tokens.
+/// Subcommands of `token`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make one; it is printed once and can never be shown again.
+    /// Create an access token. The token is printed only once.
+    #[command(after_help = "\
+Examples:
+  clusterctl token create monitoring --role viewer --ttl 90d
+  clusterctl token create ann --role operator --tag shop")]
     Create {
-        /// Whose it is: a person or a program.
+        /// The person or program that will use the token.
         user: String,
-        /// What it is good for.
+        /// The role that the token grants.
         #[arg(long, value_enum)]
         role: Role,
-        /// Only for machines with one of these tags, and nothing of the cluster; as often as there are tags.
+        /// Limit the token to VMs with one of these tags, without cluster-wide permissions. Can be
+        /// repeated.
         #[arg(long)]
         tag: Vec<String>,
-        /// Good for: 12h, 30d.
+        /// Lifetime of the token, such as 12h or 30d.
         #[arg(long, default_value = "30d", value_parser = span::life_s)]
         ttl: u64,
     },
-    /// Every token, without its secret.
+    /// List access tokens, without their secrets.
     List,
-    /// Make one worthless at once.
+    /// Revoke an access token immediately.
     Revoke {
-        /// Its id.
+        /// The access token's ID.
         id: String,
     },
 }
 
-/// What a token is good for.
+/// The permissions of an access token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Role {
-    /// Looks, changes nothing.
+    /// Read-only access.
     Viewer,
-    /// Runs machines: creates, starts, stops, moves them.
+    /// Manage VMs, including creating, starting, stopping and migrating them.
     Operator,
-    /// Everything, the cluster's own make-up too.
+    /// Full access, including cluster membership and configuration.
     Admin,
 }
 

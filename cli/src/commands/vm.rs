@@ -40,137 +40,171 @@ pub use sizes::{parse_bytes, parse_mib};
 /// How often a machine is looked at while it starts or stops.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// What can be done with machines.
+/// Subcommands of `vm`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make a machine, and its disks.
+    /// Create a VM and its disks, and start the VM.
+    #[command(after_help = "\
+Examples:
+  clusterctl vm create web --image debian.qcow2 --disk vol-a:20GiB --nic prod --ssh-key ~/.ssh/id_ed25519.pub
+  clusterctl vm create app --os linux --cdrom installer.iso --disk vol-a:40GiB --cpu 2 --memory 4GiB
+  clusterctl vm create win --os windows-11 --cdrom Win11.iso --disk vol-a:80GiB --nic prod")]
     Create(Box<create::CreateArgs>),
-    /// Have a machine be what a file says; it is made where it is not there.
+    /// Create or update a VM from a YAML or JSON file.
+    #[command(after_help = "\
+Examples:
+  clusterctl vm show web -o yaml > web.yaml
+  clusterctl vm apply -f web.yaml --diff
+  clusterctl vm apply -f web.yaml")]
     Apply(apply::ApplyArgs),
-    /// Every machine.
+    /// List VMs.
     #[command(alias = "ls")]
     List,
-    /// One machine, whole.
+    /// Show a VM's configuration and state.
     Show {
-        /// Its name.
+        /// The VM's name.
         name: String,
     },
-    /// Change its processors, memory, devices, CDs, tags or policies: at once where that can be, else at its next start.
+    /// Change a VM's vCPUs, memory, devices, CDs, tags or policies.
+    ///
+    /// Changes apply immediately where possible, otherwise at the next start.
+    #[command(after_help = "\
+Examples:
+  clusterctl vm set web --cpu 4 --memory 8GiB --dry-run
+  clusterctl vm set web --add-disk vol-a:100GiB --add-tag prod")]
     Set {
-        /// Its name.
+        /// The VM's name.
         name: String,
-        /// What is to be otherwise.
+        /// The changes to apply.
         #[command(flatten)]
         args: Box<set::SetArgs>,
     },
-    /// Give it another name.
+    /// Rename a VM.
     Rename {
-        /// Its name.
+        /// The VM's current name.
         name: String,
-        /// Its new one.
+        /// The VM's new name.
         to: String,
     },
-    /// Run it, on the best node.
+    /// Start a VM.
+    #[command(after_help = "\
+Examples:
+  clusterctl vm start web
+  clusterctl vm start web --on n2")]
     Start {
-        /// Its name.
+        /// The VM's name.
         name: String,
-        /// On this node, if it can take it.
+        /// Start the VM on this node, if the node can run it. Default: the most suitable node.
         #[arg(long, value_name = "NODE", default_value = "")]
         on: String,
     },
-    /// Ask its guest to shut down, and wait for that for as long as --timeout says.
+    /// Ask the guest to shut down, and wait up to --timeout.
     Shutdown {
-        /// Its name.
+        /// The VM's name.
         name: String,
         /// Power the VM off after --timeout, even if this command has ended by then.
         #[arg(long)]
         force: bool,
     },
-    /// Ask its guest to shut down, and start it again: what waits for its next start holds then.
+    /// Shut down and restart a VM, applying pending changes.
     Reboot {
-        /// Its name.
+        /// The VM's name.
         name: String,
     },
-    /// Have it begin anew at once, as by a reset button.
+    /// Reset a VM immediately, like a hardware reset button.
     Reset {
-        /// Its name.
+        /// The VM's name.
         name: String,
     },
-    /// Have it stand still. It keeps its memory, and can move.
+    /// Pause a VM. A paused VM keeps its memory and can be migrated.
     #[command(alias = "suspend")]
     Pause {
-        /// Its name.
+        /// The VM's name.
         name: String,
     },
-    /// Let it go on after a pause.
+    /// Resume a paused VM.
     Resume {
-        /// Its name.
+        /// The VM's name.
         name: String,
     },
     /// Shut down a VM, and power it off if the guest takes too long.
     ///
     /// The guest gets the VM's shutdown timeout (default 5m). A --timeout of 30s or more replaces that for this stop.
+    #[command(after_help = "\
+Examples:
+  clusterctl vm stop web
+  clusterctl vm stop web --timeout 2m
+  clusterctl vm stop web --force")]
     Stop {
-        /// Its name.
+        /// The VM's name.
         name: String,
         /// Power off immediately, even if a shutdown is in progress.
         #[arg(long)]
         force: bool,
     },
-    /// Forget it and delete its disks.
+    /// Delete a VM and its disks.
     #[command(alias = "rm")]
     Delete {
-        /// Its name.
+        /// The VM's name.
         name: String,
-        /// Leave the disk files on their volumes.
+        /// Keep the disk files on their volumes.
         #[arg(long)]
         keep_disks: bool,
     },
-    /// Have a disk grow, while it runs: clusterctl vm resize web-1 80GiB. Then the guest's partition and file system can.
+    /// Grow a VM's disk, even while the VM runs.
+    ///
+    /// For example: `clusterctl vm resize web-1 80GiB`. Afterwards, grow the partition and file
+    /// system in the guest.
     Resize {
-        /// Its name.
+        /// The VM's name.
         name: String,
-        /// How large the disk is to be.
+        /// The disk's new size.
         #[arg(value_parser = parse_bytes)]
         size: u64,
-        /// Which disk, from 0: clusterctl vm show.
+        /// The disk's number in `vm show`, starting at 0.
         #[arg(long, value_name = "NUMBER", default_value_t = 0)]
         disk: u32,
     },
-    /// Its serial console; Ctrl-] leaves.
+    /// Connect to a VM's serial console. Press `Ctrl-]` to disconnect.
     Console {
-        /// Its name.
+        /// The VM's name.
         name: String,
     },
-    /// Its screen, keyboard and mouse, for a VNC viewer on this host.
+    /// Serve a VM's screen, keyboard and mouse to a VNC viewer on this host.
     Vnc {
-        /// Its name.
+        /// The VM's name.
         name: String,
-        /// Where viewers connect, on 127.0.0.1 [the first that is free from 5900 on].
+        /// The port to listen on, at 127.0.0.1. Default: the first free port from 5900.
         #[arg(long)]
         port: Option<u16>,
     },
-    /// A picture of its screen.
+    /// Save a screenshot of a VM.
     Screenshot {
-        /// Its name.
+        /// The VM's name.
         name: String,
-        /// The PNG file [NAME.png].
+        /// The PNG file to write. Default: NAME.png.
         file: Option<std::path::PathBuf>,
     },
-    /// What its disks held at some moments: take, list, delete, go back.
+    /// Manage a VM's snapshots.
     #[command(subcommand)]
     Snapshot(snapshot::Command),
     /// Back a VM up to a volume or a local directory; incremental after the first time.
     Backup(backup::BackupArgs),
-    /// Let programs here have its disks, in place of its guest: copy them, look into them, repair them.
+    /// Export a stopped VM's disks over NBD, so that local programs can copy, inspect or repair
+    /// them.
     Export(export::ExportArgs),
     /// Create a copy of a running or stopped VM.
     Clone(clone::CloneArgs),
-    /// Make a machine that libvirt or Proxmox VE has, by the file that describes it and its disks' files; or one of an OVA.
+    /// Import a VM and its disks from libvirt, Proxmox VE or an OVA file.
+    #[command(after_help = "\
+Examples:
+  clusterctl vm import libvirt web.xml --dry-run
+  clusterctl vm import proxmox 100.conf --disks /srv/copies --bridge vmbr0=prod
+  clusterctl vm import ova appliance.ova --volume vol-a")]
     Import(import::ImportArgs),
     /// Create a VM from a backup.
     Restore(restore::RestoreArgs),
-    /// Move it to another node while it runs.
+    /// Live-migrate a VM to another node.
     Migrate(MigrateArgs),
     /// Move the disks and snapshots of a running or stopped VM to another volume.
     MoveStorage(MoveStorageArgs),
@@ -232,53 +266,65 @@ async fn resize(c: &Context, name: &str, size_bytes: u64, disk: u32) -> Result<E
 /// `vm move-storage`.
 #[derive(Debug, clap::Args)]
 pub struct MoveStorageArgs {
-    /// The machine.
+    /// The VM's name.
     name: String,
-    /// The volume: clusterctl volume list.
+    /// The destination volume, from `volume list`.
     #[arg(long, value_name = "VOLUME")]
     to_volume: String,
-    /// At most this many bytes a second: 100MiB.
+    /// Maximum bytes per second, such as 100MiB. 0 sets no limit for this move.
     #[arg(long, default_value = "0", value_parser = parse_bytes)]
     bandwidth: u64,
-    /// Only check whether it could, and name everything that is in the way.
+    /// Only check whether the disks can be moved, and list every obstacle.
     #[arg(long, visible_alias = "check")]
     dry_run: bool,
 }
 
 /// `migrate`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  clusterctl migrate web
+  clusterctl migrate web --to n3 --dry-run
+  clusterctl migrate web --to n3 --with-storage --bandwidth 100MiB")]
 pub struct MigrateArgs {
-    /// The machine.
+    /// The VM's name.
     name: String,
-    /// Where to; the best node when left out.
+    /// The destination node. Default: the most suitable node.
     #[arg(long, default_value = "")]
     to: String,
-    /// TCP connections.
+    /// Number of TCP connections. 0 uses the cluster setting.
     #[arg(long, default_value_t = 0)]
     channels: u32,
-    /// At most this many bytes a second: 100MiB.
+    /// Maximum bytes per second, such as 100MiB. With 0, only the node's limit applies.
     #[arg(long, default_value = "0", value_parser = parse_bytes)]
     bandwidth: u64,
-    /// Ceiling of the blackout, ms.
+    /// Maximum downtime in milliseconds. 0 uses the VM's setting, then the cluster's.
     #[arg(long, default_value_t = 0)]
     downtime_max_ms: u32,
-    /// When its guest writes faster than its memory gets across: slow it down, leave it and give up, stop it for a minute at
-    /// most, or let it go over at once and fetch the rest as it needs it (post-copy: until it has, it is lost with either
-    /// node). Left out: as the machine or the cluster says.
+    /// Convergence policy for a guest that writes memory faster than it can be copied: slow, leave,
+    /// stop or post-copy. Default: the VM's setting, then the cluster's.
+    ///
+    /// `slow` throttles the guest. `leave` abandons the migration. `stop` pauses the guest for up
+    /// to a minute. `post-copy` switches over immediately and fetches the remaining memory on
+    /// demand; until that completes, a failure of either node loses the running VM.
     #[arg(long, value_name = "WHAT", value_parser = create::hot_guest)]
     hot_guest: Option<HotGuest>,
-    /// How its memory gets across: tcp (one connection, as it is), compression (packed wherever that is quicker),
-    /// multichannel (the same over more connections, to all addresses of the destination), or rdma (as many, by RDMA where both
-    /// hosts can). Left out: as the machine, its node or the cluster says.
+    /// Memory transport: tcp, compression, multichannel or rdma. Default: the VM's setting, then
+    /// the source node's, then the cluster's.
+    ///
+    /// `tcp` uses one uncompressed connection. `compression` compresses memory when that is faster.
+    /// `multichannel` does the same over more connections, to all addresses of the destination.
+    /// `rdma` uses as many connections, over RDMA if both hosts support it.
     #[arg(long, value_name = "HOW", value_parser = create::transport)]
     transport: Option<Transport>,
-    /// Its disks go along that the new node does not reach: to the volume there that is most like theirs, while it runs.
+    /// Also migrate disks that the destination cannot access to its most similar volume, while the
+    /// VM runs.
     #[arg(long)]
     with_storage: bool,
-    /// All of its disks go to that volume.
+    /// Migrate all of the VM's disks to this volume.
     #[arg(long, value_name = "VOLUME", default_value = "")]
     to_volume: String,
-    /// Only check whether it could, and name everything that is in the way.
+    /// Only check whether the VM can be migrated, and list every obstacle.
     #[arg(long, visible_alias = "check")]
     dry_run: bool,
 }

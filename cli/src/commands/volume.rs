@@ -14,65 +14,73 @@ use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
 
-/// What can be done with volumes.
+/// Subcommands of `volume`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Probe a volume, mark it as this cluster's, and try whether its server enforces the fence.
+    /// Add a storage volume: probe it, mark it as this cluster's, and test whether its server
+    /// enforces fencing.
+    #[command(after_help = "\
+Examples:
+  clusterctl volume add vol-a nfs://10.9.0.10/srv/baton
+  clusterctl volume add local-n1 dir:/srv/vm --nodes n1")]
     Add {
-        /// What to call it.
+        /// The volume's name.
         name: String,
-        /// nfs://host[:port]/export[?mountport=N][&tls=require|off], dir:/path, or dev:/dev/disk/by-id/… for a whole device:
-        /// a local disk, or a LUN of a SAN that the nodes see. It is the disk of one machine: vm create --disk NAME.
+        /// The volume's location: `nfs://host[:port]/export[?mountport=N][&tls=require|off]`,
+        /// `dir:/path` or `dev:/dev/disk/by-id/ID`.
+        ///
+        /// A `dev:` volume is a whole device, either a local disk or a SAN LUN that the nodes can
+        /// access. The device serves as the disk of one VM: `vm create --disk NAME`.
         url: String,
-        /// Reach the server under TLS only (RFC 9289): the certificates (PEM, 16 KiB at most) of the authority
-        /// that signed the server's.
+        /// Require TLS (RFC 9289), and verify the server against the CA certificates in this PEM
+        /// file (at most 16 KiB).
         #[arg(long, value_name = "FILE")]
         tls_ca: Option<PathBuf>,
-        /// The server's NFS has TLS and its MOUNT has none (Linux): ask MOUNT in clear, once, and record the
-        /// root's file handle in the volume's address.
+        /// Send one unencrypted MOUNT request, and store the root file handle in the volume's URL.
+        /// Use this for servers, such as Linux, that support TLS for NFS but not for MOUNT.
         #[arg(long, requires = "tls_ca")]
         mount_in_clear: bool,
-        /// Nodes that reach it; all when left out.
+        /// Comma-separated nodes that can access the volume. Default: all nodes.
         #[arg(long, value_delimiter = ',')]
         nodes: Vec<String>,
     },
-    /// Try again what its server enforces, and say which fence that makes.
+    /// Repeat a volume's fencing test and report its fence class.
     Check {
-        /// Its name.
+        /// The volume's name.
         name: String,
-        /// For a minute: 200 takeovers under load, to see what goes wrong once in a hundred.
+        /// Run 200 takeovers under load to detect rare failures. Takes about a minute.
         #[arg(long)]
         thorough: bool,
     },
-    /// Every volume.
+    /// List volumes.
     List,
     /// Print the uid that must own the root directory of an NFS export.
     Uid,
-    /// The disk files on a volume, and whose they are.
+    /// List the disk files on a volume and the VMs that own them.
     Files {
-        /// Its name.
+        /// The volume's name.
         name: String,
-        /// Only those that belong to no machine.
+        /// List only files that belong to no VM.
         #[arg(long)]
         orphans: bool,
     },
-    /// Keep a file that belongs to no machine, for one to come: vm create --disk VOLUME:existing:FILE.
+    /// Retain an orphaned file for later use with `vm create --disk VOLUME:existing:FILE`.
     Adopt {
-        /// The volume.
+        /// The volume's name.
         volume: String,
-        /// The file.
+        /// The file's name, from `volume files`.
         file: String,
     },
-    /// Delete a file that belongs to no machine.
+    /// Delete a file that belongs to no VM.
     DeleteFile {
-        /// The volume.
+        /// The volume's name.
         volume: String,
-        /// The file.
+        /// The file's name, from `volume files`.
         file: String,
     },
-    /// Forget a volume that no machine uses; what is on it stays.
+    /// Remove a volume that no VM uses. The files on the volume are kept.
     Remove {
-        /// Its name.
+        /// The volume's name.
         name: String,
     },
 }

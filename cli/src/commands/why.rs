@@ -12,10 +12,10 @@ use crate::output::{self, Format};
 /// `why`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// vm/NAME, node/NAME, volume/NAME or migration/ID; of a bare name: the machine, else the node or the
-    /// migration that is called so.
+    /// The object to explain: vm/NAME, node/NAME, volume/NAME or migration/ID. A plain name is
+    /// looked up as a VM first, then as a node or migration.
     object: String,
-    /// Why it is not, or could not be, on this node.
+    /// Explain why the VM is not, or cannot be, on this node.
     #[arg(long, default_value = "")]
     not_on: String,
 }

@@ -8,12 +8,12 @@ use serde::Deserialize;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Accel {
-    /// KVM where the processor does it, else TCG.
+    /// Use KVM if hardware virtualization is available, otherwise TCG.
     #[default]
     Auto,
-    /// The host's processor.
+    /// Use hardware virtualization.
     Kvm,
-    /// An emulated one.
+    /// Emulate the CPU in software.
     Tcg,
 }
 

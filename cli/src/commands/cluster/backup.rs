@@ -14,32 +14,34 @@ use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
 
-/// What can be done with backups.
+/// Subcommands of `cluster backup`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Write one now, on the node that is asked.
+    /// Back up the cluster's state on the connected node.
     Create {
-        /// Also write it into this file here.
+        /// Also save the backup to this local file.
         #[arg(long, value_name = "FILE")]
         to: Option<PathBuf>,
     },
-    /// Those of the node that is asked; every node keeps its own.
+    /// List the connected node's backups. Each node keeps its own.
     #[command(alias = "ls")]
     List,
-    /// Read one from end to end and say what is in it.
+    /// Read a whole backup to verify it, and summarize its contents.
     Verify {
-        /// A name of the list, or a path on the node that is asked.
+        /// A name from `cluster backup list`, or a path on the connected node.
         name: String,
     },
-    /// Make a cluster of this host's node, which belongs to none, from a backup: when no other node is left.
+    /// Restore the cluster from a backup when no other node is left. This host's node must not
+    /// belong to a cluster.
     Restore {
-        /// The backup, on this host.
+        /// The backup file on this host.
         file: PathBuf,
-        /// A file (mode 0600) with the recovery key that `cluster init` showed, or `ca rotate --root` later; else
-        /// BATON_RECOVERY_KEY, else it is asked for.
+        /// Read the recovery key from this file (mode 0600). The key was printed by `cluster init`
+        /// or by a later `ca rotate --root`. Default: `BATON_RECOVERY_KEY`, then a prompt.
         #[arg(long, value_name = "FILE")]
         recovery_key_file: Option<PathBuf>,
-        /// All hosts of that cluster have no power, or were installed anew: no guest can still run there, and nothing is waited for.
+        /// Confirm that all hosts of the old cluster are powered off or reinstalled, so that no
+        /// guest can still run there, and skip the wait.
         #[arg(long)]
         hosts_are_off: bool,
     },

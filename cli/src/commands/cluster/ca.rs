@@ -17,17 +17,20 @@ const RECOVERY_KEY: &str = "BATON_RECOVERY_KEY";
 /// The largest file read for it, bytes.
 const FILE_BYTES_MAX: u64 = 4_096;
 
-/// What can be done with it.
+/// Subcommands of `cluster ca`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Its roots, its issuing key's age, and nodes whose certificates are of an older one.
+    /// Show the root certificates, the age of the issuing key, and the nodes with certificates from
+    /// an older key.
     Show,
-    /// Make a new issuing key, under a new root with --root; nodes go on, both are trusted in between.
+    /// Create a new issuing key, and with --root a new root. Nodes keep running; both keys are
+    /// trusted during the rotation.
     Rotate {
-        /// A new root too: everybody's tokens name the old one and have to be made again.
+        /// Also create a new root. All access tokens pin the old root and must be recreated.
         #[arg(long)]
         root: bool,
-        /// A file (mode 0600) with the recovery key; else BATON_RECOVERY_KEY, else it is asked for.
+        /// Read the recovery key from this file (mode 0600). Default: `BATON_RECOVERY_KEY`, then a
+        /// prompt.
         #[arg(long, value_name = "FILE")]
         recovery_key_file: Option<PathBuf>,
     },

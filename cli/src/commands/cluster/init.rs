@@ -14,19 +14,20 @@ use crate::output::{self, Format};
 /// `cluster init`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// What to call it: a-z, 0-9 and '-'.
+    /// The cluster's name, using a-z, 0-9 and '-'.
     #[arg(default_value = "baton")]
     name: String,
-    /// Count a node as lost after 2.8 s and not 6.5 s: for networks without stalls.
+    /// Declare a node lost after 2.8 s instead of 6.5 s. Use only on networks without stalls.
     #[arg(long)]
     fast: bool,
-    /// Also where this node's address is one that only this host reaches: no other node can join then.
+    /// Allow a node address that only this host can reach. No other node can then join.
     #[arg(long)]
     loopback: bool,
-    /// Take the place of a cluster that is gone for good and has no backup, and with it its disks: this is one of its volumes.
+    /// Replace a permanently lost cluster that has no backup, and take over its disks. Specify the
+    /// URL of one of its volumes.
     #[arg(long, value_name = "URL")]
     takes_over: Option<String>,
-    /// A PEM file of the authority that vouches for that volume's server.
+    /// A PEM file with the CA certificate for the server of the --takes-over volume.
     #[arg(long, value_name = "FILE", requires = "takes_over")]
     tls_ca: Option<PathBuf>,
 }

@@ -21,34 +21,36 @@ use crate::output::{self, Format};
 /// `cluster recover`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The volume to look at.
+    /// The volume to scan.
     #[arg(long, value_name = "VOLUME")]
     scan: String,
-    /// vCPUs of each VM. This and the other hardware options apply only to VMs without a stored definition.
+    /// Number of vCPUs of each VM. This and the other hardware options apply only to VMs without a
+    /// stored definition.
     #[arg(long, default_value_t = 1)]
     cpu: u32,
-    /// Memory of each VM [1GiB; with --kernel or --self-check 256MiB].
+    /// Memory of each VM. Default: 1GiB, or 256MiB with --kernel or --self-check.
     #[arg(long, value_parser = parse_mib)]
     memory: Option<u64>,
     /// Recover only this VM, by the name that the scan shows. Can be repeated.
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// Boot from disk with this firmware: bios, uefi or uefi-secure [uefi for a VM with an NVRAM file, else bios].
+    /// Boot from disk with this firmware: bios, uefi or uefi-secure. Default: uefi for a VM with an
+    /// NVRAM file, otherwise bios.
     #[arg(long, conflicts_with_all = ["kernel", "self_check"], value_parser = |word: &str| Firmware::of_word(word).ok_or("write bios, uefi or uefi-secure"))]
     firmware: Option<Firmware>,
     /// Give each VM a TPM, with the state from its NVRAM file.
     #[arg(long, conflicts_with_all = ["kernel", "self_check"])]
     tpm: bool,
-    /// Boot this Linux kernel instead, from this path on every node.
+    /// Boot this Linux kernel (ELF vmlinux or bzImage) directly. The path must exist on every node.
     #[arg(long)]
     kernel: Option<String>,
-    /// Its initramfs.
+    /// The initramfs for --kernel.
     #[arg(long, requires = "kernel")]
     initrd: Option<String>,
-    /// Its command line.
+    /// The kernel command line.
     #[arg(long, requires = "kernel", default_value = "console=ttyS0")]
     cmdline: String,
-    /// They are disks of Baton's self-checking guest, which writes over whatever else it finds.
+    /// Run Baton's self-checking test guest on the disks. This OVERWRITES any other data on them.
     #[arg(long, conflicts_with = "kernel")]
     self_check: bool,
 }

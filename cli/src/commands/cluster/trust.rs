@@ -13,22 +13,23 @@ use crate::output::{self, Format};
 /// The largest certificate file read, bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// What can be done with them.
+/// Subcommands of `cluster trust`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Trust a cluster by its root's certificate (there: clusterctl -o json cluster ca show).
+    /// Trust another cluster's root certificate. To get the certificate, run
+    /// `clusterctl -o json cluster ca show` on that cluster.
     Add {
-        /// What to call it here.
+        /// A local name for the other cluster.
         name: String,
-        /// A PEM file with its root's certificate.
+        /// A PEM file with the other cluster's root certificate.
         #[arg(long, value_name = "FILE")]
         ca: PathBuf,
     },
-    /// Every cluster that is trusted.
+    /// List trusted clusters.
     List,
-    /// Trust it no more.
+    /// Stop trusting a cluster.
     Remove {
-        /// Its name here.
+        /// The trusted cluster's local name.
         name: String,
     },
 }

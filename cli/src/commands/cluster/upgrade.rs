@@ -9,12 +9,13 @@ use crate::Context;
 use crate::client::CliError;
 use crate::output::{self, Format};
 
-/// What can be done about versions.
+/// Subcommands of `cluster upgrade`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Which version each node has, and whether all can do more than the cluster does.
+    /// Show each node's version and whether the cluster feature level can be raised.
     Status,
-    /// Let the cluster do what every node can. Until then a node may go back to the version before; after it none can.
+    /// Raise the cluster feature level to the highest that all nodes support. Nodes can be
+    /// downgraded before this step, but not after.
     Finalize,
 }
 

@@ -14,24 +14,24 @@ use crate::span;
 /// `node add`.
 #[derive(Debug, clap::Args)]
 pub struct AddArgs {
-    /// The new node's name: what its clusterd is started with, its host's name if nothing else was said.
+    /// The new node's name, as configured for its clusterd (by default, its host name).
     name: String,
-    /// Good for: 30m, 1h, 7d.
+    /// Lifetime of the join token, such as 30m, 1h or 7d.
     #[arg(long, default_value = "1h", value_parser = span::life_s)]
     ttl: u64,
-    /// Vote and duty.
+    /// The node's role.
     #[arg(long, value_enum, default_value = "voter")]
     role: Role,
 }
 
-/// What a node does.
+/// A node's role in the cluster.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Role {
-    /// May get a vote (up to five nodes have one) and runs machines.
+    /// Runs VMs and can vote (up to five nodes vote).
     Voter,
-    /// Never votes; runs machines.
+    /// Runs VMs and never votes.
     Learner,
-    /// Votes; runs no machines.
+    /// Votes and runs no VMs.
     Witness,
 }
 

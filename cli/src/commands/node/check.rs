@@ -11,10 +11,10 @@ use crate::output::{self, Format};
 /// `node check`.
 #[derive(Debug, clap::Args)]
 pub struct CheckArgs {
-    /// The nodes to look at [the one that is asked].
+    /// The nodes to check. Default: the connected node.
     #[arg(conflicts_with = "all")]
     nodes: Vec<String>,
-    /// Every node.
+    /// Check all nodes.
     #[arg(long)]
     all: bool,
 }

@@ -21,29 +21,37 @@ const SUMMARY_PATIENCE: Duration = Duration::from_secs(2);
 
 /// `drain`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  clusterctl drain n1 --dry-run
+  clusterctl drain n1 --with-storage")]
 pub struct DrainArgs {
     /// The node to drain. `drain node NAME` is accepted too.
     node: String,
     /// The name, in `drain node NAME`.
     #[arg(hide = true)]
     name: Option<String>,
-    /// Disks that no other node reaches go along with their machines.
+    /// Also migrate disks that no other node can access.
     #[arg(long)]
     with_storage: bool,
-    /// Show the plan and do nothing.
+    /// Show the plan without running it.
     #[arg(long)]
     dry_run: bool,
 }
 
 /// `uncordon`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  clusterctl uncordon n1
+  clusterctl uncordon n1 --failback")]
 pub struct UncordonArgs {
-    /// The node. `uncordon node NAME` is accepted too.
+    /// The node to uncordon. `uncordon node NAME` is accepted too.
     node: String,
     /// The name, in `uncordon node NAME`.
     #[arg(hide = true)]
     name: Option<String>,
-    /// Also bring back the machines that its last drain moved away.
+    /// Also migrate back the VMs that the node's last drain moved away.
     #[arg(long)]
     failback: bool,
 }

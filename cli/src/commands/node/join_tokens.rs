@@ -9,14 +9,14 @@ use crate::Context;
 use crate::client::CliError;
 use crate::output::{self, Format};
 
-/// What can be done with them.
+/// Subcommands of `node join-tokens`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Every line, without its secret.
+    /// List join tokens, without their secrets.
     List,
-    /// Make one worthless.
+    /// Revoke a join token.
     Revoke {
-        /// Its id.
+        /// The join token's ID.
         id: String,
     },
 }

@@ -21,13 +21,13 @@ const FILE_BYTES_MAX: u64 = 256 << 10;
 /// `vm apply`.
 #[derive(Debug, clap::Args)]
 pub struct ApplyArgs {
-    /// YAML or JSON, as `vm show NAME -o yaml` prints it; `-` is the standard input.
+    /// A YAML or JSON file in the format of `vm show NAME -o yaml`. Use `-` for standard input.
     #[arg(long, short = 'f')]
     file: PathBuf,
-    /// Only say what would change, and when.
+    /// Only show the changes and when each would apply.
     #[arg(long, visible_alias = "dry-run")]
     diff: bool,
-    /// Only record a machine that is new.
+    /// Do not start a newly created VM.
     #[arg(long)]
     no_start: bool,
 }

@@ -8,26 +8,27 @@ use proto::cloud_init::{generate, is_public_key};
 
 use crate::client::CliError;
 
-/// The options.
+/// The cloud-init options of `vm create`.
 #[derive(Debug, Default, clap::Args)]
 pub struct CloudInitArgs {
-    /// A public SSH key, or a file with such keys, for the image's user; as often as there are keys. For cloud images: their cloud-init
-    /// takes it at the first boot.
+    /// A public SSH key, or a file of keys, for the image's user. A cloud image installs the keys
+    /// with cloud-init at first boot. Can be repeated.
     #[arg(long, value_name = "KEY|FILE")]
     ssh_key: Vec<String>,
-    /// That user's name [the image's own, as debian or ubuntu].
+    /// The user for --ssh-key. Default: the image's user, such as debian or ubuntu.
     #[arg(long, value_name = "NAME", requires = "ssh_key")]
     user: Option<String>,
-    /// A file for the image's cloud-init (`#cloud-config`, or a script), in place of --ssh-key. Who may see the machine may read it.
+    /// A cloud-init user data file (`#cloud-config` or a script), instead of --ssh-key. Anyone who
+    /// can view the VM can read this data.
     #[arg(long, value_name = "FILE", conflicts_with = "ssh_key")]
     user_data: Option<PathBuf>,
-    /// The address of its first network interface, as 10.0.0.5/24 [by DHCP].
+    /// A static address for the first network interface, such as 10.0.0.5/24. Default: DHCP.
     #[arg(long, value_name = "IP/LENGTH", requires = "nic")]
     address: Vec<String>,
-    /// The way out of that network.
+    /// The default gateway for --address.
     #[arg(long, value_name = "IP", requires = "address")]
     gateway: Vec<IpAddr>,
-    /// A name server.
+    /// A DNS server. Can be repeated.
     #[arg(long, value_name = "IP", requires = "address")]
     dns: Vec<IpAddr>,
 }

@@ -20,86 +20,106 @@ use crate::output::{self, Format};
 /// `vm create`.
 #[derive(Debug, clap::Args)]
 pub struct CreateArgs {
-    /// a-z, 0-9 and '-'.
+    /// The VM's name, using a-z, 0-9 and '-'.
     name: String,
-    /// Virtual processors [1; for Windows 2].
+    /// Number of vCPUs. Default: 1, or 2 for Windows.
     #[arg(long)]
     cpu: Option<u32>,
-    /// Memory: 512MiB, 4GiB; a bare number is MiB [256MiB; with a firmware 1GiB, for Windows 4GiB].
+    /// Memory size, such as 512MiB or 4GiB; a plain number is MiB. Default: 256MiB, 1GiB with
+    /// firmware, or 4GiB for Windows.
     #[arg(long, value_parser = parse_mib)]
     memory: Option<u64>,
-    /// What it boots: a cloud image or an installed system, as an image of the cluster or a file here. Its first disk is filled
-    /// from it; without --disk that is as large as the image.
+    /// Boot from a cloud image or an installed system, given as a cluster image or a local file.
+    /// The image is copied to the first disk. Without --disk, that disk has the image's size.
     #[arg(long, value_name = "IMAGE|FILE")]
     image: Option<String>,
-    /// A disk, `VOLUME:SIZE` (for example vol-a:40GiB), or `VOLUME:SIZE:IMAGE` to fill it from an image (see image list; or the
-    /// absolute path of one, raw or qcow2, on the node that starts it first), or `VOLUME:existing:FILE` for a file that was kept (see volume files),
-    /// or `VOLUME` alone for a whole device (see volume add). Behind any of them `,bus=virtio`, `scsi` or `sata`. As often as there are disks.
+    /// Add a disk: `VOLUME:SIZE` (such as vol-a:40GiB), `VOLUME:SIZE:IMAGE`, `VOLUME:existing:FILE`
+    /// or `VOLUME`. Can be repeated.
+    ///
+    /// `VOLUME:SIZE:IMAGE` copies an image to the disk. IMAGE is a name from `image list`, or the
+    /// absolute path of a raw or qcow2 file on the node that first starts the VM.
+    ///
+    /// `VOLUME:existing:FILE` attaches a retained file (see `volume files`). `VOLUME` alone
+    /// attaches a whole device (see `volume add`).
+    ///
+    /// Append `,bus=virtio`, `,bus=scsi` or `,bus=sata` to any form to select the bus.
     #[arg(long, value_parser = devices::disk)]
     disk: Vec<Disk>,
-    /// A network interface in a network (see network list) or on a bridge: `NAME[,MAC][,vlan=NUMBER][,mtu=BYTES][,model=virtio|e1000e]`.
+    /// Add a network interface on a network (see `network list`) or a bridge:
+    /// `NAME[,MAC][,vlan=NUMBER][,mtu=BYTES][,model=virtio|e1000e]`. Can be repeated.
     #[arg(long, value_parser = devices::nic)]
     nic: Vec<Nic>,
     #[command(flatten)]
     pc: PcArgs,
     #[command(flatten)]
     cloud_init: CloudInitArgs,
-    /// A Linux kernel (ELF vmlinux or bzImage) at this path on every node.
+    /// Boot this Linux kernel (ELF vmlinux or bzImage) directly. The path must exist on every node.
     #[arg(long)]
     kernel: Option<String>,
-    /// Its initramfs.
+    /// The initramfs for --kernel.
     #[arg(long, requires = "kernel")]
     initrd: Option<String>,
-    /// Its command line.
+    /// The kernel command line.
     #[arg(long, requires = "kernel", default_value = "console=ttyS0")]
     cmdline: String,
     /// Run Baton's self-checking test guest, which OVERWRITES its disks. This is the default only for a VM with blank disks and no
     /// boot option; a VM with an existing file, an image or a device boots from that disk.
     #[arg(long, conflicts_with = "kernel")]
     self_check: bool,
-    /// Self-checking guest: memory that it dirties and checks, MiB [half of its memory, and no more than 64].
+    /// Memory that the self-checking guest writes and verifies, in MiB. Default: half of the VM's
+    /// memory, at most 64.
     #[arg(long, conflicts_with = "kernel")]
     working_set: Option<u32>,
-    /// Self-checking guest: how fast it dirties it, MiB/s.
+    /// Rate at which the self-checking guest writes memory, in MiB/s.
     #[arg(long, default_value_t = 20, conflicts_with = "kernel")]
     dirty_rate: u32,
-    /// Higher is started, moved and kept first; 0 to 1000.
+    /// Priority from 0 to 1000. VMs with a higher priority are started, migrated and kept running
+    /// first.
     #[arg(long, default_value_t = 500)]
     priority: u16,
-    /// A tag: access tokens may be made for machines with it; as often as there are tags.
+    /// Add a tag. Access tokens can be limited to VMs with a tag. Can be repeated.
     #[arg(long)]
     tag: Vec<String>,
-    /// Do not restart it elsewhere when its node is lost.
+    /// Disable high availability: do not restart the VM on another node when its node is lost.
     #[arg(long)]
     no_failover: bool,
-    /// Keep running without a lease until the storage server refuses it.
+    /// Keep the VM running without a lease until the storage server rejects its I/O.
     #[arg(long)]
     run_until_fenced: bool,
-    /// When its guest reboots: restart, or stop.
+    /// Action when the guest reboots: restart or stop.
     #[arg(long, value_name = "WHAT", default_value = "restart", value_parser = on_end)]
     on_reboot: OnEnd,
-    /// When its guest or its monitor crashes: restart, or stop.
+    /// Action when the guest or its VMM process crashes: restart or stop.
     #[arg(long, value_name = "WHAT", default_value = "restart", value_parser = on_end)]
     on_crash: OnEnd,
-    /// Ceiling of the blackout of its migrations, ms.
+    /// Maximum downtime during live migration, in milliseconds. Default: the cluster setting.
     #[arg(long)]
     downtime_max_ms: Option<u32>,
-    /// When it is to move and writes faster than its memory gets across: slow it down, leave it and give up, stop it for a
-    /// minute at most, or post-copy: let it go over at once and fetch the rest as it needs it. Left out: as the cluster says.
+    /// Convergence policy for a guest that writes memory faster than a migration can copy it: slow,
+    /// leave, stop or post-copy. Default: the cluster setting.
+    ///
+    /// `slow` throttles the guest. `leave` abandons the migration. `stop` pauses the guest for up
+    /// to a minute. `post-copy` switches over immediately and fetches the remaining memory on
+    /// demand; until that completes, a failure of either node loses the running VM.
     #[arg(long, value_name = "WHAT", value_parser = hot_guest)]
     hot_guest: Option<HotGuest>,
-    /// How its memory gets to its new node when it moves: tcp, compression, multichannel or rdma. Left out: as the node says
-    /// that it leaves, or the cluster.
+    /// Memory transport for live migration: tcp, compression, multichannel or rdma. Default: the
+    /// source node's setting, then the cluster's.
     #[arg(long, value_name = "HOW", value_parser = transport)]
     migration_transport: Option<Transport>,
-    /// What its guest is told of its processor: common, what all nodes can do that it may run on; or host, all that the node
-    /// can do where it starts, and then it moves only to nodes that can do it too. With a firmware also one of QEMU's, as EPYC-Rome-v2.
+    /// The guest's CPU model: common, host or, for a VM with firmware, a QEMU model such as
+    /// EPYC-Rome-v2.
+    ///
+    /// `common` provides the features shared by all nodes that may run the VM. `host` provides all
+    /// features of the node where the VM starts; the VM can then migrate only to nodes with those
+    /// features.
     #[arg(long, value_name = "MODEL", default_value = "common")]
     cpu_model: String,
-    /// A file on the node to which the self-checking guest's flushed numbers are appended (tests).
+    /// Append the self-checking guest's flushed sequence numbers to this file on the node (for
+    /// tests).
     #[arg(long)]
     witness: Option<String>,
-    /// Only record it.
+    /// Create the VM without starting it.
     #[arg(long)]
     no_start: bool,
 }

@@ -16,44 +16,51 @@ use crate::output;
 /// Where these options stand in the help.
 const PC: &str = "Machines with a firmware (on QEMU)";
 
-/// What a PC has.
+/// Virtual hardware options for VMs that boot with firmware.
 #[derive(Debug, Default, PartialEq, clap::Args)]
 pub struct PcArgs {
-    /// What it runs: linux, windows-11, windows-2025 or other. A new machine has what that likes, unless you say otherwise: for
-    /// Windows Secure Boot, a TPM, local time, Hyper-V's enlightenments, and devices that its installer knows.
+    /// The guest operating system: linux, windows-11, windows-2025 or other.
+    ///
+    /// Selects the defaults of a new VM. Windows gets Secure Boot, a TPM, local time, Hyper-V
+    /// enlightenments and devices that its installer supports.
     #[arg(long, help_heading = PC, value_parser = |word: &str| Os::of_word(word).ok_or("write linux, windows-11, windows-2025 or other"))]
     pub os: Option<Os>,
-    /// It boots from its disks, as a PC does, by this firmware: bios, uefi, or uefi-secure (Secure Boot, with Microsoft's keys).
+    /// Boot from disk with this firmware: bios, uefi or uefi-secure (Secure Boot with Microsoft's
+    /// keys).
     #[arg(long, help_heading = PC, value_name = "KIND", value_parser = |word: &str| Firmware::of_word(word).ok_or("write bios, uefi or uefi-secure"))]
     firmware: Option<Firmware>,
-    /// A firmware of your own in place of the nodes': an image, or a file here.
+    /// Use custom firmware, from a cluster image or a local file, instead of the nodes' firmware.
     #[arg(long, help_heading = PC, value_name = "IMAGE|FILE")]
     firmware_image: Option<String>,
-    /// What is in its CD drive: an ISO image, or a file here. Twice for both drives.
+    /// Insert an ISO image, from the cluster or a local file, into a CD drive. Specify twice to use
+    /// both drives.
     #[arg(long, help_heading = PC, value_name = "IMAGE|FILE")]
     cdrom: Vec<String>,
-    /// What its firmware tries first; a disk that is blank is passed over.
+    /// The first boot device. Blank disks are skipped.
     #[arg(long, help_heading = PC, value_parser = ["disk", "cdrom"])]
     boot: Option<String>,
-    /// A TPM 2.0; --tpm=false for none.
+    /// Add a TPM 2.0 device. Use --tpm=false for none.
     #[arg(long, help_heading = PC, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     tpm: Option<bool>,
-    /// A vsock device, whose address is the machine's number; --vsock=false for none.
+    /// Add a vsock device, whose address is the VM's ID. Use --vsock=false for none.
     #[arg(long, help_heading = PC, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     vsock: Option<bool>,
-    /// The time of its clock chip.
+    /// The time base of the real-time clock.
     #[arg(long, help_heading = PC, value_parser = ["utc", "local"])]
     rtc: Option<String>,
-    /// QEMU's machine type, as pc-q35-9.2 [of a new machine: the newest that all its nodes have].
+    /// The QEMU machine type, such as pc-q35-9.2. Default for a new VM: the newest that all its
+    /// nodes support.
     #[arg(long, help_heading = PC, value_name = "TYPE")]
     machine_type: Option<String>,
-    /// Set the virtual hardware revision, 1 or 2; a change applies at the next start [default for a new VM: the newest].
+    /// Set the virtual hardware revision, 1 or 2; a change applies at the next start. Default for a
+    /// new VM: the newest.
     #[arg(long, help_heading = PC, value_name = "NUMBER")]
     hardware_revision: Option<u32>,
-    /// Wait this long for the guest to shut down before powering it off, up to 1h [default: 5m].
+    /// Wait this long for the guest to shut down before powering it off, up to 1h. Default: 5m.
     #[arg(long, help_heading = PC, value_name = "DURATION", value_parser = seconds)]
     shutdown_timeout: Option<u32>,
-    /// Wait this long for the guest agent to freeze file systems for a snapshot or backup, up to 5m [default: 90s].
+    /// Wait this long for the guest agent to freeze file systems for a snapshot or backup, up to
+    /// 5m. Default: 90s.
     #[arg(long, help_heading = PC, value_name = "DURATION", value_parser = seconds)]
     freeze_timeout: Option<u32>,
 }

@@ -31,16 +31,17 @@ const LOOK: Duration = Duration::from_secs(1);
 /// `vm export`.
 #[derive(Debug, clap::Args)]
 pub struct ExportArgs {
-    /// The machine; it is off.
+    /// The VM's name. The VM must be stopped.
     name: String,
-    /// Run this in a shell and end with it. It has the disks' addresses in $DISK0, $DISK1 and so on:
-    /// --run 'qemu-img convert -O qcow2 "$DISK0" db.qcow2'
+    /// Run this shell command, and end the export when the command exits. The disks' addresses are
+    /// in $DISK0, $DISK1 and so on, for example:
+    /// `--run 'qemu-img convert -O qcow2 "$DISK0" db.qcow2'`.
     #[arg(long, value_name = "COMMAND")]
     run: Option<String>,
-    /// Where programs connect: a Unix socket, for you only. Left out: a new one.
+    /// The Unix socket to listen on, accessible only to you. Default: a new socket.
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
-    /// From this node, if it can.
+    /// Export from this node, if possible.
     #[arg(long, value_name = "NODE", default_value = "")]
     on: String,
 }

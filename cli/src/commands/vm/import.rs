@@ -36,38 +36,42 @@ const DESCRIPTION_BYTES_MAX: u64 = 4 << 20;
 /// `vm import`.
 #[derive(Debug, clap::Args)]
 pub struct ImportArgs {
-    /// What describes it.
+    /// The source format.
     from: System,
-    /// The description: what `virsh dumpxml VM` prints, /etc/pve/qemu-server/ID.conf, an .ova, or an .ovf beside its disks.
+    /// The VM's definition: the output of `virsh dumpxml VM`, /etc/pve/qemu-server/ID.conf, an .ova
+    /// file, or an .ovf file next to its disks.
     file: PathBuf,
-    /// What it is to be called. Left out: as it was.
+    /// The new VM's name. Default: the original name.
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// The volume for its disks. Left out: the only one.
+    /// The volume for the VM's disks. Required unless the cluster has only one.
     #[arg(long, value_name = "VOLUME")]
     volume: Option<String>,
-    /// Where copies of its disks lie, by their files' names. Left out: where the description says, on this host.
+    /// A directory with copies of the disks, under their original file names. Default: the paths in
+    /// the definition, on this host.
     #[arg(long, value_name = "FOLDER")]
     disks: Option<PathBuf>,
-    /// A bridge or network of its old host, and the bridge here, as vmbr0=lan; may be repeated [the same].
+    /// Map a bridge or network of the old host to one in this cluster, such as vmbr0=lan. Can be
+    /// repeated. Default: the same name.
     #[arg(long, value_name = "OLD=NEW", value_parser = pair)]
     bridge: Vec<(String, String)>,
-    /// Only say what is kept, what is changed and what is dropped.
+    /// Only show which settings would be kept, changed or dropped.
     #[arg(long)]
     dry_run: bool,
-    /// Only record it.
+    /// Create the VM without starting it.
     #[arg(long)]
     no_start: bool,
 }
 
-/// Whose description it is.
+/// The format of an imported VM definition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum System {
-    /// An XML file.
+    /// A libvirt domain XML file.
     Libvirt,
-    /// A .conf file.
+    /// A Proxmox VE .conf file.
     Proxmox,
-    /// An .ova or .ovf file, as VMware and VirtualBox export them. Its disks are unpacked into $TMPDIR.
+    /// An .ova or .ovf file, as exported by VMware and VirtualBox. The disks are extracted to
+    /// $TMPDIR.
     #[value(alias = "ovf")]
     Ova,
 }

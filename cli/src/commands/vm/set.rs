@@ -14,75 +14,84 @@ use crate::client::{CliError, Connection};
 /// `vm set`.
 #[derive(Debug, clap::Args)]
 pub struct SetArgs {
-    /// Virtual processors.
+    /// Number of vCPUs.
     #[arg(long)]
     cpu: Option<u32>,
-    /// Memory: 512MiB, 4GiB. On QEMU less than it started with holds at once, by its balloon, where its guest has that driver.
+    /// Memory size, such as 512MiB or 4GiB. On QEMU, a size below the VM's size at start applies
+    /// immediately if the guest has a balloon driver.
     #[arg(long, value_parser = parse_mib)]
     memory: Option<u64>,
-    /// Higher is started, moved and kept first; 0 to 1000.
+    /// Priority from 0 to 1000. VMs with a higher priority are started, migrated and kept running
+    /// first.
     #[arg(long)]
     priority: Option<u16>,
-    /// Whether it is restarted elsewhere when its node is lost: true or false.
+    /// Restart the VM on another node when its node is lost (high availability): true or false.
     #[arg(long, value_name = "WHETHER")]
     failover: Option<bool>,
-    /// When its guest reboots: restart, or stop.
+    /// Action when the guest reboots: restart or stop.
     #[arg(long, value_name = "WHAT", value_parser = on_end)]
     on_reboot: Option<OnEnd>,
-    /// When its guest or its monitor crashes: restart, or stop.
+    /// Action when the guest or its VMM process crashes: restart or stop.
     #[arg(long, value_name = "WHAT", value_parser = on_end)]
     on_crash: Option<OnEnd>,
-    /// Ceiling of the blackout of its migrations, ms.
+    /// Maximum downtime during live migration, in milliseconds.
     #[arg(long)]
     downtime_max_ms: Option<u32>,
-    /// When it is to move and writes faster than its memory gets across: slow, leave, stop or post-copy.
+    /// Convergence policy for a guest that writes memory faster than a migration can copy it: slow,
+    /// leave, stop or post-copy.
+    ///
+    /// `slow` throttles the guest. `leave` abandons the migration. `stop` pauses the guest for up
+    /// to a minute. `post-copy` switches over immediately and fetches the remaining memory on
+    /// demand; until that completes, a failure of either node loses the running VM.
     #[arg(long, value_name = "WHAT", value_parser = hot_guest)]
     hot_guest: Option<HotGuest>,
-    /// How its memory gets to its new node when it moves: tcp, compression, multichannel or rdma.
+    /// Memory transport for live migration: tcp, compression, multichannel or rdma.
     #[arg(long, value_name = "HOW", value_parser = transport)]
     migration_transport: Option<Transport>,
-    /// What its guest is told of its processor: common, host, or with a firmware one of QEMU's models.
+    /// The guest's CPU model: common, host or, for a VM with firmware, a QEMU model.
     #[arg(long, value_name = "MODEL")]
     cpu_model: Option<String>,
-    /// When its node has lost its lease: freeze, or run-until-fenced.
+    /// Action when the VM's node loses its lease: freeze or run-until-fenced.
     #[arg(long, value_name = "WHAT", value_parser = |word: &str| OnIsolation::of_word(word).ok_or("write freeze or run-until-fenced"))]
     on_isolation: Option<OnIsolation>,
-    /// One more disk, as `vm create --disk` takes it.
+    /// Add a disk, in the format of `vm create --disk`.
     #[arg(long, value_name = "DISK", value_parser = devices::disk)]
     add_disk: Vec<Disk>,
     /// Allow the self-checking test guest to overwrite added disks that have contents.
     #[arg(long, requires = "add_disk")]
     self_check: bool,
-    /// One disk less, by its number in `vm show` or its file. The file is kept.
+    /// Detach a disk, by its number in `vm show` or its file name. The file is kept.
     #[arg(long, value_name = "NUMBER|FILE")]
     remove_disk: Vec<String>,
-    /// How the guest reaches a disk: 0=virtio, 0=scsi or 0=sata.
+    /// Set a disk's bus, such as 0=virtio, 0=scsi or 0=sata.
     #[arg(long, value_name = "NUMBER=BUS", value_parser = disk_bus)]
     disk_bus: Vec<(String, Bus)>,
-    /// One more network interface, as `vm create --nic` takes it.
+    /// Add a network interface, in the format of `vm create --nic`.
     #[arg(long, value_name = "NIC", value_parser = devices::nic)]
     add_nic: Vec<Nic>,
-    /// One less, by its number in `vm show` or its MAC address.
+    /// Remove a network interface, by its number in `vm show` or its MAC address.
     #[arg(long, value_name = "NUMBER|MAC")]
     remove_nic: Vec<String>,
-    /// One more tag.
+    /// Add a tag.
     #[arg(long, value_name = "TAG")]
     add_tag: Vec<String>,
-    /// One tag less.
+    /// Remove a tag.
     #[arg(long, value_name = "TAG")]
     remove_tag: Vec<String>,
-    /// Take the CDs out.
+    /// Eject all CDs.
     #[arg(long, conflicts_with = "cdrom")]
     eject: bool,
-    /// UEFI and the TPM begin anew: boot entries and keys are gone, those to encrypted disks too. The old file is kept.
+    /// Reset the UEFI and TPM state. The VM loses its boot entries and keys, including disk
+    /// encryption keys. The old NVRAM file is kept.
     #[arg(long)]
     new_nvram: bool,
     #[command(flatten)]
     pc: PcArgs,
-    /// Only say what would change, and when.
+    /// Only show the changes and when each would apply.
     #[arg(long)]
     dry_run: bool,
-    /// After a recovery of the cluster: the files of its disks' names are its own, and no other machine's.
+    /// Confirm, after a cluster recovery, that the VM's disk files belong to this VM and to no
+    /// other.
     #[arg(long)]
     accept_disks: bool,
 }
