@@ -10,6 +10,8 @@ pub mod commands;
 pub mod contexts;
 pub mod demo;
 pub mod local;
+#[cfg(test)]
+mod manual;
 mod operations;
 pub mod output;
 pub mod private_file;

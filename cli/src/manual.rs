@@ -1,0 +1,210 @@
+//! Checks the manual against the command line: links resolve, examples parse, and the CLI reference is current.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+
+use clap::error::ErrorKind;
+use clap::{Arg, CommandFactory, Parser};
+
+use crate::Args;
+
+const REFERENCE: &str = "docs/cli.md";
+
+/// Set this to rewrite the reference instead of checking it.
+const UPDATE: &str = "BATON_UPDATE_DOCS";
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+/// Each page's path and text.
+fn pages() -> Vec<(PathBuf, String)> {
+    let directories = ["", "docs", "docs/design", "deploy"].map(|it| root().join(it));
+    let entries = directories.iter().flat_map(|it| it.read_dir().unwrap());
+    let paths = entries.map(|entry| entry.unwrap().path());
+    let pages = paths.filter(|path| path.extension().is_some_and(|it| it == "md"));
+    pages
+        .map(|path| (path.clone(), std::fs::read_to_string(path).unwrap()))
+        .collect()
+}
+
+fn anchor(heading: &str) -> String {
+    let kept = |it: &char| it.is_alphanumeric() || "-_ ".contains(*it);
+    let kept: String = heading.trim().to_lowercase().chars().filter(kept).collect();
+    kept.replace(' ', "-")
+}
+
+fn anchors(text: &str) -> BTreeSet<String> {
+    let headings = text.lines().filter(|line| line.starts_with('#'));
+    headings
+        .map(|line| anchor(line.trim_start_matches('#')))
+        .collect()
+}
+
+#[test]
+fn every_link_resolves() {
+    let (mut broken, mut count) = (Vec::new(), 0);
+    for (page, text) in pages() {
+        let links = text
+            .split("](")
+            .skip(1)
+            .filter_map(|rest| rest.split(')').next());
+        for link in links.filter(|link| !link.contains("://")) {
+            let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() {
+                page.clone()
+            } else {
+                page.with_file_name(file)
+            };
+            let has_anchor = |text: String| anchors(&text).contains(fragment);
+            if !target.exists()
+                || !(fragment.is_empty() || std::fs::read_to_string(target).is_ok_and(has_anchor))
+            {
+                broken.push(format!("{}: {link}", page.display()));
+            }
+            count += 1;
+        }
+    }
+    assert!(count > 100 && broken.is_empty(), "{broken:#?}");
+}
+
+/// Splits a shell command into words, up to a comment, an operator or an explanation after two spaces.
+fn words(line: &str) -> Vec<String> {
+    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    for character in line.chars() {
+        match (quote, character) {
+            (Some(open), _) if character == open => quote = None,
+            (None, '\'' | '"') => (quote, word) = (Some(character), word.or(Some(String::new()))),
+            (None, ' ' | '#') if word.is_none() => break,
+            (None, '|' | '>' | '<' | '&' | ';') => break,
+            (None, ' ') => words.extend(word.take()),
+            _ => word.get_or_insert_default().push(character),
+        }
+    }
+    words.extend(word);
+    words
+}
+
+/// The lines of a text that run `clusterctl`, with continuations joined.
+fn examples(text: &str) -> Vec<String> {
+    let continued: Vec<&str> = text.split("\\\n").map(str::trim).collect();
+    let text = continued.join(" ");
+    let lines = text
+        .lines()
+        .map(|line| line.trim().trim_start_matches("sudo "));
+    let commands = lines.filter(|line| line.starts_with("clusterctl "));
+    commands.map(str::to_owned).collect()
+}
+
+fn visit(command: &clap::Command, path: &str, visitor: &mut impl FnMut(&clap::Command, &str)) {
+    visitor(command, path);
+    for sub in command
+        .get_subcommands()
+        .filter(|it| !it.is_hide_set() && it.get_name() != "help")
+    {
+        visit(sub, &format!("{path} {}", sub.get_name()), visitor);
+    }
+}
+
+#[test]
+fn every_example_in_the_manual_and_the_help_parses() {
+    let written = pages()
+        .into_iter()
+        .filter(|(path, _)| !path.ends_with(REFERENCE));
+    let mut all: Vec<String> = written.flat_map(|(_, text)| examples(&text)).collect();
+    visit(&Args::command(), "", &mut |command, _| {
+        all.extend(
+            command
+                .get_after_help()
+                .iter()
+                .flat_map(|it| examples(&it.to_string())),
+        );
+    });
+    let problem = |line: &String| {
+        let error = Args::try_parse_from(words(line)).err()?;
+        (error.kind() != ErrorKind::DisplayHelp).then(|| format!("{line}\n{error}"))
+    };
+    let problems: Vec<String> = all.iter().filter_map(problem).collect();
+    assert!(
+        all.len() > 100 && problems.is_empty(),
+        "{}",
+        problems.join("\n")
+    );
+}
+
+fn option_row(arg: &Arg) -> String {
+    let value = arg.get_value_names().and_then(<[_]>::first);
+    let value = value.filter(|_| arg.get_action().takes_values());
+    let long = arg.get_long().map(|long| format!("--{long}"));
+    let name: Vec<String> = long
+        .into_iter()
+        .chain(value.map(ToString::to_string))
+        .collect();
+    let help = arg.get_long_help().or(arg.get_help());
+    let help = help.map(ToString::to_string).unwrap_or_default();
+    let mut sentences = vec![help.trim_end_matches('.').to_owned()];
+    if value.is_some() {
+        let values = arg.get_possible_values();
+        let values = values.iter().filter(|it| !it.is_hide_set());
+        let values: Vec<String> = values.map(|it| format!("`{}`", it.get_name())).collect();
+        sentences.extend((!values.is_empty()).then(|| format!("Values: {}", values.join(", "))));
+        let default = arg.get_default_values().first().filter(|it| !it.is_empty());
+        sentences.extend(default.map(|it| format!("Default: `{}`", it.display())));
+    }
+    let text = sentences.join(". ").replace('|', "\\|").replace('\n', " ");
+    format!("| `{}` | {text} |\n", name.join(" "))
+}
+
+fn reference() -> String {
+    let mut text = format!(
+        "# Command reference\n\n<!-- Generated from the help. To update: {UPDATE}=1 cargo xtask test manual:: -->\n"
+    );
+    let mut root = Args::command();
+    root.build();
+    visit(&root, "clusterctl", &mut |command, path| {
+        let depth = path.split(' ').count().clamp(2, 3);
+        let about = command.get_long_about().or(command.get_about());
+        let about = about.map(ToString::to_string).unwrap_or_default();
+        write!(
+            text,
+            "\n{} {path}\n\n{}.\n",
+            "#".repeat(depth),
+            about.trim_end_matches('.')
+        )
+        .unwrap();
+        let is_listed = |arg: &&Arg| {
+            let is_builtin = ["help", "version"].contains(&arg.get_id().as_str());
+            !arg.is_hide_set() && !is_builtin && (path == "clusterctl" || !arg.is_global_set())
+        };
+        let rows: String = command
+            .get_arguments()
+            .filter(is_listed)
+            .map(option_row)
+            .collect();
+        if !rows.is_empty() {
+            write!(text, "\n| Argument | Description |\n|---|---|\n{rows}").unwrap();
+        }
+        if let Some(examples) = command.get_after_help() {
+            write!(
+                text,
+                "\n```text\n{}\n```\n",
+                examples.to_string().trim_end()
+            )
+            .unwrap();
+        }
+    });
+    text
+}
+
+#[test]
+fn the_command_reference_is_current() {
+    let path = root().join(REFERENCE);
+    if std::env::var_os(UPDATE).is_some() {
+        std::fs::write(&path, reference()).unwrap();
+    }
+    assert!(
+        std::fs::read_to_string(path).unwrap() == reference(),
+        "{REFERENCE} is outdated; run: {UPDATE}=1 cargo xtask test manual::"
+    );
+}
