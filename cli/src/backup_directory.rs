@@ -21,6 +21,28 @@ pub(crate) fn open_existing(directory: &Path) -> Result<Repository, CliError> {
     Ok(open(directory))
 }
 
+/// The directory of each VM, if `directory` is a volume or a copy of its backups.
+pub(crate) fn of_each_vm(directory: &Path) -> Vec<PathBuf> {
+    let on_volume = Some(directory.join(".baton-vm-backups")).filter(|it| it.is_dir());
+    let entries = on_volume
+        .as_deref()
+        .unwrap_or(directory)
+        .read_dir()
+        .into_iter()
+        .flatten();
+    let paths = entries.flatten().map(|entry| entry.path());
+    let mut directories: Vec<PathBuf> = paths.filter(|path| path.read_dir().is_ok()).collect();
+    directories.sort();
+    directories
+}
+
+/// The directory that holds a VM's backups: its own if it has one, or else `directory`.
+pub(crate) fn of_vm(directory: &Path, vm: &str) -> PathBuf {
+    let mut directories = of_each_vm(directory).into_iter();
+    let own = directories.find(|it| it.file_name().is_some_and(|name| name == vm));
+    own.unwrap_or_else(|| directory.to_owned())
+}
+
 /// Held while a VM's backups are written or pruned. The kernel releases it if the process dies.
 pub(crate) struct Lock {
     path: PathBuf,

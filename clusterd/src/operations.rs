@@ -110,10 +110,10 @@ async fn perform(attempt: &Attempt, describe: Describe) -> Result<Report, Fault>
             fill_all(attempt).await?;
             Ok(finished(format!("created {}", target.name)))
         }
-        Task::MoveDisks { to, .. } => {
+        Task::MoveDisks { .. } => {
             fill_all(attempt).await?;
-            let volume = attempt.member.state().volume_label(*to);
-            Ok(finished(format!("moved the disks to {volume}")))
+            let files = cluster_model::counted(operation.files.len(), "file");
+            Ok(finished(format!("copied {files}")))
         }
         Task::ImportImage { name, .. } => {
             let operation = fill_all(attempt).await?;

@@ -2,7 +2,7 @@
 
 mod schedule;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use proto::admin::{
@@ -122,10 +122,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::List { vm, place } => {
             let backups = match &place.dir {
-                Some(directory) => {
-                    let repository = backup_directory::open_existing(directory)?;
-                    views(&repository.list(vm.as_deref()).await?, &[])
-                }
+                Some(directory) => list_directory(directory, vm.as_deref()).await?,
                 None => list_volume(c, &place, vm.unwrap_or_default(), None).await?,
             };
             print(c, &backups)
@@ -144,6 +141,21 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
         Command::Schedule(command) => schedule::run(c, command).await,
     }
+}
+
+/// Also lists the subdirectories in which a volume keeps each VM's backups.
+async fn list_directory(directory: &Path, vm: Option<&str>) -> Result<Vec<VmBackupView>, CliError> {
+    let repository = backup_directory::open_existing(directory)?;
+    let mut backups = views(&repository.list(vm).await?, &[]);
+    if backups.is_empty() {
+        for directory in backup_directory::of_each_vm(directory) {
+            backups.extend(views(
+                &backup_directory::open(&directory).list(vm).await?,
+                &[],
+            ));
+        }
+    }
+    Ok(backups)
 }
 
 async fn list_volume(
@@ -205,6 +217,15 @@ fn row(backup: &VmBackupView) -> Vec<String> {
         ("", verdict) => verdict.to_owned(),
         (problem, _) => format!("DAMAGED: {problem}"),
     };
+    if backup.vm.is_empty() {
+        // The manifest is unreadable.
+        let unknown = std::iter::repeat_n(String::new(), 5);
+        return [backup.name.clone()]
+            .into_iter()
+            .chain(unknown)
+            .chain([note])
+            .collect();
+    }
     let quiesced = backup
         .quiesced
         .map_or("", |it| if it { "yes" } else { "no" });
@@ -235,6 +256,7 @@ fn print(c: &Context, backups: &[VmBackupView]) -> Result<ExitCode, CliError> {
 }
 
 async fn verify(c: &Context, backup: &str, place: Place) -> Result<ExitCode, CliError> {
+    let backup = backup.rsplit('/').next().unwrap_or(backup);
     let backup = backup.strip_suffix(".json").unwrap_or(backup);
     let Some(directory) = place.dir else {
         let mut connection = c.connect().await?;
@@ -250,7 +272,8 @@ async fn verify(c: &Context, backup: &str, place: Place) -> Result<ExitCode, Cli
             .into_inner();
         return operations::conclude(c, &mut connection, started).await;
     };
-    let repository = backup_directory::open_existing(&directory)?;
+    let vm = vm_backup::split_name(backup).map_or("", |(vm, _)| vm);
+    let repository = backup_directory::open_existing(&backup_directory::of_vm(&directory, vm))?;
     let manifest = repository
         .manifest(backup)
         .await
@@ -306,12 +329,18 @@ async fn prune(
                 weekly,
                 monthly,
             };
-            let verdicts = retention.judge(&listing.backups, |_| true);
+            let verdicts = listing.judge(retention, |_| true);
             let backups = views(&listing, &verdicts);
             local = Some((repository, listing, verdicts, lock));
             backups
         }
     };
+    if backups.is_empty() {
+        return Err(CliError::Refused {
+            code: "E-NOTFOUND".into(),
+            message: format!("there are no backups of {vm} there"),
+        });
+    }
     if dry_run || c.output == Format::Table {
         print(c, &backups)?;
     }

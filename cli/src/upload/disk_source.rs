@@ -57,7 +57,7 @@ impl DiskSource {
             DiskSource::Backup(repository, disk) => {
                 // Always read from the start, for the checksums.
                 let mut chain = repository.open(disk).await?;
-                while let Some(mut extents) = chain.next().await? {
+                while let Some(mut extents) = repository.read_next(&mut chain).await? {
                     extents.retain(|extent| extent.offset >= from);
                     let alive = chunk(chain.position().max(from), 0, Bytes::new());
                     let alive =

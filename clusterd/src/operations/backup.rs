@@ -169,7 +169,7 @@ pub(super) async fn prune(
         let is_ours = schedule.is_none_or(|it| backup.schedule.as_deref() == Some(it.as_str()));
         is_ours && !read.contains(&backup.name.as_str())
     };
-    let verdicts = repository::retention(retention).judge(&listing.backups, may_expire);
+    let verdicts = listing.judge(repository::retention(retention), may_expire);
     let removed = repository.prune(vm, &listing, &verdicts).await?;
     Ok(format!(
         "removed {}",

@@ -229,7 +229,7 @@ async fn read_backup(
     let disk = manifest.disks.get(part.index);
     let disk = disk.ok_or_else(|| Fault::permanent("E-DAMAGED", "the backup lacks a disk"))?;
     let mut chain = repository.open(disk).await?;
-    while let Some(found) = chain.next().await? {
+    while let Some(found) = repository.read_next(&mut chain).await? {
         let mut wanted = found
             .into_iter()
             .filter(|it| it.offset >= part.offset)

@@ -62,7 +62,9 @@ pub enum BackupError {
         source: io::Error,
     },
     /// There is no manifest of that name.
-    #[error("there is no backup {name}; list the backups with: clusterctl backup list")]
+    #[error(
+        "there is no backup {name}; list the backups with: clusterctl backup list --volume VOLUME (or --dir DIRECTORY)"
+    )]
     NotFound {
         /// The backup's name.
         name: String,

@@ -8,8 +8,8 @@ use tokio::sync::mpsc;
 
 use crate::qcow2::LayerWriter;
 use crate::{
-    BackupError, CHAIN_MAX, Chain, Directory, DiskBackup, Extent, Layer, Manifest, Verdict,
-    split_name,
+    BackupError, CHAIN_MAX, Chain, Directory, DiskBackup, Extent, Layer, Manifest, Retention,
+    Verdict, split_name,
 };
 
 /// Several times the manifest of a VM with 32 disks, full chains and the largest cloud-init data.
@@ -126,6 +126,15 @@ impl Listing {
         }
     }
 
+    /// Applies a retention to the backups, which must be those of one VM name. Those that `may_expire` rejects stay.
+    pub fn judge(
+        &self,
+        retention: Retention,
+        may_expire: impl Fn(&Manifest) -> bool,
+    ) -> Vec<Verdict> {
+        retention.judge(&self.backups, |it| self.problem(it).is_none(), may_expire)
+    }
+
     fn failed_verification(&self, manifest: &Manifest) -> bool {
         let mut files = manifest.files();
         files.any(|file| self.sizes.contains_key(&damage_marker(file)))
@@ -190,6 +199,15 @@ impl Repository {
             }),
             Err(error) => Err(BackupError::io("read", file)(error)),
         }
+    }
+
+    /// Returns [`Chain::next`], and records any damage that it finds.
+    pub async fn read_next(&self, chain: &mut Chain<'_>) -> Result<Option<Vec<Extent>>> {
+        let extents = chain.next().await;
+        if let Err(error) = &extents {
+            self.record_damage(error).await;
+        }
+        extents
     }
 
     /// Opens one disk of a backup for reading.
@@ -373,17 +391,14 @@ impl Repository {
             Ok(())
         };
         let verified = verified.await;
-        // The storage may be read-only, and the result matters more than its record.
         match &verified {
-            Err(BackupError::Damaged { file, .. }) => {
-                let _ = self.write_small(&damage_marker(file), Bytes::new()).await;
-            }
+            Err(error) => self.record_damage(error).await,
             Ok(()) if files.failed_verification(manifest) => {
                 for file in manifest.files() {
                     let _ = self.remove(&damage_marker(file)).await;
                 }
             }
-            _ => {}
+            Ok(()) => {}
         }
         let has_checksums = manifest
             .disks
@@ -393,6 +408,14 @@ impl Repository {
             true => "all lengths and checksums match",
             false => "all files are readable and complete; this older backup has no checksums",
         })
+    }
+
+    /// Marks the file that an error calls damaged, so that no backup is based on it and a prune keeps older ones.
+    async fn record_damage(&self, error: &BackupError) {
+        if let BackupError::Damaged { file, .. } = error {
+            // The storage may be read-only, and the error matters more than its record.
+            let _ = self.write_small(&damage_marker(file), Bytes::new()).await;
+        }
     }
 
     /// Removes the backups of a VM that were judged [`Verdict::Remove`], and returns their names. No backup outlives its

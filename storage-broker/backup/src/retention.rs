@@ -45,9 +45,11 @@ impl Verdict {
 
 impl Retention {
     /// Judges the backups of one VM name, given oldest first. Those that `may_expire` rejects are kept and not counted.
-    pub fn judge(
+    /// Damaged ones do not count either, and expire only when they are older than all that are kept.
+    pub(crate) fn judge(
         &self,
         backups: &[Manifest],
+        is_intact: impl Fn(&Manifest) -> bool,
         may_expire: impl Fn(&Manifest) -> bool,
     ) -> Vec<Verdict> {
         let mut verdicts = vec![Verdict::Keep; backups.len()];
@@ -61,7 +63,13 @@ impl Retention {
             }
         }
         for newest_first in by_uuid.values() {
-            for index in self.retained(backups, newest_first) {
+            let (intact, damaged): (Vec<usize>, Vec<usize>) = newest_first
+                .iter()
+                .partition(|it| is_intact(&backups[**it]));
+            let retained = self.retained(backups, &intact);
+            let oldest = retained.iter().min().copied();
+            let recent = damaged.into_iter().filter(|it| Some(*it) > oldest);
+            for index in retained.into_iter().chain(recent) {
                 verdicts[index] = Verdict::Keep;
             }
         }

@@ -231,7 +231,7 @@ async fn pruning_keeps_bases_and_removes_incomplete_backups() {
         std::fs::write(directory.path().join(file), "partial").unwrap();
     }
     let listing = repository.list(Some("db")).await.unwrap();
-    let verdicts = Retention::default().judge(&listing.backups, |_| true);
+    let verdicts = listing.judge(Retention::default(), |_| true);
     let removed = repository.prune("db", &listing, &verdicts).await.unwrap();
     assert_eq!(removed, ["db-00000", "db-00001", "db-00002"]);
     let left = LocalDirectory(directory.path().to_owned()).list().await;
@@ -251,7 +251,29 @@ fn retention_keeps_the_newest_backup_of_each_period_for_each_vm() {
         weekly: 3,
         monthly: 3,
     };
-    let verdicts = retention.judge(&backups, |backup| backup.schedule.is_none());
+    let verdicts = retention.judge(&backups, |_| true, |backup| backup.schedule.is_none());
     let kept = (0..=90).filter(|day| verdicts[*day] == Verdict::Keep);
     assert_eq!(kept.collect::<Vec<_>>(), [5, 6, 58, 80, 87, 89, 90]);
+}
+
+#[tokio::test]
+async fn a_backup_that_a_restore_found_damaged_does_not_expire_the_last_good_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let repository = repository(directory.path());
+    let mut backups = Vec::new();
+    for day in 0..3 {
+        let extents = vec![extent(0, BLOCK, 1)];
+        backups.push(back_up(&repository, (day, BLOCK_BYTES), None, extents).await);
+    }
+    let newest = &backups[2].disks[0];
+    let file = directory.path().join(&newest.layer.file);
+    let file = std::fs::File::options().write(true).open(file).unwrap();
+    file.write_all_at(&[9], BLOCK_BYTES).unwrap();
+    let mut chain = repository.open(newest).await.unwrap();
+    while let Ok(extents) = repository.read_next(&mut chain).await {
+        assert!(extents.is_some(), "the damage was not noticed");
+    }
+    let listing = repository.list(None).await.unwrap();
+    let verdicts = listing.judge(Retention::default(), |_| true);
+    assert_eq!(verdicts, [Verdict::Remove, Verdict::Keep, Verdict::Keep]);
 }

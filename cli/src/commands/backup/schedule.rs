@@ -143,7 +143,7 @@ pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
             let next = output::utc(schedule.next_at_ms);
             c.tell(
                 schedule,
-                format!("✔ schedule {name} covers {vms}; next run: {next}"),
+                format!("✔ schedule {name} covers {vms} with data; next run: {next}"),
             )
         }
     }
@@ -208,7 +208,11 @@ fn print(c: &Context, schedules: &[ScheduleView]) -> Result<ExitCode, CliError> 
         "NEXT",
         "BACKED UP",
     ];
-    output::table_with(&header, &["KEEP"], schedules.iter().map(row).collect())?;
+    output::table_with(
+        &header,
+        &["NEXT", "VOLUME"],
+        schedules.iter().map(row).collect(),
+    )?;
     for schedule in schedules {
         for result in &schedule.results {
             let (name, vm) = (&schedule.name, &result.vm);

@@ -3,11 +3,11 @@
 mod download;
 mod local;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
-use proto::admin::{VmBackupCreateRequest, VmBackupListRequest};
+use proto::admin::{VmBackupCreateRequest, VmBackupListRequest, VolumeListRequest};
 use vm_backup::Manifest;
 
 use super::snapshot;
@@ -20,14 +20,15 @@ use crate::{Context, operations, output};
 Examples:
   clusterctl vm backup db --to-volume backups     runs in the cluster; add --no-wait to return at once
   clusterctl vm backup db --to /srv/backups       writes the files on this host")]
+#[command(group = clap::ArgGroup::new("destination").required(true))]
 pub struct BackupArgs {
     /// The VM. It may be running.
     vm: String,
     /// Write the backup to this directory on this host.
-    #[arg(long, value_name = "DIRECTORY", required_unless_present = "to_volume")]
+    #[arg(long, value_name = "DIRECTORY", group = "destination")]
     to: Option<PathBuf>,
     /// Write the backup to this volume.
-    #[arg(long, value_name = "VOLUME", conflicts_with = "to")]
+    #[arg(long, value_name = "VOLUME", group = "destination")]
     to_volume: Option<String>,
     /// Copy all data, and start a new chain.
     #[arg(long)]
@@ -46,14 +47,17 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let (manifest, place) = match (&args.to, args.to_volume.clone()) {
         (Some(directory), _) => {
+            warn_if_volume(&mut connection, directory).await;
             let manifest = local::back_up(c, &mut connection, &args, directory).await?;
             let file = directory.join(format!("{}.json", manifest.name));
             (manifest, file.display().to_string())
         }
         (None, volume) => {
             let volume = volume.unwrap_or_default();
-            if volume.is_empty() {
-                return Err(CliError::local("--to-volume needs the name of a volume"));
+            if volume.is_empty() || volume.contains('/') {
+                return Err(CliError::local(
+                    "--to-volume needs the name of a volume; for a directory, use --to",
+                ));
             }
             let request = VmBackupCreateRequest {
                 change: c.change(),
@@ -89,6 +93,23 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
         snapshot::consistency(manifest.quiesced),
     );
     c.tell(&manifest, words)
+}
+
+async fn warn_if_volume(connection: &mut Connection, directory: &Path) {
+    if directory.exists() {
+        return;
+    }
+    let volumes = connection
+        .api
+        .volume_list(VolumeListRequest::default())
+        .await;
+    let mut volumes = volumes.into_iter().flat_map(|it| it.into_inner().volumes);
+    if let Some(volume) = volumes.find(|it| directory == Path::new(&it.name)) {
+        let name = volume.name;
+        eprintln!(
+            "warning: creating the local directory ./{name}; for the volume, use --to-volume {name}"
+        );
+    }
 }
 
 /// The backup has succeeded, so the loss of a node must not make this command fail.

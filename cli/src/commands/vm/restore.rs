@@ -93,7 +93,17 @@ async fn start(
 
 /// Opens a local backup, and checks everything that can be checked without reading its data.
 async fn open(file: &Path) -> Result<(Manifest, Vec<DiskSource>), CliError> {
-    let path = file.canonicalize().map_err(|error| {
+    if file.is_dir() {
+        return Err(CliError::Local(format!(
+            "{0} is a directory; choose a backup in it: clusterctl backup list --dir {0}",
+            file.display()
+        )));
+    }
+    let with_extension = format!("{}.json", file.display());
+    let path = file
+        .canonicalize()
+        .or_else(|_| Path::new(&with_extension).canonicalize());
+    let path = path.map_err(|error| {
         CliError::Local(format!(
             "cannot open {}: {error}; for a backup on a volume, add --from-volume",
             file.display()

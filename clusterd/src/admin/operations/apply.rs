@@ -2,7 +2,7 @@
 
 use cluster_model::level::OPERATIONS;
 use cluster_model::operations::{NewVm, Task};
-use cluster_model::{ClusterState, Command, LogIndex, Name, Vm, VmChange, VolumeId};
+use cluster_model::{ClusterState, Command, Leftover, LogIndex, Name, Vm, VmChange, VolumeId};
 use proto::admin::{Bus, DiskGrowth, VmApplyReply, VmApplyRequest, VmSpec, VmView};
 use tonic::{Code, Status};
 
@@ -42,6 +42,28 @@ fn match_existing(spec: &mut VmSpec, existing: &VmSpec) -> Result<(), Status> {
         disk.path.clone_from(&known.path);
     }
     Ok(())
+}
+
+/// Refuses a specification that was saved before the VM's disks were moved or restored.
+fn check_files_exist(state: &ClusterState, vm: &Vm, spec: &VmSpec) -> Result<(), Status> {
+    let is_gone = |disk: &&proto::admin::DiskSpec| {
+        let volume = state
+            .volumes
+            .values()
+            .find(|it| it.name.as_str() == disk.volume);
+        volume.is_some_and(|volume| {
+            let is_kept = state.leftovers.get(&Leftover::key(volume.id, &disk.path));
+            let is_kept = is_kept.is_some_and(|left| left.keep);
+            !volume.is_device() && !is_kept && state.disk_user(volume.id, &disk.path).is_none()
+        })
+    };
+    let mut named = spec.disks.iter().filter(|disk| disk.existing);
+    named.find(is_gone).map_or(Ok(()), |disk| {
+        Err(invalid(format!(
+            "{}:{} is neither a disk of {2} nor a kept file; if the disk was moved or restored, save the VM again: clusterctl vm show {2} -o yaml",
+            disk.volume, disk.path, vm.name
+        )))
+    })
 }
 
 /// The disks that the specification makes larger.
@@ -114,6 +136,7 @@ impl OperationsService {
             Some(vm) => {
                 let wanted = vm.wanted();
                 match_existing(&mut spec, &spec::of(&state, &wanted.spec, &wanted.disks))?;
+                check_files_exist(&state, vm, &spec)?;
                 let growth = growth(&state, vm, &spec)?;
                 let definition =
                     self.admin

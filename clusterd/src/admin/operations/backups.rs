@@ -42,7 +42,7 @@ fn parse_backup(text: &str) -> Result<(&str, Name), Status> {
     let backup = text.strip_suffix(".json").unwrap_or(text);
     let vm = vm_backup::split_name(backup).and_then(|(vm, _)| Name::new(vm).ok());
     let vm = vm.ok_or_else(|| {
-        invalid(format!("`{text}` is not the name of a backup, such as db-20261224020000123; list them: clusterctl backup list"))
+        invalid(format!("`{text}` is not the name of a backup, such as db-20261224020000123; list them: clusterctl backup list --volume VOLUME"))
     })?;
     Ok((backup, vm))
 }
@@ -57,7 +57,7 @@ fn may_see(asker: &Asker, manifest: &Manifest) -> bool {
 
 fn views(asker: &Asker, listing: &Listing, request: &VmBackupListRequest) -> Vec<VmBackupView> {
     let retention = repository::retention(retention(request.retention));
-    let verdicts = retention.judge(&listing.backups, |_| true);
+    let verdicts = listing.judge(retention, |_| true);
     let judged = listing.backups.iter().zip(verdicts);
     let visible = judged.filter(|(backup, _)| may_see(asker, backup));
     let readable = visible.map(|(backup, verdict)| VmBackupView {

@@ -6,11 +6,12 @@ use proto::admin::{
     self as wire, Done, ScheduleListReply, ScheduleListRequest, ScheduleResult, ScheduleSetRequest,
     ScheduleView,
 };
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::OperationsService;
 use super::backups::retention;
 use crate::admin::asker::{Asker, tags};
+use crate::admin::error::status;
 use crate::admin::service::{asked, name, vm_named, volume_named};
 
 fn parse(
@@ -77,8 +78,15 @@ impl OperationsService {
         request: ScheduleSetRequest,
     ) -> Result<Done, Status> {
         let (change, state) = (asked(asker, request.change)?, self.admin.cluster_state()?);
+        let name = name(&request.name)?;
+        let is_unknown = request.spec.is_none() && !state.operations.schedules.contains_key(&name);
+        if is_unknown && self.admin.answered(&change)?.is_none() {
+            let message =
+                format!("there is no schedule {name}; list them: clusterctl backup schedule list");
+            return Err(status(Code::NotFound, "E-NOTFOUND", message));
+        }
         let command = OperationCommand::SetSchedule {
-            name: name(&request.name)?,
+            name,
             spec: request
                 .spec
                 .map(|spec| parse(asker, &state, spec))
