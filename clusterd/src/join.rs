@@ -68,6 +68,16 @@ fn token(file: Option<&Path>) -> Result<String, JoinError> {
     Ok(text)
 }
 
+/// The kernel answers EINVAL when a socket bound to a loopback address connects to another host.
+fn with_restart_hint(error: &str) -> String {
+    match error.contains("(os error 22)") {
+        false => error.to_owned(),
+        true => format!(
+            "{error}\n  the running clusterd probably still listens on a loopback address\n  try: set `listen` in its configuration, then: sudo systemctl restart clusterd"
+        ),
+    }
+}
+
 /// Only checks this host, with the token that comes on standard input or in the file, or without one.
 ///
 /// # Errors
@@ -122,7 +132,7 @@ pub async fn run(
                 JOIN_TIMEOUT.as_secs()
             ))
         })?
-        .map_err(|status| refused(status.message().to_owned()))?
+        .map_err(|status| refused(with_restart_hint(status.message())))?
         .into_inner();
     Ok(format!(
         "this node belongs to the cluster {} now, as {}",

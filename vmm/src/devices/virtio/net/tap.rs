@@ -59,8 +59,14 @@ pub enum TapError {
     Name(String),
     /// The bridge does not take it.
     #[error(
-        "cannot plug {name} into the bridge {bridge}: {source}; it needs CAP_NET_ADMIN and a bridge of that \
-         name on this host (`ip link add {bridge} type bridge`), or correct the name: clusterctl network add NETWORK --bridge BRIDGE"
+        "cannot plug {name} into the bridge {bridge}: {source}; {}",
+        if source.kind() == io::ErrorKind::PermissionDenied {
+            "this needs CAP_NET_ADMIN".to_owned()
+        } else {
+            format!(
+                "correct the name (clusterctl network add NETWORK --bridge BRIDGE) or create the bridge (`ip link add {bridge} type bridge`), then start the VM again"
+            )
+        }
     )]
     Bridge {
         /// The tap.
