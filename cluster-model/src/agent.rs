@@ -916,7 +916,9 @@ impl Owned<'_> {
                 before,
             });
         }
-        let snapshots = self.vm.retirable(can_resume);
+        // A re-key cannot finish on a full volume, and no snapshot could be freed until it has.
+        let must_wait = monitor.attends.storage_waits && self.state.resuming_needs_claim(self.vm);
+        let snapshots = self.vm.retirable(can_resume && !must_wait);
         (!snapshots.is_empty()).then_some(Act::AdvanceMerge {
             vm,
             change: MergeChange::Retire { token, snapshots },

@@ -154,6 +154,9 @@ pub struct Attends {
     /// Whether the monitor can resume writing an older snapshot when the newest one is deleted.
     #[serde(default)]
     pub resumes_snapshots: bool,
+    /// Whether its disks wait for their storage, as on a full volume.
+    #[serde(default)]
+    pub storage_waits: bool,
 }
 
 /// The phases of `monitor.proto`.

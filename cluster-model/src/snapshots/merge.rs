@@ -146,6 +146,18 @@ impl ClusterState {
             && !may_still_run()
     }
 
+    /// Whether writing the newest remaining snapshot again needs files that are not claimed under the VM's token.
+    pub(crate) fn resuming_needs_claim(&self, vm: &Vm) -> bool {
+        let contents = || vm.snapshots.iter().filter(|known| known.holds_blocks());
+        let remaining = contents().rfind(|known| known.taken && !known.deleted);
+        contents().any(|known| {
+            remaining.is_some_and(|remaining| remaining.id <= known.id)
+                && known.claimed_under != Some(vm.ownership.token)
+                && vm.written_snapshots().all(|open| open.id != known.id)
+                && known.files.iter().any(|file| self.checks_tokens(file))
+        })
+    }
+
     /// The files that must be claimed before a stopped VM's retired snapshots are sealed.
     pub fn files_to_seal<'v>(&self, vm: &'v Vm) -> Vec<&'v Disk> {
         let retired = vm.snapshots.iter();

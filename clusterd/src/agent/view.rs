@@ -60,6 +60,7 @@ pub(super) fn monitor_view(
             shutdown_timeout_s: status.shutdown_timeout_s,
             shutdown_timed_out: status.shutdown_timed_out,
             resumes_snapshots: status.resumes_snapshots,
+            storage_waits: status.storage_waits,
         },
         snapshots: status.snapshots.iter().copied().map(SnapshotId).collect(),
         migration: monitor.migration().map(|id| MonitorMigration {

@@ -124,14 +124,17 @@ fn faults_put_in_on_purpose_are_caught() {
 
 #[test]
 fn a_stalled_revert_writes_without_a_lease_only_if_the_broker_ignores_its_deadline() {
-    let run = |mutant| {
-        let mut world = World::drilled(1, sim::Drill::StalledRevert, mutant, false);
+    let run = |seed, mutant| {
+        let mut world = World::drilled(seed, sim::Drill::StalledRevert, mutant, false);
         world.run_caught();
         world
     };
-    let sound = run(None);
+    // Some seeds have a VM that runs until it is fenced, and is never reverted.
+    let seed = (1..=8).find(|seed| run(*seed, None).counts.reverts > 0);
+    let seed = seed.expect("a history with a revert");
+    let sound = run(seed, None);
     assert_eq!(sound.violation, None);
-    assert!(sound.counts.reverts > 0 && sound.counts.merges > 0);
-    let violation = run(Some(Mutant::BrokerOutlivesLease)).violation;
+    assert!(sound.counts.merges > 0);
+    let violation = run(seed, Some(Mutant::BrokerOutlivesLease)).violation;
     assert!(violation.is_some_and(|what| what.contains("only under a lease")));
 }

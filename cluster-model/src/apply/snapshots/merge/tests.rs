@@ -223,11 +223,10 @@ fn deleting_any_snapshot_of_a_running_vm_frees_it() {
 fn backups_that_outrun_the_merges_wait_and_never_reach_a_limit() {
     let mut host = Host::running(3);
     let kept = host.take("kept");
-    for _ in 0..400 {
+    for _ in 0..=crate::snapshots::SNAPSHOTS_MAX {
         let temporary = host.request_temporary();
-        while !host.is_taken(temporary) {
-            host.look();
-        }
+        let is_taken = (0..50).any(|_| host.look() && host.is_taken(temporary));
+        assert!(is_taken, "{:?}", host.world.vm(host.vm).snapshots);
         host.delete(temporary);
         assert!(host.ids().len() <= 12, "{:?}", host.ids());
     }
@@ -301,7 +300,11 @@ fn a_predecessor_that_missed_the_claim_of_the_token_causes_a_re_key() {
     let [first, second] = ["a", "b"].map(|label| host.take(label));
     let token = host.world.rekey(host.vm, false);
     host.settle();
+    host.monitor.as_mut().unwrap().attends.storage_waits = true;
     host.delete(second);
+    host.settle();
+    assert_eq!(host.world.token(host.vm), token, "not on a full volume");
+    host.monitor.as_mut().unwrap().attends.storage_waits = false;
     host.settle();
     let record = &host.world.vm(host.vm).ownership;
     assert!(record.token > token && record.cause == OwnershipCause::Rekey);
