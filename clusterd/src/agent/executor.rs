@@ -330,7 +330,7 @@ impl Executor {
         }
         let (_watched, writer) = self.begin_writing(machine, deadline_ns).await?;
         let broker = &self.means.host.broker;
-        let reverted = broker.revert(&state, machine, writer, token, from);
+        let reverted = broker.revert_part(&state, machine, writer, token, from);
         let next = self.renewing(writer, reverted).await?;
         Ok(next.map_or(Answer::Done, Answer::RevertFrom))
     }

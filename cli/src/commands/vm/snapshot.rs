@@ -165,9 +165,9 @@ pub(super) fn consistency(quiesced: Option<bool>) -> &'static str {
 
 fn row(snapshot: &SnapshotView) -> Vec<String> {
     let keeps = match snapshot.changes_only {
-        _ if snapshot.deleting => "nothing (deleting)",
-        true => "where something is written, for the next backup",
-        false if snapshot.temporary => "contents (temporary, for a backup or clone)",
+        _ if snapshot.deleting => "deleting",
+        true => "change tracker",
+        false if snapshot.temporary => "contents (temporary)",
         false if snapshot.memory => "contents and memory",
         false => "contents",
     };

@@ -538,8 +538,9 @@ fn read_small(file: &std::fs::File, bound: u64) -> io::Result<Vec<u8>> {
 
 fn write_synced(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = std::fs::File::create(path)?;
-    io::Write::write_all(&mut file, content)?;
-    file.sync_all()
+    let written = io::Write::write_all(&mut file, content).and_then(|()| file.sync_all());
+    // On a full volume, the empty file would stay for ever.
+    written.inspect_err(|_| drop(std::fs::remove_file(path)))
 }
 
 fn parent(place: &Path) -> &Path {
