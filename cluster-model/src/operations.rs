@@ -16,15 +16,14 @@ mod schedule;
 mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::command::{OperationCommand, Report};
 pub use self::schedule::{Retention, Schedule, ScheduleRun, ScheduleSpec};
 pub use self::task::{NewVm, Repository, Task};
-use crate::ids::{LogIndex, Name, NodeId, OperationId, SnapshotId, Token, VmId, VolumeId};
-use crate::state::{ClusterState, Disk, Keeps, Snapshot, Vm};
+use crate::ids::{LogIndex, Name, NodeId, OperationId, SnapshotId, Token, VolumeId};
+use crate::state::{Disk, Keeps, Snapshot, Vm};
 
 /// Operations that are queued or running. Far more than the nodes can work on at once.
 pub const OPEN_MAX: usize = 256;
@@ -34,15 +33,6 @@ pub const ENDED_MAX: usize = 512;
 
 /// Change trackers per VM, one for each destination that it is backed up to. Each slows the first write to a block.
 pub const TRACKERS_MAX: usize = 4;
-
-/// The cluster's operations and backup schedules.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Operations {
-    /// Open and recently ended operations. Shared, because the state is cloned for every entry.
-    pub records: BTreeMap<OperationId, Arc<Operation>>,
-    /// Backup schedules, by name.
-    pub schedules: BTreeMap<Name, Arc<Schedule>>,
-}
 
 /// One operation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -233,58 +223,6 @@ fn stamp(at_ms: u64) -> String {
         days + 1,
         ms % 60_000
     )
-}
-
-impl ClusterState {
-    /// The operations that are queued or running, oldest first.
-    pub fn open_operations(&self) -> impl Iterator<Item = &Operation> {
-        let records = self.operations.records.values();
-        records.map(|record| &**record).filter(|it| it.is_open())
-    }
-
-    /// The operation that is writing this file.
-    pub fn operation_at(&self, volume: VolumeId, path: &str) -> Option<OperationId> {
-        let is_it = |file: &TargetFile| file.volume == volume && file.path == path;
-        let mut open = self.open_operations();
-        open.find(|it| it.files.iter().any(is_it)).map(|it| it.id)
-    }
-
-    /// The operation that writes or prunes the backups of that VM name on a volume. There is at most one.
-    pub(crate) fn backup_writer(&self, vm: &Name, volume: VolumeId) -> Option<OperationId> {
-        let writes = |operation: &&Operation| match &operation.task {
-            Task::Backup { to, .. } => *to == Some(volume),
-            Task::Prune { volume: on, .. } => *on == volume,
-            _ => false,
-        };
-        let mut writers = self.open_operations().filter(writes);
-        writers.find(|it| it.subject == *vm).map(|it| it.id)
-    }
-
-    /// The VM that an operation works on, if it exists.
-    pub fn vm_of_operation(&self, operation: &Operation) -> Option<&Vm> {
-        self.vms.get(&operation.task.vm()?)
-    }
-
-    /// The temporary snapshot of an operation, once it can be read.
-    pub fn snapshot_of_operation(&self, operation: &Operation) -> Option<&Snapshot> {
-        let snapshot = self
-            .vm_of_operation(operation)?
-            .snapshot(operation.snapshot?)?;
-        (snapshot.taken && !snapshot.deleted).then_some(snapshot)
-    }
-
-    /// The change trackers that an operation's backup could be based on, oldest first.
-    pub fn earlier_trackers(&self, operation: &Operation) -> Vec<&Snapshot> {
-        let snapshots = self.vm_of_operation(operation).into_iter();
-        let snapshots = snapshots.flat_map(|vm| &vm.snapshots);
-        let usable = |it: &&Snapshot| it.keeps == Keeps::Changes && it.taken && !it.deleted;
-        let earlier = |it: &&Snapshot| Some(it.id) < operation.tracker;
-        snapshots.filter(usable).filter(earlier).collect()
-    }
-
-    pub(crate) fn tags_of(&self, vm: VmId) -> Option<&BTreeSet<Name>> {
-        self.vms.get(&vm).map(|vm| &vm.spec.tags)
-    }
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod machines;
 mod moves;
 mod networks;
 mod nodes;
+mod operations;
 mod pc;
 mod snapshots;
 mod vms;
@@ -39,6 +40,7 @@ pub use self::moves::{
 };
 pub use self::networks::Network;
 pub use self::nodes::{Absence, Duty, Liveness, MigrationSupport, Node, NodeFacts};
+pub use self::operations::Operations;
 pub use self::pc::{Bus, CloudInit, Firmware, NicModel, Os, Pc, Qemu, QemuFacts, QemuVersion};
 pub use self::snapshots::{
     Keeps, MergeChange, MergeStage, Quiesce, SavedMemory, Snapshot, SnapshotChange,
@@ -49,7 +51,6 @@ use crate::Reply;
 use crate::event::{Alert, Event};
 pub use crate::ids::NodeRole;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId};
-use crate::operations::Operations;
 use crate::settings::Settings;
 use crate::trust::Trust;
 

@@ -9,6 +9,7 @@ mod fill;
 pub(crate) mod repository;
 pub(crate) mod snapshot_reader;
 pub(crate) mod source;
+pub(crate) mod stream;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 pub(crate) use self::attempt::Attempt;
 pub(crate) use self::fault::Fault;
 pub(crate) use self::fill::fill;
-pub(crate) use self::source::Source;
+pub(crate) use self::stream::Source;
 use crate::node::NodeHandle;
 
 /// How often a node that has not joined a cluster checks again.

@@ -14,7 +14,7 @@ use crate::edges;
 /// A module by its path below the crate's root.
 type Module = Vec<String>;
 
-const CRATES: [&str; 12] = [
+const CRATES: [&str; 13] = [
     "cli/src",
     "cluster-model/src",
     "clusterd/raft/src",
@@ -22,6 +22,7 @@ const CRATES: [&str; 12] = [
     "migration-core/src",
     "monitor-core/src",
     "proto/src",
+    "storage-broker/backup/src",
     "storage-broker/disk/src",
     "storage-broker/nbd/src",
     "storage-broker/nfs-server/src",

@@ -101,7 +101,7 @@ enum Chore {
     /// Try what somebody outside, a stranger's cluster, a learner taken over and people with small tokens would try;
     /// as root it listens on the wire too.
     Attack,
-    /// Try what went wrong for operators of other clusters, asked through `clusterctl`: docs/operations.md.
+    /// Try what went wrong for operators of other clusters, asked through `clusterctl`: docs/troubleshooting.md.
     Field,
     /// Run tests with guests in emulated machines with AMD-V, on the KVM of Debian's kernel (root, Debian; needs no /dev/kvm).
     Emulated(emulated::EmulatedArgs),

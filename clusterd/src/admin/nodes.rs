@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 use super::asker::Asker;
 use super::error::{rejected, status};
-use super::plans::planned;
+use super::plans::{planned, stranded_warning};
 use super::predict::Basis;
 use super::service::{AdminService, asked, node_named};
 use super::views;
@@ -221,26 +221,6 @@ impl AdminService {
             .collect();
         Ok(NodeUncordonReply { failback })
     }
-}
-
-/// Names the stopped VMs whose disks only this node reaches, and the remedy.
-pub(super) fn stranded_warning(state: &ClusterState, node: NodeId) -> Option<String> {
-    /// Keeps the message within the size of a gRPC status.
-    const NAMES_MAX: usize = 20;
-    let mut names: Vec<&str> = state
-        .stranded_without(node)
-        .map(|vm| vm.name.as_str())
-        .collect();
-    if names.len() > NAMES_MAX {
-        names.splice(NAMES_MAX.., ["and others"]);
-    }
-    (!names.is_empty()).then(|| {
-        format!(
-            "stopped VMs have disks that only {} reaches ({}); move each one: clusterctl vm move-storage VM --to-volume VOLUME",
-            state.node_label(node),
-            names.join(", ")
-        )
-    })
 }
 
 /// The best node for a machine to move to, and why; or every node's refusal in words.

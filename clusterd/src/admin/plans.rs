@@ -3,7 +3,7 @@
 use cluster_model::drain::{self, Step};
 use cluster_model::storage_move::StorageMove;
 use cluster_model::{
-    BalanceLevel, ClusterState, Command, MigrationOptions, Vm, VmId, balance, counted,
+    BalanceLevel, ClusterState, Command, MigrationOptions, NodeId, Vm, VmId, balance, counted,
 };
 use proto::admin::{
     BalanceMove, BalancePlan, BalanceRunRequest, BalanceStatusRequest, DrainMove, DrainPlan,
@@ -57,8 +57,7 @@ impl AdminService {
                 .err()
                 .unwrap_or_default(),
         };
-        view.warnings
-            .extend(super::nodes::stranded_warning(&state, node.id));
+        view.warnings.extend(stranded_warning(&state, node.id));
         if !request.dry_run {
             self.propose(
                 &change,
@@ -245,4 +244,24 @@ fn verdict(state: &ClusterState, plan: &balance::BalancePlan) -> String {
             threshold / 10
         ),
     }
+}
+
+/// Names the stopped VMs whose disks only this node reaches, and the remedy.
+pub(super) fn stranded_warning(state: &ClusterState, node: NodeId) -> Option<String> {
+    /// Keeps the message within the size of a gRPC status.
+    const NAMES_MAX: usize = 20;
+    let mut names: Vec<&str> = state
+        .stranded_without(node)
+        .map(|vm| vm.name.as_str())
+        .collect();
+    if names.len() > NAMES_MAX {
+        names.splice(NAMES_MAX.., ["and others"]);
+    }
+    (!names.is_empty()).then(|| {
+        format!(
+            "stopped VMs have disks that only {} reaches ({}); move each one: clusterctl vm move-storage VM --to-volume VOLUME",
+            state.node_label(node),
+            names.join(", ")
+        )
+    })
 }

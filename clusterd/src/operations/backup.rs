@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use vm_backup::{DiskBackup, DiskPlan, Layer, Manifest};
 
 use super::attempt::files_of;
-use super::{Attempt, Describe, Fault, repository, source};
+use super::{Attempt, Describe, Fault, repository, source, stream};
 
 /// Extents that wait for slow storage.
 const QUEUED_MAX: usize = 4;
@@ -101,7 +101,7 @@ async fn copy(
     let feed = async move {
         while let Some(extent) = source.next().await? {
             attempt.set_progress(before_bytes + extent.offset + extent.length);
-            source::send(&send, extent).await?;
+            stream::send(&send, extent).await?;
         }
         Ok(())
     };

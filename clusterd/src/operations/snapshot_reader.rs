@@ -8,7 +8,7 @@ use vm_backup::Extent;
 
 use super::Fault;
 use super::attempt::uid_of;
-use super::source::{Extents, send};
+use super::stream::{Extents, send};
 use crate::host::broker::DiskPart;
 use crate::node::Member;
 

@@ -22,6 +22,7 @@ use crate::admin::disk_parts::fault_status;
 use crate::admin::error::{invalid, status};
 use crate::admin::service::Answers;
 use crate::operations::source::{self, Part};
+use crate::operations::stream;
 use crate::operations::{Attempt, Fault, Source, fill};
 
 /// An upload that sends nothing for this long makes way for its client's next connection.
@@ -229,14 +230,14 @@ impl OperationsService {
 
 async fn receive(
     mut input: Answers<OperationUploadRequest>,
-    extents: source::Extents,
+    extents: stream::Extents,
 ) -> Result<(), Fault> {
     loop {
         let message = tokio::time::timeout(SILENCE_MAX, input.next()).await;
         let chunk = message.ok().and_then(|message| message?.ok()?.chunk);
         match chunk.ok_or_else(|| Fault::Transient("the upload was interrupted".into()))? {
             chunk if chunk.end => return Ok(()),
-            chunk => source::send(&extents, source::extent_of(chunk)).await?,
+            chunk => stream::send(&extents, source::extent_of(chunk)).await?,
         }
     }
 }
