@@ -427,7 +427,7 @@ mod tests {
 
     #[test]
     fn another_version_is_refused_by_its_number_whatever_else_the_file_says() {
-        for found in [0, 5, 77] {
+        for found in [0, VERSION_WITH_UUID + 1, 77] {
             let refused = read(&json!({"version": found, "machine": "of another kind"}));
             let error = refused.unwrap_err();
             assert!(matches!(error, ReadMachineFileError::Version { found: it } if it == found));

@@ -212,7 +212,8 @@ async fn the_generation_id_changes_at_a_revert_and_the_uuid_never() -> anyhow::R
     })
     .await?;
     counter::start(&cluster, "pc", "n1").await?;
-    counter::counts_beyond(&cluster, "pc", 0).await?;
+    // The guest reboots at 20, which would cancel the migration.
+    counter::counts_beyond(&cluster, "pc", 20).await?;
     let first = identifiers(&cluster, "n1")?;
     ensure!(spec(&cluster, "pc").await?.uuid() == first.0);
     cluster.does("vm migrate pc --to n2").await?;

@@ -132,7 +132,9 @@ impl QemuGuest {
         let told = self.ask("query-migrate", Value::Null);
         match told.as_ref().map(|told| told["error-desc"].as_str()) {
             Ok(Some(why)) => format!("QEMU says: {}", why.chars().take(300).collect::<String>()),
-            Ok(None) => "QEMU has given the migration up and does not say why".into(),
+            Ok(None) => {
+                "QEMU cancelled the migration, as it does when the guest reboots; try again".into()
+            }
             Err(error) => error.to_string(),
         }
     }

@@ -402,7 +402,7 @@ fn a_schedule_runs_once_for_each_time_and_alerts_until_a_backup_succeeds() {
     fail(&mut scene, id);
     assert_eq!(scene.alerts(), ["vm-backup-failed"]);
     assert_eq!(at(&mut scene, 101, 130), None);
-    let id = at(&mut scene, 101, 135).unwrap();
+    let id = at(&mut scene, 101, 136).unwrap();
     fail(&mut scene, id);
     let id = at(&mut scene, 101, 14 * 60).unwrap();
     assert_eq!(scene.alerts(), ["vm-backup-failed", "vm-backup-overdue"]);

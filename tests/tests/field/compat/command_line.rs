@@ -117,6 +117,16 @@ fn global_form(line: &str) -> Option<String> {
     Some(format!("clusterctl{}", &rest[at..]))
 }
 
+/// Counts the mandatory values of a usage line. A choice such as `<--a <X>|--b <Y>>` is one.
+fn mandatory(usage: &str) -> usize {
+    let (mut depth, mut count) = (0, 0);
+    for pair in usage.as_bytes().windows(2) {
+        count += usize::from(pair == b" <" && depth == 0);
+        depth += i32::from(pair[1] == b'<') - i32::from(pair[1] == b'>');
+    }
+    count
+}
+
 /// Adds the description of one command to `lines` and returns its subcommands.
 fn parse_help(command: &str, help: &str, lines: &mut BTreeSet<String>) -> Vec<String> {
     lines.insert(command.to_owned());
@@ -127,10 +137,7 @@ fn parse_help(command: &str, help: &str, lines: &mut BTreeSet<String>) -> Vec<St
         let indent = line.len() - text.len();
         let term = text.split("  ").next().unwrap_or_default();
         if let Some(usage) = line.strip_prefix("Usage: ") {
-            lines.insert(format!(
-                "{command}: requires {}",
-                usage.matches(" <").count()
-            ));
+            lines.insert(format!("{command}: requires {}", mandatory(usage)));
         }
         match (section, indent) {
             (_, 0) => (section, value_prefix) = (line, None),
