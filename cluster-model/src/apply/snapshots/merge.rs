@@ -2,6 +2,7 @@
 
 use crate::apply::vms::stale;
 use crate::apply::{Applied, Entry};
+use crate::event::{Object, Severity};
 use crate::ids::{SnapshotId, Token, VmId};
 use crate::level::SNAPSHOT_MERGES;
 use crate::rejection::Rejection;
@@ -93,7 +94,11 @@ impl ClusterState {
         if files.any(|file| self.checks_tokens(file)) {
             let owner = known.ownership.owner;
             drop(files);
-            self.change_owner(entry, vm, owner, OwnershipCause::Rekey, true)?;
+            let new = self.change_owner(entry, vm, owner, OwnershipCause::Rekey, true)?;
+            let name = self.vm_label(vm);
+            let detail = format!("{name} {token} → {new}, to merge a deleted snapshot");
+            let objects = vec![Object::Vm(vm)];
+            self.note(entry, Severity::Info, objects, "vm.rekeyed", detail, None);
         }
         Ok(())
     }
