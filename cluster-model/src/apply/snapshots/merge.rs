@@ -96,9 +96,16 @@ impl ClusterState {
             drop(files);
             let new = self.change_owner(entry, vm, owner, OwnershipCause::Rekey, true)?;
             let name = self.vm_label(vm);
-            let detail = format!("{name} {token} → {new}, to merge a deleted snapshot");
+            let detail = format!("{name} takes token {new} to merge a deleted snapshot");
             let objects = vec![Object::Vm(vm)];
-            self.note(entry, Severity::Info, objects, "vm.rekeyed", detail, None);
+            self.note(
+                entry,
+                Severity::Info,
+                objects,
+                "lease.rekeyed",
+                detail,
+                None,
+            );
         }
         Ok(())
     }
