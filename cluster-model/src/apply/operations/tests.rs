@@ -226,7 +226,9 @@ fn a_clone_resumes_on_another_node_only_where_the_storage_fences_the_old_one() {
 #[test]
 fn however_a_clone_ends_early_it_leaves_no_snapshot_and_no_file() {
     let endings: [fn(&mut Scene, OperationId); 5] = [
-        |scene, id| drop(scene.world.done(command(OperationCommand::Cancel { id }))),
+        |scene, id| {
+            scene.world.done(command(OperationCommand::Cancel { id }));
+        },
         |scene, _| scene.world.now_ms += STALL_MS,
         |scene, id| scene.report(id, finish()),
         |scene, id| {
