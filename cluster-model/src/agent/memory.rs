@@ -171,6 +171,10 @@ impl Memory {
             Act::ClaimForCutover { vm, reserved, .. } => {
                 self.begun.insert((*vm, *reserved));
             }
+            // A release that times out can still commit, so no guest may start under its token.
+            Act::Release { vm, expects, .. } => {
+                self.begun.insert((*vm, *expects));
+            }
             Act::PrepareIncoming { migration, .. } => {
                 self.prepared.insert(*migration);
             }
@@ -183,7 +187,6 @@ impl Memory {
             | Act::Thaw { .. }
             | Act::Kill { .. }
             | Act::StopGuest { .. }
-            | Act::Release { .. }
             | Act::Activated { .. }
             | Act::Rebooted { .. }
             | Act::Send { .. }
