@@ -1222,3 +1222,37 @@ fn a_machine_runs_before_its_memory_has_come_and_its_source_serves_it_until_all_
     assert!(matches!(over[..], [Act::Kill { .. }]), "{over:?}");
     assert_eq!(decided(&world, running, Arrival::Whole, false), vec![]);
 }
+
+#[test]
+fn no_guest_starts_under_a_token_whose_release_may_still_commit() {
+    let mut world = world();
+    let vm = world.create("a", 64);
+    world.start(vm, S);
+    let sight = Sight {
+        me: S,
+        incarnation: Incarnation(1),
+        session_since: Some(LogIndex(6)),
+        lease_valid: true,
+        ..Sight::default()
+    };
+    let mut memory = Memory::default();
+    world.desire(vm, Desired::Stopped);
+    let works = memory.look(&world.state, sight.clone());
+    assert!(
+        matches!(works[0].acts[..], [Act::Release { .. }]),
+        "{works:?}"
+    );
+    memory.take_in(Ended {
+        vm,
+        nonces: Vec::new(),
+        is_flow: true,
+        failed: true,
+        learnt: Vec::new(),
+    });
+    world.desire(vm, Desired::Running);
+    let works = memory.look(&world.state, sight);
+    assert!(
+        matches!(works[0].acts[..], [Act::Rekey { .. }]),
+        "{works:?}"
+    );
+}
