@@ -63,6 +63,19 @@ async fn a_saved_specification_recreates_the_same_vm() -> anyhow::Result<()> {
     )
     .await;
     ensure!(twin.is_err_and(|error| error.to_string().contains("already the UUID of a")));
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("copy.json");
+    let shown = cluster.ctl(&["-o", "json", "vm", "show", "a"]).await?;
+    let shown: serde_json::Value = serde_json::from_str(&shown.ended(0)?.out)?;
+    let mut copy = serde_json::json!({"name": "copy", "spec": shown["spec"]});
+    for list in ["nics", "nic_slots"] {
+        copy["spec"][list] = serde_json::json!([]);
+    }
+    copy["spec"]["disks"] = serde_json::json!([{"volume": "vol-a", "size_bytes": 4 << 20}]);
+    std::fs::write(&file, copy.to_string())?;
+    let apply = format!("vm apply -f {} --no-start", file.display());
+    cluster.does(&apply).await?;
+    ensure!(spec(&cluster, "copy").await?.uuid() != uuid);
     cluster.does("-y vm delete a").await?;
     create(&cluster, "a", saved).await?;
     let again = spec(&cluster, "a").await?;

@@ -95,7 +95,7 @@ impl Document {
 
 /// Creates or updates the VM, and prints what changed.
 pub(super) async fn run(c: &Context, args: ApplyArgs) -> Result<ExitCode, CliError> {
-    let Document { name, spec } = Document::read(&args.file).map_err(|why| {
+    let Document { name, mut spec } = Document::read(&args.file).map_err(|why| {
         CliError::Local(format!(
             "{} describes no machine: {why}; see how one does: clusterctl vm show NAME -o yaml",
             args.file.display()
@@ -103,6 +103,14 @@ pub(super) async fn run(c: &Context, args: ApplyArgs) -> Result<ExitCode, CliErr
     })?;
     super::require_name(&name, "set `name` in the file")?;
     let mut connection = c.connect().await?;
+    // The output of `vm show` serves as a template for other VMs, which must not inherit the UUID.
+    if spec.uuid.is_some() {
+        let has_uuid = |vm: &VmView| vm.spec.as_ref().is_some_and(|it| it.uuid == spec.uuid);
+        let vms = super::list(&mut connection, "").await?;
+        if vms.iter().any(|vm| vm.name != name && has_uuid(vm)) {
+            spec.uuid = None;
+        }
+    }
     let mut request = VmApplyRequest {
         change: c.change_of("diff"),
         name: name.clone(),
