@@ -43,7 +43,7 @@ pub enum Drill {
     /// One of five nodes leaves, and the others are parted while two votes go at once: the leader is left with one of those
     /// that keep theirs.
     Split,
-    /// A host stands still between the request for a revert and its first write, while the machine goes elsewhere.
+    /// A host stalls between a revert request and its first write, while the VM fails over.
     StalledRevert,
 }
 

@@ -19,9 +19,9 @@ pub enum Command {
     Create {
         /// The machine.
         vm: String,
-        /// What it is to be called: before-upgrade.
+        /// The snapshot's name, such as before-upgrade.
         name: String,
-        /// With its memory, so that it can go on from that moment; it stands still while that is saved. For machines with a firmware.
+        /// Also save memory, so that the VM can resume from this point. The VM pauses meanwhile. QEMU guests only.
         #[arg(long)]
         memory: bool,
     },

@@ -45,7 +45,7 @@ pub struct Kept {
     table: Mutex<Table>,
     /// Told when blocks have been kept, or could not be.
     changed: Notify,
-    /// Nobody wants it any more: whoever waits for its file goes on without.
+    /// Cancelled when the snapshot is dropped, so that writers stop waiting for its file.
     pub(super) given_up: CancellationToken,
 }
 
@@ -73,11 +73,11 @@ enum Next {
     Wait,
     /// This page of the table is not known yet.
     Look(u64),
-    /// These are to be copied, by whoever has the answer.
+    /// The caller must copy these blocks.
     Copy(Vec<u64>),
 }
 
-/// Blocks that are being copied; whoever copies them may give up.
+/// Blocks that are being copied. The copy may be cancelled.
 struct Busy<'k> {
     kept: &'k Kept,
     blocks: Vec<u64>,

@@ -41,7 +41,7 @@ impl Store {
         }
     }
 
-    /// Puts a file on stable storage, whoever has written it.
+    /// Flushes a file to stable storage, including writes by other clients.
     pub async fn commit(&self, volume: &VolumeRef, path: &DiskPath) -> Result<(), VolumeError> {
         let what = "commit a file";
         match self.open(volume) {
