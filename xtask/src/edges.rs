@@ -40,6 +40,7 @@ const EDGES: &[&str] = &[
     "clusterd/src/check/join.rs", // asks members about a host that wants to join
     "clusterd/src/check/node.rs", // asks the other nodes and the broker
     "clusterd/src/host/broker.rs",
+    "clusterd/src/host/broker/",
     "clusterd/src/host/certify.rs", // has the broker try a fence
     "clusterd/src/host/monitors/",
     "clusterd/src/host/volumes.rs", // asks the broker what it reaches

@@ -1,0 +1,330 @@
+//! The options that flags and the configuration file share, with their defaults and validation.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use cluster_model::{Name, Transport, memory};
+use proto::address::host_port;
+use serde::Deserialize;
+
+use super::host_info::{host_cpus, host_memory_mib, host_name};
+use super::values::{Addresses, Bridge, PortRange, transport};
+use super::{Config, ConfigError, OnHostStop};
+use crate::fencing::FenceAgent;
+use crate::host::confine::{MONITOR_UIDS, UidRange};
+use crate::host::qemu::Accel;
+use crate::host::watchdog;
+
+/// The usual port of a node.
+const PORT: u16 = 7440;
+/// The usual ports of memory streams.
+const MIGRATION_PORTS: PortRange = PortRange {
+    first: 7450,
+    last: 7481,
+};
+/// The longest data directory, bytes: Unix socket addresses end at 108, and ours add some forty.
+pub(super) const DATA_DIR_BYTES_MAX: usize = 60;
+
+/// Settings that can be given as flags or in the configuration file.
+#[derive(Clone, Debug, Default, clap::Args, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub(super) struct Options {
+    /// The directory for this node's Raft log, VM configuration and sockets. Default:
+    /// /var/lib/baton.
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// This node's name. Default: the host name.
+    #[arg(long)]
+    name: Option<String>,
+    /// The address to listen on for other nodes and clusterctl. Default: 127.0.0.1:7440.
+    #[arg(long, value_name = "IP:PORT")]
+    listen: Option<SocketAddr>,
+    /// The address that other nodes and clients use to reach this node. Default: the value of
+    /// --listen.
+    #[arg(long, value_name = "HOST:PORT")]
+    advertise: Option<String>,
+    /// Serve Prometheus metrics on this address. Default: disabled.
+    #[arg(long, value_name = "IP:PORT")]
+    metrics_listen: Option<SocketAddr>,
+    /// Source address for connections to NFS servers. Default: chosen by the kernel from the
+    /// routing table.
+    #[arg(long, value_name = "IP")]
+    storage_address: Option<IpAddr>,
+    /// Memory offered to VMs, in MiB. Default: the host's memory, minus a reserve of 1/16 and at
+    /// least 1 GiB.
+    #[arg(long, value_name = "MIB")]
+    memory_mib: Option<u64>,
+    /// Number of logical CPUs offered to VMs. Default: all of the host's CPUs.
+    #[arg(long, value_name = "N")]
+    cpus: Option<u32>,
+    /// Comma-separated addresses to listen on for incoming migrations. A migration's connections
+    /// are distributed across them. Default: the address of --listen.
+    #[arg(long, value_name = "IP[,IP…]")]
+    migration_listen: Option<Addresses>,
+    /// The port range for incoming migrations. Default: 7450-7481.
+    #[arg(long, value_name = "A-B")]
+    migration_ports: Option<PortRange>,
+    /// The host that source nodes connect to for migrations. Default: the value of
+    /// --migration-listen.
+    #[arg(long, value_name = "HOST")]
+    migration_advertise: Option<String>,
+    /// Memory transport for outgoing migrations, unless the VM or the migration specifies one: tcp,
+    /// compression, multichannel or rdma. Default: the cluster setting.
+    ///
+    /// `tcp` uses one uncompressed connection. `compression` compresses memory when that is faster.
+    /// `multichannel` does the same over more connections, to all addresses of the destination.
+    /// `rdma` uses as many connections, over RDMA if both hosts support it.
+    #[arg(long, value_name = "HOW", value_parser = transport)]
+    migration_transport: Option<Transport>,
+    /// The VMM executable. Default: next to clusterd, or in PATH.
+    #[arg(long, value_name = "PATH")]
+    vmm: Option<PathBuf>,
+    /// The storage broker executable. Default: next to clusterd, or in PATH.
+    #[arg(long, value_name = "PATH")]
+    broker: Option<PathBuf>,
+    /// Map a bridge name that VMs use to a bridge on this host, such as `lan=br0`. Can be repeated.
+    /// Default: the same name.
+    #[arg(long, value_name = "NAME=BRIDGE")]
+    #[serde(default)]
+    bridge: Vec<Bridge>,
+    /// The user ID range for VMM processes, one ID per VM. Applies only when clusterd runs as root.
+    /// Default: 805306368-1073741823.
+    #[arg(long, value_name = "FIRST-LAST")]
+    monitor_uids: Option<UidRange>,
+    /// Action for VMs when this host shuts down. Default: conditional, which means migrate for a
+    /// power-off and stay for a reboot.
+    #[arg(long, value_name = "WHAT", value_enum)]
+    on_host_stop: Option<OnHostStop>,
+    /// This host's hardware watchdog, such as /dev/watchdog0. If every host that mounts a shared
+    /// directory (`dir:`) has a watchdog, the directory supports fencing and its VMs fail over
+    /// automatically. Default: none.
+    #[arg(long, value_name = "DEVICE")]
+    watchdog: Option<PathBuf>,
+    /// The QEMU executable for VMs that boot from disk. Default: `qemu-system-x86_64` in PATH.
+    #[arg(long, value_name = "PROGRAM", env = "BATON_QEMU")]
+    qemu: Option<PathBuf>,
+    /// The QEMU accelerator. Default: auto.
+    #[arg(long, value_name = "HOW", value_enum, env = "BATON_QEMU_ACCEL")]
+    qemu_accel: Option<Accel>,
+    /// The fence agents that power off other nodes' hosts, by node name. Available only in the
+    /// configuration file.
+    #[arg(skip)]
+    #[serde(default)]
+    fence: BTreeMap<String, FenceAgent>,
+}
+
+pub(super) fn read_file(path: &Path) -> Result<Options, ConfigError> {
+    let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
+        path: path.to_owned(),
+        source,
+    })?;
+    toml::from_str(&text).map_err(|error| ConfigError::Parse {
+        path: path.to_owned(),
+        why: error.to_string().trim_end().to_owned(),
+    })
+}
+
+impl Options {
+    pub(super) fn over(self, file: Options) -> Options {
+        Options {
+            data_dir: self.data_dir.or(file.data_dir),
+            name: self.name.or(file.name),
+            listen: self.listen.or(file.listen),
+            advertise: self.advertise.or(file.advertise),
+            metrics_listen: self.metrics_listen.or(file.metrics_listen),
+            storage_address: self.storage_address.or(file.storage_address),
+            memory_mib: self.memory_mib.or(file.memory_mib),
+            cpus: self.cpus.or(file.cpus),
+            migration_listen: self.migration_listen.or(file.migration_listen),
+            migration_transport: self.migration_transport.or(file.migration_transport),
+            migration_ports: self.migration_ports.or(file.migration_ports),
+            migration_advertise: self.migration_advertise.or(file.migration_advertise),
+            vmm: self.vmm.or(file.vmm),
+            broker: self.broker.or(file.broker),
+            monitor_uids: self.monitor_uids.or(file.monitor_uids),
+            on_host_stop: self.on_host_stop.or(file.on_host_stop),
+            watchdog: self.watchdog.or(file.watchdog),
+            qemu: self.qemu.or(file.qemu),
+            qemu_accel: self.qemu_accel.or(file.qemu_accel),
+            fence: file.fence,
+            bridge: if self.bridge.is_empty() {
+                file.bridge
+            } else {
+                self.bridge
+            },
+        }
+    }
+
+    pub(super) fn check(self) -> Result<Config, ConfigError> {
+        let data_dir = self
+            .data_dir
+            .unwrap_or_else(|| PathBuf::from("/var/lib/baton"));
+        let data_dir = std::path::absolute(&data_dir)
+            .map_err(|error| value("data-dir", format!("{}: {error}", data_dir.display())))?;
+        if data_dir.as_os_str().len() > DATA_DIR_BYTES_MAX {
+            return Err(value(
+                "data-dir",
+                format!(
+                    "{} is over {DATA_DIR_BYTES_MAX} bytes, and Unix sockets inside it could not be addressed; choose a shorter path",
+                    data_dir.display()
+                ),
+            ));
+        }
+        let name = match self.name {
+            Some(name) => Name::new(name).map_err(|error| value("name", error.to_string()))?,
+            None => host_name()
+                .and_then(|name| Name::new(name).ok())
+                .ok_or_else(|| {
+                    value(
+                        "name",
+                        "the host's own name cannot be used; choose one of a-z, 0-9 and '-'",
+                    )
+                })?,
+        };
+        let listen = self
+            .listen
+            .unwrap_or_else(|| SocketAddr::from((Ipv4Addr::LOCALHOST, PORT)));
+        let advertise = match self.advertise {
+            Some(address) if host_port(&address).is_some() => address,
+            Some(address) => {
+                return Err(value(
+                    "advertise",
+                    format!("`{address}`; use HOST:PORT, and brackets around an IPv6 address"),
+                ));
+            }
+            None if listen.ip().is_unspecified() => {
+                return Err(value(
+                    "advertise",
+                    format!(
+                        "--listen {listen} is every address of this host: say which one others use"
+                    ),
+                ));
+            }
+            None => listen.to_string(),
+        };
+        let migration_listen = self
+            .migration_listen
+            .map_or_else(|| vec![listen.ip()], |addresses| addresses.0);
+        if migration_listen.len() > 1 && self.migration_advertise.is_some() {
+            return Err(value(
+                "migration-advertise",
+                "is for one address of --migration-listen; sources are told several as they are",
+            ));
+        }
+        let every = migration_listen.iter().any(IpAddr::is_unspecified);
+        if every && self.migration_advertise.is_none() {
+            return Err(value(
+                "migration-advertise",
+                "memory streams are accepted on every address of this host: say which one sources use",
+            ));
+        }
+        let memory_mib = match self.memory_mib {
+            Some(0) => return Err(value("memory-mib", "0; offer at least 1 MiB")),
+            Some(memory) => memory,
+            None => host_memory_mib()
+                .map(memory::default_offer_mib)
+                .ok_or_else(|| value("memory-mib", "cannot be read from /proc/meminfo; give it"))?,
+        };
+        let cpus = match self.cpus {
+            Some(0) => return Err(value("cpus", "0; offer at least 1")),
+            Some(cpus) => cpus,
+            None => host_cpus(),
+        };
+        if let Some(path) = &self.watchdog {
+            watchdog::check(path).map_err(|problem| value("watchdog", problem))?;
+        }
+        Ok(Config {
+            data_dir,
+            name,
+            listen,
+            advertise,
+            metrics_listen: self.metrics_listen,
+            storage_address: self.storage_address,
+            memory_mib,
+            memory_is_default: self.memory_mib.is_none(),
+            cpus,
+            migration_listen,
+            migration_transport: self.migration_transport,
+            migration_ports: self.migration_ports.unwrap_or(MIGRATION_PORTS),
+            migration_advertise: self
+                .migration_advertise
+                .map(|host| host_alone(&host))
+                .transpose()?,
+            vmm: program("vmm", self.vmm)?,
+            broker: program("broker", self.broker)?,
+            monitor_uids: self.monitor_uids.unwrap_or(MONITOR_UIDS),
+            on_host_stop: self.on_host_stop.unwrap_or_default(),
+            watchdog: self.watchdog,
+            qemu: self.qemu.unwrap_or_else(|| "qemu-system-x86_64".into()),
+            qemu_accel: self.qemu_accel.unwrap_or_default(),
+            fence: self.fence,
+            bridges: self
+                .bridge
+                .into_iter()
+                .map(|bridge| (bridge.name, bridge.here))
+                .collect(),
+        })
+    }
+}
+
+fn value(flag: &'static str, problem: impl Into<String>) -> ConfigError {
+    ConfigError::Value {
+        flag,
+        problem: problem.into(),
+    }
+}
+
+/// A host without a port, ready to have one put behind it: an IPv6 address in brackets (RFC 3986, section 3.2.2).
+pub(super) fn host_alone(text: &str) -> Result<String, ConfigError> {
+    let bare = text.trim_start_matches('[').trim_end_matches(']');
+    match bare.parse::<IpAddr>() {
+        Ok(IpAddr::V6(ip)) => Ok(format!("[{ip}]")),
+        Ok(IpAddr::V4(ip)) => Ok(ip.to_string()),
+        Err(_) if !text.is_empty() && !text.contains([':', '/', ' ', '[', ']']) => {
+            Ok(text.to_owned())
+        }
+        Err(_) => Err(value(
+            "migration-advertise",
+            format!("`{text}`; use a host's name or address without a port"),
+        )),
+    }
+}
+
+/// The program as given, or beside this one, or in PATH.
+fn program(flag: &'static str, given: Option<PathBuf>) -> Result<PathBuf, ConfigError> {
+    if let Some(path) = given {
+        let absolute = std::path::absolute(&path).unwrap_or(path);
+        return if absolute.is_file() {
+            Ok(absolute)
+        } else {
+            Err(value(
+                flag,
+                format!("there is no program {}", absolute.display()),
+            ))
+        };
+    }
+    let name = if flag == "vmm" {
+        "vmm"
+    } else {
+        "storage-broker"
+    };
+    let beside = std::env::current_exe()
+        .ok()
+        .and_then(|exe| exe.parent().map(|folder| folder.join(name)));
+    let in_path = std::env::var_os("PATH").into_iter().flat_map(|paths| {
+        std::env::split_paths(&paths)
+            .map(|folder| folder.join(name))
+            .collect::<Vec<_>>()
+    });
+    beside
+        .into_iter()
+        .chain(in_path)
+        .find(|path| path.is_file())
+        .ok_or_else(|| {
+            value(
+                flag,
+                format!("{name} is neither beside clusterd nor in PATH; say where it is"),
+            )
+        })
+}

@@ -1,0 +1,142 @@
+//! Tests of option parsing, defaults and validation.
+
+use std::path::Path;
+
+use clap::Parser;
+
+use super::options::{DATA_DIR_BYTES_MAX, host_alone};
+use super::*;
+
+#[test]
+fn a_node_tells_the_cluster_the_streams_that_its_monitors_speak() {
+    assert_eq!(STREAM_VERSIONS, migration_core::STREAM_VERSIONS);
+}
+
+fn load(folder: &Path, file: &str, flags: &[&str]) -> Result<Config, ConfigError> {
+    let path = folder.join("clusterd.toml");
+    std::fs::write(&path, file).unwrap();
+    let program = folder.join("program");
+    std::fs::write(&program, "").unwrap();
+    let program = program.to_str().unwrap();
+    let mut all = vec!["clusterd", "--config", path.to_str().unwrap()];
+    all.extend(["--vmm", program, "--broker", program]);
+    all.extend(flags);
+    Cli::try_parse_from(all).unwrap().load()
+}
+
+#[test]
+fn flags_win_over_the_file_and_the_rest_follows_from_the_host() {
+    let folder = tempfile::tempdir().unwrap();
+    let file =
+        "name = 'n7'\nlisten = '127.0.0.9:7000'\nmemory-mib = 512\nmigration-ports = '1000-1003'\n";
+    let config = load(
+        folder.path(),
+        file,
+        &["--memory-mib", "256", "--data-dir", "/tmp/x"],
+    )
+    .unwrap();
+    assert_eq!(config.name.as_str(), "n7");
+    assert_eq!(config.advertise, "127.0.0.9:7000");
+    assert_eq!(config.memory_mib, 256);
+    assert_eq!(config.migration_ports.ports(), 1000..=1003);
+    assert_eq!(config.migration_listen, [IpAddr::from([127, 0, 0, 9])]);
+    assert!(config.cpus >= 1);
+}
+
+#[test]
+fn the_default_file_is_used_unless_it_is_absent_or_another_is_specified() {
+    let directory = tempfile::tempdir().unwrap();
+    let default = directory.path().join("clusterd.toml");
+    let file = |line: &str| {
+        let cli = Cli::try_parse_from(line.split(' ')).unwrap();
+        cli.with_default_file(&default).config
+    };
+    assert_eq!(file("clusterd join"), None);
+    std::fs::write(&default, "").unwrap();
+    for line in ["clusterd", "clusterd join", "clusterd check-config"] {
+        assert_eq!(file(line).as_ref(), Some(&default), "{line}");
+    }
+    for line in ["clusterd --config x join", "clusterd join --config x"] {
+        assert_eq!(file(line), Some("x".into()), "{line}");
+    }
+}
+
+#[test]
+fn the_memory_reserve_applies_to_new_nodes_and_a_configured_amount_to_all() {
+    let directory = tempfile::tempdir().unwrap();
+    let total = host_memory_mib().unwrap();
+    let default = load(directory.path(), "", &["--name", "a"]).unwrap();
+    assert!(default.memory_mib < total);
+    assert_eq!(default.memory_offer_mib(0), default.memory_mib);
+    assert_eq!(default.memory_offer_mib(total), total);
+    let configured = load(directory.path(), "memory-mib = 64", &["--name", "a"]).unwrap();
+    assert_eq!(configured.memory_offer_mib(total), 64);
+}
+
+#[test]
+fn what_cannot_be_is_refused_by_name() {
+    let folder = tempfile::tempdir().unwrap();
+    let cases: [(&str, &[&str], &str); 11] = [
+        ("migration-listen = '10.0.0.1,n2'", &["--name", "a"], "`n2`"),
+        (
+            "migration-listen = '10.0.0.1,10.0.1.1'",
+            &["--name", "a", "--migration-advertise", "h"],
+            "--migration-advertise",
+        ),
+        (
+            "migration-transport = 'pigeon'",
+            &["--name", "a"],
+            "migration-transport",
+        ),
+        ("nmae = 'n1'", &[], "nmae"),
+        ("memory-mib = 'much'", &[], "memory-mib"),
+        ("name = 'N 1'", &[], "--name"),
+        ("", &["--name", "a", "--listen", "0.0.0.0:1"], "--advertise"),
+        ("", &["--name", "a", "--memory-mib", "0"], "--memory-mib"),
+        ("", &["--name", "a", "--vmm", "/nowhere/vmm"], "--vmm"),
+        (
+            "migration-ports = '9-1'",
+            &["--name", "a"],
+            "migration-ports",
+        ),
+        ("monitor-uids = '0-100'", &["--name", "a"], "monitor-uids"),
+    ];
+    for (file, flags, word) in cases {
+        let flags: Vec<&str> = flags.to_vec();
+        let error = if flags.contains(&"--vmm") {
+            Cli::try_parse_from(["clusterd"].iter().chain(flags.iter()))
+                .unwrap()
+                .load()
+                .unwrap_err()
+        } else {
+            load(folder.path(), file, &flags).unwrap_err()
+        };
+        assert!(
+            error.to_string().contains(word),
+            "{word} is not in: {error}"
+        );
+    }
+}
+
+#[test]
+fn where_memory_is_sent_to_is_a_host_without_a_port() {
+    for (text, host) in [
+        ("10.0.0.1", "10.0.0.1"),
+        ("::1", "[::1]"),
+        ("[::1]", "[::1]"),
+        ("n1.example.org", "n1.example.org"),
+    ] {
+        assert_eq!(host_alone(text).unwrap(), host);
+    }
+    for bad in ["", "10.0.0.1:7450", "[::1]:7450", "a b"] {
+        assert!(host_alone(bad).is_err(), "{bad}");
+    }
+}
+
+#[test]
+fn a_data_directory_too_long_for_its_sockets_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let long = format!("/tmp/{}", "x".repeat(DATA_DIR_BYTES_MAX));
+    let error = load(folder.path(), "", &["--name", "a", "--data-dir", &long]).unwrap_err();
+    assert!(error.to_string().contains("--data-dir"), "{error}");
+}

@@ -1,0 +1,116 @@
+//! Parsers for option values: transports, address lists, bridge mappings and port ranges.
+
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+use std::str::FromStr;
+
+use cluster_model::Transport;
+use serde::Deserialize;
+
+pub(super) fn transport(word: &str) -> Result<Transport, String> {
+    let word = serde_json::Value::from(word);
+    serde_json::from_value(word).map_err(|_| "write tcp, compression, multichannel or rdma".into())
+}
+
+/// More of them are refused: a monitor listens on no more.
+pub const ADDRESSES_MAX: usize = 8;
+
+/// Addresses of one host.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub(super) struct Addresses(pub(super) Vec<IpAddr>);
+
+impl FromStr for Addresses {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Addresses, String> {
+        let address = |word: &str| {
+            let word = word.trim();
+            word.parse().map_err(|_| {
+                format!("`{word}` is no IP address: write 10.0.1.11, or 10.0.1.11,10.0.2.11")
+            })
+        };
+        let addresses: Vec<IpAddr> = text.split(',').map(address).collect::<Result<_, _>>()?;
+        if addresses.len() > ADDRESSES_MAX {
+            return Err(format!(
+                "{} addresses; {ADDRESSES_MAX} at most",
+                addresses.len()
+            ));
+        }
+        Ok(Addresses(addresses))
+    }
+}
+
+impl TryFrom<String> for Addresses {
+    type Error = String;
+    fn try_from(text: String) -> Result<Addresses, String> {
+        text.parse()
+    }
+}
+
+/// A bridge as machines name it, and as this host does.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub(super) struct Bridge {
+    pub(super) name: String,
+    pub(super) here: String,
+}
+
+impl FromStr for Bridge {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Bridge, String> {
+        match text.split_once('=') {
+            Some((name, here)) if !name.is_empty() && !here.is_empty() => Ok(Bridge {
+                name: name.into(),
+                here: here.into(),
+            }),
+            _ => Err(format!(
+                "`{text}` names no two bridges: use NAME=BRIDGE, as lan=br0"
+            )),
+        }
+    }
+}
+
+impl TryFrom<String> for Bridge {
+    type Error = String;
+    fn try_from(text: String) -> Result<Bridge, String> {
+        text.parse()
+    }
+}
+
+/// Ports from `first` to `last`, both used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct PortRange {
+    /// The first port.
+    pub first: u16,
+    /// The last port.
+    pub last: u16,
+}
+
+impl PortRange {
+    /// Every port of the range.
+    pub fn ports(self) -> RangeInclusive<u16> {
+        self.first..=self.last
+    }
+}
+
+impl FromStr for PortRange {
+    type Err = String;
+    fn from_str(text: &str) -> Result<PortRange, String> {
+        let bad = || format!("`{text}` is not a range of ports: use A-B, as 7450-7481");
+        let (first, last) = text.split_once('-').ok_or_else(bad)?;
+        let first: u16 = first.trim().parse().map_err(|_| bad())?;
+        let last: u16 = last.trim().parse().map_err(|_| bad())?;
+        if first == 0 || first > last {
+            return Err(bad());
+        }
+        Ok(PortRange { first, last })
+    }
+}
+
+impl TryFrom<String> for PortRange {
+    type Error = String;
+    fn try_from(text: String) -> Result<PortRange, String> {
+        text.parse()
+    }
+}

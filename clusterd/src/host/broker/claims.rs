@@ -1,0 +1,173 @@
+//! Claims a VM's files for a fencing token, and verifies the claims.
+
+use std::time::Duration;
+
+use cluster_model::{ClusterState, Disk, Token, Vm, VmId};
+use proto::broker as wire;
+
+use super::error::BrokerError;
+use super::requests::{file, files, wire_files};
+use super::{Broker, LOOK_TIMEOUT};
+
+/// A claim that took longer burnt its token.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
+/// Verifying and committing flushes what the lost owner left in the server.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Broker {
+    /// Claims every file of a machine for `token`, each once.
+    ///
+    /// # Errors
+    /// [`BrokerError::Burnt`] or [`BrokerError::ClaimRefused`] for anything but an acknowledgement by every
+    /// file: the token must not be claimed again.
+    pub async fn claim(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        token: Token,
+    ) -> Result<(), BrokerError> {
+        self.claim_files(state, vm.id, vm.written().collect(), token)
+            .await
+    }
+
+    /// As [`Broker::claim`], for some of a VM's files.
+    ///
+    /// # Errors
+    /// See [`Broker::claim`].
+    pub async fn claim_files(
+        &self,
+        state: &ClusterState,
+        vm: VmId,
+        files: Vec<&Disk>,
+        token: Token,
+    ) -> Result<(), BrokerError> {
+        let files = wire_files(state, vm, files, &self.relays)?;
+        if files.is_empty() {
+            return Ok(());
+        }
+        let request = wire::ClaimRequest {
+            files,
+            token: token.0,
+        };
+        let reply = self.call("claim", CLAIM_TIMEOUT, |mut client| async move {
+            client.claim(request).await
+        });
+        match reply.await {
+            Ok(reply) if reply.acknowledged && !reply.refused => Ok(()),
+            Ok(reply) => Err(claim_error(vm, token, reply.refused, reply.error)),
+            Err(error) => Err(claim_error(vm, token, false, error.to_string())),
+        }
+    }
+
+    /// Sees whether the storage answers for every file of a machine. Nothing is changed. Says which token the newest is under.
+    ///
+    /// # Errors
+    /// When it does not.
+    pub async fn look_at_disks(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+    ) -> Result<Option<Token>, BrokerError> {
+        let files = files(state, vm, &self.relays)?;
+        if files.is_empty() {
+            return Ok(None);
+        }
+        let stats = self.stat(files).await?;
+        let found = stats.iter().filter(|stat| stat.found);
+        Ok(found.filter_map(|stat| Token::from_gid(stat.gid)).max())
+    }
+
+    /// The token that a file is under, if it exists and has one.
+    ///
+    /// # Errors
+    /// When the storage does not answer.
+    pub async fn token_of(
+        &self,
+        state: &ClusterState,
+        vm: VmId,
+        disk: &Disk,
+    ) -> Result<Option<Token>, BrokerError> {
+        let stats = self
+            .stat(vec![file(state, vm, disk, &self.relays)?])
+            .await?;
+        Ok(stats.first().and_then(|stat| Token::from_gid(stat.gid)))
+    }
+
+    /// What the servers say of files now; an error where one does not.
+    pub(super) async fn stat(
+        &self,
+        files: Vec<wire::File>,
+    ) -> Result<Vec<wire::DiskStat>, BrokerError> {
+        self.ensure().await?;
+        let what = "look at disks";
+        let request = wire::StatDisksRequest { files };
+        let reply = self.call(what, LOOK_TIMEOUT, |mut client| async move {
+            client.stat_disks(request).await
+        });
+        let stats = reply.await?.stats;
+        match stats.iter().find(|stat| !stat.error.is_empty()) {
+            None => Ok(stats),
+            Some(stat) => Err(BrokerError::Refused {
+                what,
+                status: Box::new(tonic::Status::unavailable(&stat.error)),
+            }),
+        }
+    }
+
+    /// After a takeover's settle time: every file still carries `token`, and what the earlier owner
+    /// left unstable in the server is on its disk.
+    ///
+    /// # Errors
+    /// When a file carries another token, or the server did not answer.
+    pub async fn verify_and_commit(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        token: Token,
+    ) -> Result<(), BrokerError> {
+        self.commit_files(state, vm.id, vm.written().collect(), token)
+            .await
+    }
+
+    /// As [`Broker::verify_and_commit`], for some of a VM's files.
+    ///
+    /// # Errors
+    /// See [`Broker::verify_and_commit`].
+    pub async fn commit_files(
+        &self,
+        state: &ClusterState,
+        vm: VmId,
+        files: Vec<&Disk>,
+        token: Token,
+    ) -> Result<(), BrokerError> {
+        let files = wire_files(state, vm, files, &self.relays)?;
+        if files.is_empty() {
+            return Ok(());
+        }
+        let request = wire::VerifyAndCommitRequest {
+            files,
+            token: token.0,
+        };
+        let reply = self
+            .call(
+                "verify the claim",
+                VERIFY_TIMEOUT,
+                |mut client| async move { client.verify_and_commit(request).await },
+            )
+            .await?;
+        if reply.ok {
+            Ok(())
+        } else {
+            Err(claim_error(vm, token, reply.refused, reply.error))
+        }
+    }
+}
+
+/// The error of a failed claim. `refused` means that the storage would reject any token.
+fn claim_error(vm: VmId, token: Token, refused: bool, why: String) -> BrokerError {
+    if refused {
+        BrokerError::ClaimRefused { vm, why }
+    } else {
+        BrokerError::Burnt { vm, token, why }
+    }
+}

@@ -1,0 +1,140 @@
+//! Creates, grows and deletes disk files.
+
+use std::time::Duration;
+
+use cluster_model::{ClusterState, Leftover, Name, Token, Vm};
+use proto::broker as wire;
+
+use super::error::BrokerError;
+use super::requests::{file, volume};
+use super::{Broker, CALL_TIMEOUT, CREATE_TIMEOUT, SNAPSHOT_TIMEOUT};
+
+/// The slowest acceptable rate for copying an image into a new disk, in bytes per second.
+const COPY_BYTES_S: u64 = 1 << 20;
+
+impl Broker {
+    /// Makes the files of a machine's disks and snapshots under `token`; those that an earlier try made are kept,
+    /// those that it began are begun anew.
+    ///
+    /// # Errors
+    /// When the server or an image refuses.
+    pub async fn create_disks(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        token: Token,
+    ) -> Result<(), BrokerError> {
+        let snapshots = vm.snapshots.iter().flat_map(|known| &known.files);
+        for disk in vm.disks.iter().chain(snapshots).filter(|disk| !disk.made) {
+            let file = file(state, vm.id, disk, &self.relays)?;
+            let image = disk.image.as_deref().and_then(|name| Name::new(name).ok());
+            let image = image.and_then(|name| state.images.get(&name));
+            let within = CREATE_TIMEOUT + Duration::from_secs(disk.size_bytes / COPY_BYTES_S);
+            let request = wire::CreateDiskRequest {
+                volume: file.volume,
+                path: file.path,
+                size_bytes: disk.size_bytes,
+                token: token.0,
+                image: disk.image.clone().unwrap_or_default(),
+                since: disk.since.0,
+                from: image.and_then(|image| self.opened(state, image, vm.ownership.owner)),
+            };
+            self.call("make a disk", within, |mut client| async move {
+                client.create_disk(request).await
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Has the files of a machine's disks be as large as they are to be, under the token that it runs under.
+    ///
+    /// # Errors
+    /// When the server refuses.
+    pub async fn grow_disks(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        token: Token,
+    ) -> Result<(), BrokerError> {
+        for disk in &vm.disks {
+            let Some(size_bytes) = disk.grows_to else {
+                continue;
+            };
+            let file = file(state, vm.id, disk, &self.relays)?;
+            let request = wire::GrowDiskRequest {
+                volume: file.volume,
+                path: file.path,
+                size_bytes,
+                token: token.0,
+            };
+            let what = "grow a disk";
+            let grown = self.call(what, SNAPSHOT_TIMEOUT, |mut client| async move {
+                client.grow_disk(request).await
+            });
+            grown.await?;
+        }
+        Ok(())
+    }
+
+    /// Which file has the name of one that belongs to no machine, for [`Broker::delete_file`]; empty where none has it.
+    ///
+    /// # Errors
+    /// When the server does not say.
+    pub async fn find_file(
+        &self,
+        state: &ClusterState,
+        file: &Leftover,
+    ) -> Result<Vec<u8>, BrokerError> {
+        let known = state.volumes.get(&file.volume);
+        let files = known.map(|known| wire::File {
+            volume: Some(volume(state, known, &self.relays)),
+            path: file.path.clone(),
+        });
+        let stats = self.stat(files.into_iter().collect()).await?;
+        Ok(stats.into_iter().next().unwrap_or_default().file)
+    }
+
+    /// Deletes a file that belongs to no machine, if it still is the one that was found.
+    ///
+    /// # Errors
+    /// When the server refuses; a file that is not there is no error, nor is one that is somebody else's by now.
+    pub async fn delete_file(
+        &self,
+        state: &ClusterState,
+        file: &Leftover,
+        found: Vec<u8>,
+    ) -> Result<(), BrokerError> {
+        let Some(known) = state.volumes.get(&file.volume) else {
+            return Ok(());
+        };
+        let request = wire::DeleteDiskRequest {
+            volume: Some(volume(state, known, &self.relays)),
+            path: file.path.clone(),
+            token: file.token.0,
+            since: file.since.0,
+            file: Some(found),
+        };
+        let deleted = self
+            .call("delete a disk", CALL_TIMEOUT, |mut client| async move {
+                client.delete_disk(request).await
+            })
+            .await;
+        match deleted {
+            Err(BrokerError::Refused { status, .. })
+                if matches!(
+                    status.code(),
+                    tonic::Code::NotFound | tonic::Code::AlreadyExists
+                ) =>
+            {
+                tracing::warn!(
+                    path = file.path,
+                    why = status.message(),
+                    "a file is left alone"
+                );
+                Ok(())
+            }
+            other => other.map(drop),
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Converts volumes and disks from the cluster state to the broker's request messages.
+
+use cluster_model::{ClusterState, Disk, Vm, VmId};
+use proto::broker as wire;
+
+use super::error::BrokerError;
+use crate::host::relays::Relays;
+
+/// A volume as the broker and the monitors are told of it.
+pub fn volume(
+    state: &ClusterState,
+    volume: &cluster_model::Volume,
+    relays: &Relays,
+) -> wire::Volume {
+    wire::Volume {
+        url: volume.url.clone(),
+        cluster_id: state
+            .cluster
+            .as_ref()
+            .map_or_else(String::new, |cluster| cluster.id.clone()),
+        broker_uid: state
+            .cluster
+            .as_ref()
+            .map_or(0, |cluster| cluster.broker_uid),
+        fence_class: volume.fence.as_str().to_owned(),
+        tls_ca: volume.tls_ca.clone().unwrap_or_default(),
+        relay: relays.to(volume.id),
+    }
+}
+
+/// A file of a machine.
+pub(super) fn file(
+    state: &ClusterState,
+    vm: VmId,
+    disk: &Disk,
+    relays: &Relays,
+) -> Result<wire::File, BrokerError> {
+    let known = state.volumes.get(&disk.volume);
+    let known = known.ok_or_else(|| BrokerError::NoVolume {
+        vm,
+        volume: disk.volume.to_string(),
+    })?;
+    Ok(wire::File {
+        volume: Some(volume(state, known, relays)),
+        path: disk.path.clone(),
+    })
+}
+
+/// The files that a machine writes: its disks in their order, then its snapshots'.
+///
+/// # Errors
+/// [`BrokerError::NoVolume`].
+pub fn files(
+    state: &ClusterState,
+    vm: &Vm,
+    relays: &Relays,
+) -> Result<Vec<wire::File>, BrokerError> {
+    wire_files(state, vm.id, vm.written(), relays)
+}
+
+pub(super) fn wire_files<'d>(
+    state: &ClusterState,
+    vm: VmId,
+    files: impl IntoIterator<Item = &'d Disk>,
+    relays: &Relays,
+) -> Result<Vec<wire::File>, BrokerError> {
+    let files = files.into_iter();
+    files.map(|disk| file(state, vm, disk, relays)).collect()
+}

@@ -1,0 +1,261 @@
+//! Reads, reverts, merges and measures snapshots.
+
+use cluster_model::flow::DiskPosition;
+use cluster_model::{ClusterState, Keeps, Snapshot, SnapshotId, Token, Vm, VmId};
+use proto::broker as wire;
+
+use super::error::{BrokerError, refused};
+use super::requests::{file, wire_files};
+use super::{Broker, CALL_TIMEOUT, LOOK_TIMEOUT, SNAPSHOT_TIMEOUT};
+
+/// How much of a disk is read at a time, bytes. Each call opens its files again.
+const READ_BYTES: u32 = 16 << 20;
+
+/// The node on whose behalf the broker writes a VM's files.
+#[derive(Clone, Copy, Debug)]
+pub struct Writer {
+    /// The node's uid.
+    pub uid: u32,
+    /// The node's lease deadline, which the broker enforces.
+    pub deadline_ns: u64,
+    /// Identifies its calls to [`Broker::renew`].
+    pub lease_id: u64,
+}
+
+/// A part of a disk as it was at a snapshot.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskPart {
+    /// Which of the machine's disks.
+    pub disk: usize,
+    /// The snapshot.
+    pub snapshot: SnapshotId,
+    /// Only what was written since this one.
+    pub since: Option<SnapshotId>,
+    /// From there on.
+    pub offset: u64,
+}
+
+impl Broker {
+    /// Puts the next part of a VM's disks back to the snapshot that it reverts to. Returns where to continue, if anywhere.
+    ///
+    /// # Errors
+    /// When the storage refuses, or the lease expires.
+    pub async fn revert_part(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        writer: Writer,
+        token: Token,
+        from: DiskPosition,
+    ) -> Result<Option<DiskPosition>, BrokerError> {
+        let snapshot = vm.reverts_to.and_then(|id| vm.snapshot(id));
+        let (Some(snapshot), Some(disk)) = (snapshot, vm.disks.get(from.disk)) else {
+            return Ok(None);
+        };
+        let file = file(state, vm.id, disk, &self.relays)?;
+        let kept = vm.written_snapshots();
+        let request = wire::RevertDiskRequest {
+            volume: file.volume,
+            path: file.path,
+            uid: writer.uid,
+            token: token.0,
+            disk_bytes: snapshot.disk_bytes.get(from.disk).copied().unwrap_or(0),
+            through: read_through(vm, snapshot.id, from.disk),
+            kept: kept.filter_map(|it| snapshot_file(it, from.disk)).collect(),
+            offset: from.offset,
+            deadline_ns: Some(writer.deadline_ns),
+            lease_id: writer.lease_id,
+        };
+        let reverted = self.call("revert a disk", SNAPSHOT_TIMEOUT, |mut client| async move {
+            client.revert_disk(request).await
+        });
+        let (disk, offset) = match reverted.await?.next {
+            Some(offset) => (from.disk, offset),
+            None => (from.disk + 1, 0),
+        };
+        Ok((disk < vm.disks.len()).then_some(DiskPosition { disk, offset }))
+    }
+
+    /// Reverts all disks without a deadline, while `stands` holds. A node must use [`Broker::revert_part`] instead.
+    ///
+    /// # Errors
+    /// If the storage fails, or `stands` returns `false`.
+    #[doc(hidden)]
+    pub async fn revert(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        (uid, token): (u32, Token),
+        stands: impl Fn() -> bool,
+    ) -> Result<(), BrokerError> {
+        let mut next = Some(DiskPosition { disk: 0, offset: 0 });
+        while let Some(from) = next {
+            if !stands() {
+                let why = "it has another owner".into();
+                return Err(BrokerError::Burnt {
+                    vm: vm.id,
+                    token,
+                    why,
+                });
+            }
+            let writer = Writer {
+                uid,
+                deadline_ns: u64::MAX,
+                lease_id: Default::default(),
+            };
+            next = self.revert_part(state, vm, writer, token, from).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes one step of a VM's merge on all of its disks, and returns what remains of each.
+    ///
+    /// # Errors
+    /// When a disk fails and no other makes progress.
+    pub async fn merge(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        writer: Writer,
+    ) -> Result<Vec<u64>, BrokerError> {
+        let Some(merge) = vm.merge() else {
+            return Ok(Vec::new());
+        };
+        let mut calls = Vec::new();
+        for (number, (disk, remaining)) in
+            merge.source.files.iter().zip(merge.remaining).enumerate()
+        {
+            let request = wire::MergeSnapshotRequest {
+                volume: file(state, vm.id, disk, &self.relays)?.volume,
+                uid: writer.uid,
+                source: snapshot_file(merge.source, number),
+                target: snapshot_file(merge.target, number),
+                remaining_bytes: *remaining,
+                deadline_ns: writer.deadline_ns,
+                lease_id: writer.lease_id,
+            };
+            let what = "merge a deleted snapshot";
+            calls.push(self.call(what, SNAPSHOT_TIMEOUT, |mut client| async move {
+                client.merge_snapshot(request).await
+            }));
+        }
+        let (mut remaining, mut failure) = (merge.remaining.to_vec(), None);
+        for (remaining, reply) in remaining
+            .iter_mut()
+            .zip(futures::future::join_all(calls).await)
+        {
+            match reply {
+                Ok(reply) => *remaining = reply.remaining_bytes,
+                Err(error) => failure = Some(error),
+            }
+        }
+        match failure {
+            Some(error) if remaining == merge.remaining => Err(error),
+            _ => Ok(remaining),
+        }
+    }
+
+    /// Extends the deadline of a writer's calls in progress. If this fails, they end at the old one.
+    pub async fn renew(&self, writer: Writer, deadline_ns: u64) {
+        let request = wire::RenewLeaseRequest {
+            lease_id: writer.lease_id,
+            deadline_ns,
+        };
+        let renewed = self.call("renew a lease", CALL_TIMEOUT, |mut client| async move {
+            client.renew_lease(request).await
+        });
+        if let Err(error) = renewed.await {
+            tracing::debug!(%error, "the broker's lease was not renewed");
+        }
+    }
+
+    /// The space that a snapshot's files occupy.
+    ///
+    /// # Errors
+    /// When the storage does not answer.
+    pub async fn measure(
+        &self,
+        state: &ClusterState,
+        vm: VmId,
+        snapshot: &Snapshot,
+    ) -> Result<u64, BrokerError> {
+        let files = wire_files(state, vm, &snapshot.files, &self.relays)?;
+        self.ensure().await?;
+        let measured = self.call(
+            "measure a snapshot",
+            LOOK_TIMEOUT,
+            |mut client| async move {
+                client
+                    .measure_files(wire::MeasureFilesRequest { files })
+                    .await
+            },
+        );
+        Ok(measured.await?.used_bytes.iter().sum())
+    }
+
+    /// What one of a machine's disks held at a snapshot, from `offset` on; only what was written since `since`, if that is asked
+    /// for. Good as long as the log has no other files for it to be read through.
+    ///
+    /// # Errors
+    /// When the storage refuses.
+    pub async fn read_disk(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        uid: u32,
+        part: &DiskPart,
+    ) -> Result<wire::ReadDiskReply, BrokerError> {
+        let unknown = || BrokerError::NoVolume {
+            vm: vm.id,
+            volume: format!("disk {}", part.disk),
+        };
+        let disk = vm.disks.get(part.disk).ok_or_else(unknown)?;
+        // Nothing keeps a deleted snapshot's files up to date, so reading them would give wrong data.
+        let readable = |id| {
+            let found = vm.snapshot(id).filter(|it| it.taken && !it.deleted);
+            let gone = || tonic::Status::not_found(format!("snapshot {id} was deleted"));
+            found.ok_or_else(|| refused("read a disk")(gone()))
+        };
+        let snapshot = readable(part.snapshot)?;
+        let since = part.since.map(readable).transpose()?;
+        // Its machine has not run since.
+        if since.is_some_and(|since| !since.is_made()) {
+            return Ok(wire::ReadDiskReply::default());
+        }
+        let file = file(state, vm.id, disk, &self.relays)?;
+        let request = wire::ReadDiskRequest {
+            volume: file.volume,
+            path: file.path,
+            uid,
+            disk_bytes: snapshot.disk_bytes.get(part.disk).copied().unwrap_or(0),
+            through: read_through(vm, snapshot.id, part.disk),
+            since: since.and_then(|since| snapshot_file(since, part.disk)),
+            offset: part.offset,
+            bytes_max: READ_BYTES,
+        };
+        self.ensure().await?;
+        self.call("read a disk", SNAPSHOT_TIMEOUT, |mut client| async move {
+            client.read_disk(request).await
+        })
+        .await
+    }
+}
+
+/// A snapshot's file of one of a machine's disks.
+fn snapshot_file(snapshot: &Snapshot, number: usize) -> Option<wire::SnapshotFile> {
+    let file = snapshot.files.get(number)?;
+    Some(wire::SnapshotFile {
+        path: file.path.clone(),
+        id: snapshot.id.0,
+        changes_only: snapshot.keeps == Keeps::Changes,
+        disk_bytes: snapshot.disk_bytes.get(number).copied()?,
+    })
+}
+
+fn read_through(vm: &Vm, snapshot: SnapshotId, number: usize) -> Vec<wire::SnapshotFile> {
+    let through = vm.read_through(snapshot);
+    let through = through.into_iter().flatten();
+    through
+        .filter_map(|known| snapshot_file(known, number))
+        .collect()
+}
