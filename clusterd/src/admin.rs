@@ -3,7 +3,6 @@
 //! Every request is parsed into the model's own types at this door. Whatever is refused says why and
 //! what to try, and carries a stable code in the metadata key `baton-code`.
 
-mod asker;
 mod authority;
 mod backend;
 mod backups;
@@ -24,11 +23,12 @@ mod operations;
 mod page;
 mod plans;
 mod predict;
+mod principal;
 mod rules;
 mod service;
 mod settings;
 mod snapshots;
-pub mod soft;
+pub mod soft_state;
 mod spec;
 mod test_guest;
 #[cfg(test)]
@@ -40,9 +40,13 @@ mod vms;
 mod volume_security;
 mod volumes;
 
-pub use asker::Asker;
 pub use backend::{Backend, BackendError, ConsoleChunks, DiskAnswers};
 pub use backend::{DiskParts, Served, Wanted};
 pub use node_backend::NodeBackend;
 pub use operations::serve;
+pub use principal::Principal;
 pub use service::AdminService;
+
+// Former names, kept for programs that use them.
+#[doc(hidden)]
+pub use {principal::Principal as Asker, soft_state as soft};

@@ -12,17 +12,17 @@
 //! them out. A flow that failed is logged and, after a pause, decided anew. Nothing here matters for safety: after a
 //! restart the memory is empty, and `decide` is written for that.
 
-mod asked;
 mod executor;
 mod handover;
 mod limits;
-mod measured;
+mod measurements;
 pub mod permit;
+mod readiness_timer;
 mod report;
 pub mod summary;
 mod view;
 
-pub use measured::{Handover, Measured, Measurements};
+pub use measurements::{Handover, Measured, Measurements};
 pub use summary::put_together;
 
 use std::sync::Arc;
@@ -42,6 +42,10 @@ use crate::lease::Lease;
 use crate::log::Log;
 use crate::net::Dialer;
 
+// Former names, kept for programs that use them.
+#[doc(hidden)]
+pub use self::AgentContext as Means;
+
 /// The agent looks at everything at least this often.
 const TICK: Duration = Duration::from_millis(500);
 /// Flows that may end at once without waiting for the agent.
@@ -49,7 +53,7 @@ const ENDED_MAX: usize = 1_024;
 
 /// What the agent works with. Clones are the same.
 #[derive(Clone, Debug)]
-pub struct Means {
+pub struct AgentContext {
     /// Who this node is.
     pub me: Identity,
     /// Its log.
@@ -65,19 +69,19 @@ pub struct Means {
 }
 
 /// Runs the agent until its task is dropped.
-pub async fn run(means: Means) {
+pub async fn run(context: AgentContext) {
     let (ended_tx, mut ended) = mpsc::channel(ENDED_MAX);
     let mut agent = Agent {
-        means: means.clone(),
+        context: context.clone(),
         memory: Memory::default(),
         limits: limits::Limits::default(),
         tasks: JoinSet::new(),
         ended: ended_tx,
     };
-    let mut state = means.log.raft.state();
-    let mut table = means.host.monitors.table();
-    let mut lease = means.lease.watch();
-    let mut session = means.lease.watch_session();
+    let mut state = context.log.raft.state();
+    let mut table = context.host.monitors.table();
+    let mut lease = context.lease.watch();
+    let mut session = context.lease.watch_session();
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -108,7 +112,7 @@ pub async fn run(means: Means) {
 }
 
 struct Agent {
-    means: Means,
+    context: AgentContext,
     memory: Memory,
     limits: limits::Limits,
     tasks: JoinSet<()>,
@@ -117,20 +121,20 @@ struct Agent {
 
 impl Agent {
     fn look(&mut self, state: &Arc<ClusterState>, monitors: &Table) {
-        let sight = view::sight(&self.means, state, monitors);
+        let sight = view::sight(&self.context, state, monitors);
         for work in self.memory.look(state, sight) {
             self.begin(work, state);
         }
-        let me = self.means.me.node;
+        let me = self.context.me.node;
         self.limits.look(me, state, monitors, &mut self.tasks);
     }
 
     fn begin(&mut self, work: Work, state: &Arc<ClusterState>) {
-        let flow = Flow::new(self.means.me.node, work, state.clone(), Safeguards::ALL);
-        let (means, ended) = (self.means.clone(), self.ended.clone());
+        let flow = Flow::new(self.context.me.node, work, state.clone(), Safeguards::ALL);
+        let (context, ended) = (self.context.clone(), self.ended.clone());
         self.tasks.spawn(async move {
             // The agent is gone only when the daemon stops.
-            let _ = ended.send(executor::run(means, flow).await).await;
+            let _ = ended.send(executor::run(context, flow).await).await;
         });
     }
 }

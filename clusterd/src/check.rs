@@ -27,7 +27,7 @@ use proto::broker::VolumeProbe;
 
 use crate::config::Config;
 pub use finding::{Finding, State, any_failed, table};
-use host::{Cpu, Link, Room};
+use host::{Cpu, DiskSpace, Link};
 
 /// The only version of the KVM API that there has been since Linux 2.6.22.
 const KVM_API: i32 = 12;
@@ -162,7 +162,7 @@ fn memory(total_mib: Option<u64>, offered_mib: u64, committed_mib: Option<u64>) 
 }
 
 /// Whether the log survives a crash of the host, and has room.
-fn data_dir(path: &Path, room: &Result<Room, String>) -> Finding {
+fn data_dir(path: &Path, room: &Result<DiskSpace, String>) -> Finding {
     let name = "data directory";
     let room = match room {
         Ok(room) => room,

@@ -33,7 +33,7 @@ pub mod connection_limits;
 pub mod images;
 pub mod leftovers;
 pub mod logs;
-pub mod machine_file;
+pub mod monitor_config;
 pub mod monitors;
 pub mod networks;
 pub mod process;
@@ -41,16 +41,20 @@ pub mod qemu;
 pub mod relays;
 pub mod reserved_ports;
 pub mod retries;
+pub mod storage_paths;
 pub mod volumes;
 pub mod watchdog;
-pub mod ways;
 
 use broker::Broker;
-use images::Carried;
+use images::ImageImports;
 use monitors::Monitors;
 use networks::OffNetworks;
 use retries::Retries;
 use watchdog::Watchdog;
+
+// Former names, kept for programs that use them.
+#[doc(hidden)]
+pub use {monitor_config as machine_file, storage_paths as ways};
 
 /// A member's means on its host. Clones are the same.
 #[derive(Clone, Debug)]
@@ -68,7 +72,7 @@ pub struct Host {
     /// Whether it is on the migration networks.
     pub off_networks: Arc<OffNetworks>,
     /// Images that come through it.
-    pub images: Carried,
+    pub images: ImageImports,
     /// Its watchdog.
     pub watchdog: Watchdog,
 }

@@ -24,7 +24,7 @@ use tonic::transport::Channel;
 
 use self::record::Record;
 use crate::config::{Config, OnHostStop, Stop};
-use crate::own_daemon::{self, NoDaemon};
+use crate::local_client::{self, NoDaemon};
 
 /// Added to a guest's shutdown timeout, for flushing its disks.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(120);
@@ -128,7 +128,7 @@ pub async fn before(config: &Config, stop: Option<Stop>) -> Result<String, HostS
     let Some(moves) = moves(config.on_host_stop, stop) else {
         return Ok("other nodes start this host's machines when it is gone".into());
     };
-    let mut api = own_daemon::api(config).await?;
+    let mut api = local_client::api(config).await?;
     let node = config.name.to_string();
     // The last boot may not have restarted everything.
     let mut record = Record::load(&config.data_dir).unwrap_or_else(|error| {
@@ -186,7 +186,7 @@ async fn retry<T>(mut request: impl AsyncFnMut() -> Result<T, Status>) -> Result
 /// Drains the node and returns the number of VMs that have left it.
 async fn drain(api: &mut AdminClient<Channel>, node: &str) -> Result<u32, Status> {
     let request = NodeDrainRequest {
-        change: own_daemon::change(STOPS),
+        change: local_client::change(STOPS),
         node: node.to_owned(),
         ..Default::default()
     };
@@ -238,7 +238,7 @@ async fn shut_down(
                 save(config, record)?;
             }
             let request = VmStopRequest {
-                change: own_daemon::change(STOPS),
+                change: local_client::change(STOPS),
                 name: vm.name.clone(),
                 ..Default::default()
             };
@@ -277,7 +277,7 @@ async fn start(
     reason: &str,
 ) -> Result<(), Status> {
     let request = VmStartRequest {
-        change: own_daemon::change(reason),
+        change: local_client::change(reason),
         name: name.to_owned(),
         node: node.to_owned(),
     };
@@ -331,11 +331,11 @@ pub async fn after(config: &Config) -> Result<String, HostStopError> {
 
 /// Undoes as much as possible and removes that from the record. One VM that cannot start does not block the others.
 async fn undo(config: &Config, record: &mut Record) -> Result<(), HostStopError> {
-    let mut api = own_daemon::api(config).await?;
+    let mut api = local_client::api(config).await?;
     let node = config.name.as_str();
     if record.drained {
         let request = NodeUncordonRequest {
-            change: own_daemon::change(BACK),
+            change: local_client::change(BACK),
             node: node.to_owned(),
             failback: true,
         };

@@ -9,7 +9,7 @@ use proto::token::JoinToken;
 
 use crate::check::{self, Finding};
 use crate::config::Config;
-use crate::own_daemon::{self, NoDaemon};
+use crate::local_client::{self, NoDaemon};
 
 /// How long a join may take: the entry, the certificate, the log's way here.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -118,9 +118,9 @@ pub async fn run(
             eprintln!("{}", check::table(&findings));
         }
     }
-    let mut client = own_daemon::api(config).await?;
+    let mut client = local_client::api(config).await?;
     let request = NodeJoinRequest {
-        change: own_daemon::change("clusterd join"),
+        change: local_client::change("clusterd join"),
         token: line,
     };
     let refused = |why: String| JoinError::Refused(why);

@@ -10,11 +10,11 @@
 
 mod deadlines;
 pub mod heartbeat;
-mod held;
 pub mod leader;
+mod node_lease;
 pub mod report;
 
-pub use held::{Lease, LeaseView};
+pub use node_lease::{Lease, LeaseView};
 
 #[cfg(test)]
 mod tests;

@@ -17,28 +17,28 @@
 //!  ├ peer_service      what other nodes ask
 //!  └ admin             what people ask
 //! ```
-//! `join`, `recover` and `host_stop` are other processes of this program: they ask the daemon by `own_daemon`.
+//! `join`, `recover` and `host_stop` are other processes of this program: they ask the daemon by `local_client`.
 
 pub mod admin;
 pub mod agent;
 pub mod backup;
 pub mod check;
-pub mod chronicle;
 pub mod clock;
 pub mod config;
 pub mod controllers;
+pub mod event_logger;
 pub mod fencing;
 pub mod host;
 pub mod host_stop;
 pub mod identity;
 pub mod join;
 pub mod lease;
+pub mod local_client;
 pub mod log;
 pub mod metrics;
 pub mod net;
 pub mod node;
 mod operations;
-pub mod own_daemon;
 pub mod peer_service;
 pub mod recover;
 pub mod service;
@@ -47,3 +47,7 @@ pub mod trust;
 pub mod volume_files;
 
 pub use raft;
+
+// Former names, kept for programs that use them.
+#[doc(hidden)]
+pub use {event_logger as chronicle, local_client as own_daemon};

@@ -29,7 +29,7 @@ const RENEWAL_SECONDS: [f64; 24] = [
 ];
 
 /// A machine and the phase of its monitor.
-type Shown = (String, &'static str);
+type PhaseLabels = (String, &'static str);
 
 /// Why metrics are not served.
 #[derive(Debug, thiserror::Error)]
@@ -142,7 +142,7 @@ fn leases(node: NodeId, lease: &Lease, clock: &Clock, state: &ClusterState) {
 /// The machines whose monitors run here. A machine that has gone, or is in another phase now, is shown as
 /// 0 and not as it last was.
 fn machines(monitors: &Monitors, state: &ClusterState) {
-    static SHOWN: Mutex<BTreeSet<Shown>> = Mutex::new(BTreeSet::new());
+    static SHOWN: Mutex<BTreeSet<PhaseLabels>> = Mutex::new(BTreeSet::new());
     let mut now = BTreeSet::new();
     for monitor in monitors.table().borrow().values() {
         let vm = state.vm_label(monitor.vm());

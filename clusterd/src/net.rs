@@ -28,7 +28,10 @@ use tower::Layer;
 pub use self::breakable::Breakable;
 pub(crate) use self::keepalive::keepalive;
 use self::keepalive::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
-use crate::trust::{Door, Guard, Introduction, Judge, Keeper, KeeperError};
+use crate::trust::{
+    AuthorizationLayer, Authorizer, CertificateStore, CertificateStoreError, TlsClientSetup,
+    TlsListener,
+};
 /// The largest message either side takes, bytes: the log's largest; a node's report is smaller.
 pub use raft::MESSAGE_BYTES_MAX;
 
@@ -56,7 +59,7 @@ pub struct Dialer {
 #[derive(Debug)]
 struct DialerInner {
     local: IpAddr,
-    keeper: Keeper,
+    keeper: CertificateStore,
     shared: Mutex<HashMap<String, Channel>>,
     links: Links,
 }
@@ -64,7 +67,7 @@ struct DialerInner {
 impl Dialer {
     /// A dialer whose connections come from `local`, the address this node listens on: peers and packet
     /// filters then know the node by one address. They show `keeper`'s papers.
-    pub fn new(local: IpAddr, keeper: Keeper) -> Dialer {
+    pub fn new(local: IpAddr, keeper: CertificateStore) -> Dialer {
         Dialer {
             inner: Arc::new(DialerInner {
                 local,
@@ -124,7 +127,11 @@ impl Dialer {
     fn connecting(
         &self,
         address: &str,
-        introduction: impl Fn() -> Result<Introduction, KeeperError> + Clone + Send + Sync + 'static,
+        introduction: impl Fn() -> Result<TlsClientSetup, CertificateStoreError>
+        + Clone
+        + Send
+        + Sync
+        + 'static,
     ) -> Result<Channel, AddressError> {
         channel_from(
             self.inner.local,
@@ -158,7 +165,11 @@ fn channel_from(
     local: IpAddr,
     address: &str,
     links: Links,
-    introduction: impl Fn() -> Result<Introduction, KeeperError> + Clone + Send + Sync + 'static,
+    introduction: impl Fn() -> Result<TlsClientSetup, CertificateStoreError>
+    + Clone
+    + Send
+    + Sync
+    + 'static,
 ) -> Result<Channel, AddressError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .ok()
@@ -300,22 +311,22 @@ pub struct ServeError {
     source: tonic::transport::Error,
 }
 
-/// Serves `routes` on `listener` to whoever comes through `door` and whom `judge` lets pass, until `stop`
+/// Serves `routes` on `listener` to whoever comes through `tls_listener` and whom `authorizer` lets pass, until `stop`
 /// resolves; requests under way then get one second to end.
 ///
 /// # Errors
 /// When the listener fails.
 pub async fn serve(
     listener: TcpListener,
-    door: &Door,
-    judge: Judge,
+    tls_listener: &TlsListener,
+    authorizer: Authorizer,
     routes: Routes,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), ServeError> {
     let address = listener
         .local_addr()
         .unwrap_or_else(|_| SocketAddr::from(([0, 0, 0, 0], 0)));
-    let arriving = ReceiverStream::new(door.open(listener));
+    let arriving = ReceiverStream::new(tls_listener.open(listener));
     let (stopping, mut stopped) = tokio::sync::watch::channel(false);
     let signal = async move {
         stop.await;
@@ -327,7 +338,7 @@ pub async fn serve(
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .max_concurrent_streams(STREAMS_MAX);
-    let service = Guard::new(judge).layer(routes.prepare());
+    let service = AuthorizationLayer::new(authorizer).layer(routes.prepare());
     let server = server.serve_with_incoming_shutdown(service, arriving, signal);
     let overdue = async move {
         if stopped.wait_for(|stopped| *stopped).await.is_err() {

@@ -25,29 +25,33 @@ use cluster_model::NodeId;
 use crate::host::watchdog::Unusable;
 use crate::log::CommandError;
 use crate::raft::{ProposeError, StartError};
-use crate::trust::{self, KeeperError};
+use crate::trust::{self, CertificateStoreError};
 
-mod age;
-mod found;
+mod bootstrap;
+mod deferred_service;
 mod handle;
 mod identity;
 mod join;
-mod late;
 mod member;
 mod predecessor;
 mod reserve;
 mod restore;
+mod rollback_detection;
 mod serve;
 mod start;
 mod stop;
 
-pub use age::{accept_folder, put_back};
-pub use found::Founded;
+pub use bootstrap::NewCluster;
 pub use handle::{AskError, NodeHandle};
 pub use identity::{begin_anew, claim_folder, kept_identity, write_whole};
 pub use member::Member;
 pub use predecessor::OldVolume;
+pub use rollback_detection::{accept_folder, put_back};
 pub use start::Node;
+
+// Former names, kept for programs that use them.
+#[doc(hidden)]
+pub use bootstrap::NewCluster as Founded;
 
 /// How long a node that makes or joins a cluster waits for itself to be in the log.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -103,7 +107,7 @@ pub enum NodeError {
     Raft(#[from] StartError),
     /// Its certificate or key cannot be used.
     #[error(transparent)]
-    Trust(#[from] KeeperError),
+    Trust(#[from] CertificateStoreError),
     /// Metrics cannot be served.
     #[error(transparent)]
     Metrics(#[from] crate::metrics::MetricsError),

@@ -20,13 +20,13 @@ use crate::agent::summary;
 use crate::check;
 use crate::host::monitors::{MonitorError, Monitors};
 use crate::host::networks::addresses_on;
-use crate::host::ways;
+use crate::host::storage_paths;
 use crate::identity::Identity;
 use crate::lease::leader;
 use crate::lease::report;
 use crate::net::MESSAGE_BYTES_MAX;
 use crate::node::{Member, NodeHandle};
-use crate::trust::{self, Caller, Shown};
+use crate::trust::{self, Caller, Credential};
 
 /// A leader that leads confirms it within that time.
 const LED_WITHIN: Duration = Duration::from_secs(2);
@@ -64,8 +64,8 @@ fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
 /// The node that calls, by its certificate, which must be the one that it says it is.
 fn node_of<T>(request: &Request<T>, says: u64) -> Result<NodeId, Status> {
     match caller(request)?.shown {
-        Shown::Node(identity) if identity.node.0 == says => Ok(identity.node),
-        Shown::Node(identity) => {
+        Credential::Node(identity) if identity.node.0 == says => Ok(identity.node),
+        Credential::Node(identity) => {
             tracing::warn!(node = %identity.node, says, "a node speaks for another");
             Err(Status::permission_denied(format!(
                 "{} cannot speak for {}",
@@ -73,9 +73,9 @@ fn node_of<T>(request: &Request<T>, says: u64) -> Result<NodeId, Status> {
                 NodeId(says)
             )))
         }
-        Shown::Local { .. } | Shown::Foreign(_) | Shown::Nothing => Err(Status::unauthenticated(
-            "it takes a node's certificate to speak for a node",
-        )),
+        Credential::Local { .. } | Credential::Foreign(_) | Credential::Nothing => Err(
+            Status::unauthenticated("it takes a node's certificate to speak for a node"),
+        ),
     }
 }
 
@@ -223,11 +223,11 @@ impl Peer for PeerService {
         request: Request<LetThroughRequest>,
     ) -> Result<Response<LetThroughReply>, Status> {
         let member = self.member()?;
-        if !matches!(caller(&request)?.shown, Shown::Node(_)) {
+        if !matches!(caller(&request)?.shown, Credential::Node(_)) {
             return Err(Status::unauthenticated("only nodes go through a node"));
         }
         let (me, config) = (member.me.node, &member.me.config);
-        let offer = ways::let_through(me, config, &member.state(), &member.host).await;
+        let offer = storage_paths::let_through(me, config, &member.state(), &member.host).await;
         let offer = offer.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(offer))
     }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use proto::admin::CaRotateRequest;
 
 use crate::config::Config;
-use crate::own_daemon::{self, NoDaemon};
+use crate::local_client::{self, NoDaemon};
 
 /// The longest input read, bytes: a key is a line.
 const INPUT_BYTES_MAX: u64 = 4 * 1024;
@@ -53,12 +53,12 @@ pub async fn trust(config: &Config, key_file: &Path) -> Result<String, RecoverEr
         .read_to_string(&mut recovery_key)
         .map_err(failed)?;
     let request = CaRotateRequest {
-        change: own_daemon::change("clusterd recover-trust"),
+        change: local_client::change("clusterd recover-trust"),
         recovery_key: recovery_key.trim().to_owned(),
         root: false,
         recover: true,
     };
-    let made = own_daemon::api(config).await?.ca_rotate(request).await;
+    let made = local_client::api(config).await?.ca_rotate(request).await;
     let made = made.map_err(|status| RecoverError::Refused(status.message().to_owned()))?;
     Ok(format!(
         "this node signs certificates again (generation {}), and the others ask it for theirs within a minute\n  then replace the root, which has ended or soon does: clusterctl cluster ca rotate --root",

@@ -10,25 +10,36 @@
 
 pub mod authority;
 mod caller;
-mod door;
+mod certificate_store;
 pub mod ephemeral;
 mod exchange;
-mod judge;
-mod keeper;
 mod local;
+mod peer_authorizer;
 mod renewal;
 mod rotation;
 mod sealed;
+mod tls_listener;
 
-pub use caller::{Caller, Shown};
-pub use door::{Door, Guard, Guest, Judge};
+pub use caller::{Caller, Credential};
+pub use certificate_store::{
+    CertificateStore, CertificateStoreError, NodeCertificates, TlsClientSetup,
+};
 pub use exchange::{answer_issuing_key, answer_join, answer_renew, ask_to_join, deepest};
-pub use judge::{judge, says_removed};
-pub use keeper::{Introduction, Keeper, KeeperError, Papers};
-pub use local::guests as local_guests;
-pub use renewal::{Means, keep_current};
+pub use local::connections as local_connections;
+pub use peer_authorizer::{authorize_peer, says_removed};
+pub use renewal::{RenewalContext, keep_current};
 pub use rotation::{Prepared, prepare_rotation, report};
 pub use sealed::{NoRandomness, RecoveryKey, RecoveryKeyError, random};
+pub use tls_listener::{AuthorizationLayer, Authorizer, TlsConnection, TlsListener};
+
+// Former names, kept for programs that use them.
+#[doc(hidden)]
+pub use self::{
+    AuthorizationLayer as Guard, Authorizer as Judge, CertificateStore as Keeper,
+    CertificateStoreError as KeeperError, Credential as Shown, NodeCertificates as Papers,
+    RenewalContext as Means, TlsClientSetup as Introduction, TlsConnection as Guest,
+    TlsListener as Door, authorize_peer as judge, local_connections as local_guests,
+};
 
 /// An id for a token: 10 random bytes in hexadecimal digits.
 ///

@@ -45,7 +45,7 @@ const EDGES: &[&str] = &[
     "clusterd/src/host/monitors/",
     "clusterd/src/host/volumes.rs", // asks the broker what it reaches
     "clusterd/src/host/relays.rs",  // what it has found out, for the broker and machine files
-    "clusterd/src/host/ways.rs",    // from the log to brokers, monitors and other nodes
+    "clusterd/src/host/storage_paths.rs", // from the log to brokers, monitors and other nodes
     "clusterd/src/host_stop.rs",    // a client of its own daemon
     "clusterd/src/join.rs",
     "clusterd/src/lease/heartbeat.rs",
@@ -55,7 +55,7 @@ const EDGES: &[&str] = &[
     "clusterd/src/operations/snapshot_reader.rs", // turns the broker's pieces into extents
     "clusterd/src/operations/source.rs", // reads through another node
     "clusterd/src/volume_files.rs", // the client of the broker's file service
-    "clusterd/src/own_daemon.rs",   // the way to it
+    "clusterd/src/local_client.rs", // the way to it
     "clusterd/src/peer_service.rs",
     "clusterd/raft/src/",
     "clusterd/src/recover.rs",        // a client of its own daemon
@@ -75,7 +75,7 @@ const EDGES: &[&str] = &[
 /// Files within that name generated types all the same.
 const GENERATED_INSIDE: &[&str] = &[
     // Work with a monitor's figures as it sent them: types of our own would have the same fields.
-    "clusterd/src/agent/measured.rs",
+    "clusterd/src/agent/measurements.rs",
     "clusterd/src/agent/summary.rs",
     "clusterd/src/lease/report.rs",
     // Judge what the broker and a monitor found out, field by field.
@@ -138,7 +138,7 @@ const CONFINED: [Confined; 5] = [
             "clusterd/src/host/monitors/snapshots.rs", // hands a monitor its files
             "clusterd/src/host/reserved_ports.rs",     // hands a monitor its storage connections
             "clusterd/src/host/watchdog/holder.rs",    // to the watchdog holder
-            "clusterd/src/own_daemon.rs",              // the daemon of this host
+            "clusterd/src/local_client.rs",            // the daemon of this host
             "clusterd/src/net.rs",                     // between nodes
             "migration-core/src/net.rs",               // memory channels
             "proto/src/unix.rs",                       // to a socket of the same host
@@ -153,7 +153,7 @@ const CONFINED: [Confined; 5] = [
             "clusterd/src/agent/handover.rs", // looks which port is free, and lets go of it
             "clusterd/src/metrics.rs",       // the page of figures
             "clusterd/src/node/start.rs",    // the node's port, for the door
-            "clusterd/src/trust/door.rs",    // whoever comes to the node's port
+            "clusterd/src/trust/tls_listener.rs", // whoever comes to the node's port
             "migration-core/src/net.rs",     // memory channels
             "monitor-core/src/monitor/migration/listeners.rs", // their ports
             "proto/src/unix.rs",             // sockets for the same host

@@ -9,11 +9,11 @@
 //! disk failed acknowledges nothing more; one that was damaged at rest refuses and says so. The
 //! [mutants](Mutant) show that each of these can be missed.
 
+mod corruption;
 mod disk;
 mod files;
 mod history;
 mod oracle;
-mod rest;
 mod table;
 mod tests;
 

@@ -13,7 +13,6 @@
 
 #![forbid(unsafe_code)]
 
-mod carry;
 mod codec;
 #[cfg(test)]
 mod crash;
@@ -29,6 +28,7 @@ mod log;
 mod machine;
 mod members;
 mod network;
+mod piggyback;
 mod proposer;
 mod reads;
 mod service;
@@ -52,7 +52,7 @@ pub use handle::{Applied, ProposeError, RaftHandle, WaitError};
 pub use journal::JOURNAL_BYTES;
 pub use latency::LatencySummary;
 pub use level0::level0_issuing;
-pub use log::alone::{Found, begin_from, go_on_alone, look};
+pub use log::single_voter::{Found, begin_from, go_on_alone, look};
 pub use machine::{Machine, digest_json};
 pub use members::MembershipError;
 pub use reads::{Confirmed, ReadError};

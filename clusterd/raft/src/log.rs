@@ -9,8 +9,8 @@
 //! still works. A disk that failed once is never used again: what it holds is unknown, and openraft stops
 //! the node.
 
-pub(super) mod alone;
 mod memory;
+pub(super) mod single_voter;
 mod thread;
 
 use std::fmt::Debug;
@@ -23,9 +23,9 @@ use cluster_model::NodeId;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{mpsc, oneshot};
 
-use super::carry::LogEnd;
 use super::codec::{self, DecodeError};
 use super::disk::{Change, Key, LogDisk, StoreError, VALUE_BYTES_MAX};
+use super::piggyback::LogEnd;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use memory::{Memory, check, decode, weight};
 pub(super) use thread::LogThread;

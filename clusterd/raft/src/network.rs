@@ -27,8 +27,8 @@ use proto::peer::raft_client::RaftClient;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-use super::carry::{Carried, LogEnd};
 use super::dial::Dial;
+use super::piggyback::{Carried, LogEnd};
 use super::snapshot::SnapshotData;
 use super::state::Snapshot;
 use super::types::{Member, TypeConfig, Vote};

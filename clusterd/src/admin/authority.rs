@@ -10,13 +10,17 @@ use proto::admin::{
 };
 use tonic::{Code, Status};
 
-use super::asker::Asker;
 use super::error::{invalid, status};
+use super::principal::Principal;
 use super::service::{AdminService, asked, name};
 use crate::trust::RecoveryKey;
 
 impl AdminService {
-    pub(super) async fn ca_show(&self, _: &Asker, _: CaShowRequest) -> Result<CaShowReply, Status> {
+    pub(super) async fn ca_show(
+        &self,
+        _: &Principal,
+        _: CaShowRequest,
+    ) -> Result<CaShowReply, Status> {
         let state = self.cluster_state()?;
         let authority = state.trust.authority.as_ref().ok_or_else(no_authority)?;
         let papers = self.backend.papers();
@@ -60,10 +64,10 @@ impl AdminService {
 
     pub(super) async fn ca_rotate(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: CaRotateRequest,
     ) -> Result<CaRotateReply, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let state = self.cluster_state()?;
         let authority = state.trust.authority.as_ref().ok_or_else(no_authority)?;
         let recovery: RecoveryKey = request
@@ -107,10 +111,10 @@ impl AdminService {
 
     pub(super) async fn trust_add(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: TrustAddRequest,
     ) -> Result<Done, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let certificates = proto::tls::certificates(&request.root_pem)
             .map_err(|error| invalid(format!("--ca: {error}")))?;
         let [root] = certificates.as_slice() else {
@@ -133,7 +137,7 @@ impl AdminService {
 
     pub(super) async fn trust_list(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: TrustListRequest,
     ) -> Result<TrustListReply, Status> {
         let state = self.cluster_state()?;
@@ -152,10 +156,10 @@ impl AdminService {
 
     pub(super) async fn trust_remove(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: TrustRemoveRequest,
     ) -> Result<Done, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let command = Command::DistrustCluster {
             name: name(&request.name)?,
         };

@@ -14,13 +14,13 @@ use tonic::Status;
 
 pub use error::BackendError;
 
-use super::asker::Asker;
-use super::soft::Soft;
+use super::principal::Principal;
+use super::soft_state::SoftState;
 use crate::backup::Backups;
 use crate::host::broker::{Broker, DiskPart};
-use crate::node::{Founded, NodeHandle, OldVolume};
+use crate::node::{NewCluster, NodeHandle, OldVolume};
 use crate::raft::RaftStatus;
-use crate::trust::{Papers, Prepared, RecoveryKey};
+use crate::trust::{NodeCertificates, Prepared, RecoveryKey};
 
 /// Parts of a disk, or why there are no more.
 pub type DiskParts = mpsc::Receiver<Result<VmBackupPart, Status>>;
@@ -61,8 +61,8 @@ pub trait Backend: Send + Sync + 'static {
     /// The log's status here; `None` while the node is in no cluster.
     fn raft(&self) -> Option<RaftStatus>;
     /// The nodes' soft state: the leader's, or where no leader answers what this node knows itself; then it says
-    /// so ([`Soft::unknown`]).
-    async fn soft(&self) -> Soft;
+    /// so ([`SoftState::unknown`]).
+    async fn soft(&self) -> SoftState;
     /// What the leader's planners are fed with: a plan that is shown is the one that it would carry out.
     async fn observed(&self) -> Result<Observed, BackendError>;
     /// Hands a command to the leader and waits until it was applied here too.
@@ -81,11 +81,11 @@ pub trait Backend: Send + Sync + 'static {
         fast: bool,
         takes_over: Option<OldVolume>,
         actor: &str,
-    ) -> Result<Founded, BackendError>;
+    ) -> Result<NewCluster, BackendError>;
     /// Joins the cluster that made the join token.
     async fn join(&self, token: &str) -> Result<NodeId, BackendError>;
     /// This node's papers; `None` before it belongs to a cluster.
-    fn papers(&self) -> Option<Papers>;
+    fn papers(&self) -> Option<NodeCertificates>;
     /// The generation of the CA that made its certificate, of each node of which it is known.
     async fn certificate_generations(&self) -> Vec<(NodeId, u64)>;
     /// Makes a new issuing CA, and a new root if asked, and keeps its key here until the log lets it sign.
@@ -116,26 +116,29 @@ pub trait Backend: Send + Sync + 'static {
     /// This node's storage broker.
     fn broker(&self) -> Result<Broker, BackendError>;
     /// Looks at the host of a node, there.
-    async fn node_check(&self, asker: &Asker, node: NodeId)
-    -> Result<NodeCheckReply, BackendError>;
+    async fn node_check(
+        &self,
+        principal: &Principal,
+        node: NodeId,
+    ) -> Result<NodeCheckReply, BackendError>;
     /// What a machine's disk held at a snapshot, read by whoever can; `request` is what it was asked for with.
     async fn disk_parts(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         wanted: Wanted,
         request: VmBackupRequest,
     ) -> Result<DiskParts, BackendError>;
     /// The serial console of a machine, wherever it runs; what arrives on `typed` is sent to it.
     async fn console(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         vm: VmId,
         typed: mpsc::Receiver<Vec<u8>>,
     ) -> Result<ConsoleChunks, BackendError>;
     /// One program that has a machine's disks or its screen, wherever it runs: what it says comes on `asks`.
     async fn serve(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         what: (VmId, Served),
         asks: mpsc::Receiver<Vec<u8>>,
     ) -> Result<DiskAnswers, BackendError>;

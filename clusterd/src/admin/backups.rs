@@ -10,8 +10,8 @@ use proto::admin::{
 };
 use tonic::{Code, Status};
 
-use super::asker::Asker;
 use super::error::{invalid, status};
+use super::principal::Principal;
 use super::service::{AdminService, asked};
 use crate::backup::{self, BackupError, Listed};
 use crate::trust::RecoveryKey;
@@ -61,7 +61,7 @@ async fn aside<T: Send + 'static>(
 impl AdminService {
     pub(super) async fn backup_create(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: BackupCreateRequest,
     ) -> Result<BackupView, Status> {
         // What was agreed on before is in it.
@@ -86,7 +86,7 @@ impl AdminService {
 
     pub(super) async fn backup_list(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: BackupListRequest,
     ) -> Result<BackupListReply, Status> {
         let backups = self.backend.backups();
@@ -99,7 +99,7 @@ impl AdminService {
 
     pub(super) async fn backup_read(
         &self,
-        _: &Asker,
+        _: &Principal,
         request: BackupReadRequest,
     ) -> Result<BackupReadReply, Status> {
         let backups = self.backend.backups();
@@ -109,7 +109,7 @@ impl AdminService {
 
     pub(super) async fn backup_verify(
         &self,
-        _: &Asker,
+        _: &Principal,
         request: BackupVerifyRequest,
     ) -> Result<BackupVerifyReply, Status> {
         let backups = self.backend.backups();
@@ -119,10 +119,10 @@ impl AdminService {
 
     pub(super) async fn backup_restore(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: BackupRestoreRequest,
     ) -> Result<BackupVerifyReply, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let recovery = RecoveryKey::from_str(&request.recovery_key)
             .map_err(|error| invalid(error.to_string()))?;
         let (backup, off) = (Path::new(&request.path), request.hosts_are_off);

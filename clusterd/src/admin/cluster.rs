@@ -9,8 +9,8 @@ use proto::admin::{
 };
 use tonic::{Code, Status};
 
-use super::asker::Asker;
 use super::error::invalid;
+use super::principal::Principal;
 use super::service::{AdminService, asked, name};
 use super::volume_security::Security;
 use crate::node::OldVolume;
@@ -31,7 +31,7 @@ const ALERTS_MAX: usize = 10;
 impl AdminService {
     pub(super) async fn version(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: VersionRequest,
     ) -> Result<VersionReply, Status> {
         Ok(VersionReply {
@@ -41,10 +41,10 @@ impl AdminService {
 
     pub(super) async fn cluster_init(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: ClusterInitRequest,
     ) -> Result<ClusterInitReply, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let cluster_name = name(&request.name)?;
         let address = self.backend.address();
         if is_loopback(&address) && !request.loopback {
@@ -82,7 +82,7 @@ impl AdminService {
 
     pub(super) async fn cluster_status(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: ClusterStatusRequest,
     ) -> Result<ClusterStatusReply, Status> {
         self.cluster_state()?;

@@ -5,25 +5,25 @@ use cluster_model::{Boot, ClusterState, Command, DiskSpec, LogIndex, Vm, VmChang
 use proto::admin::{self as wire, VmReply, VmSetRequest, VmWishRequest};
 use tonic::Status;
 
-use super::asker::Asker;
 use super::error::{invalid, rejected};
+use super::principal::Principal;
 use super::service::{AdminService, asked, name, vm_named};
 use super::{mac_addresses, spec, test_guest, views};
 
 impl AdminService {
     pub(super) async fn vm_set(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmSetRequest,
     ) -> Result<VmReply, Status> {
-        let asked = asked(asker, request.change)?;
+        let asked = asked(principal, request.change)?;
         let state = self.cluster_state()?;
         let rename = Some(request.rename.as_str()).filter(|name| !name.is_empty());
         if self.answered(&asked)?.is_some() {
-            let vm = vm_named(asker, &state, rename.unwrap_or(&request.name))?;
+            let vm = vm_named(principal, &state, rename.unwrap_or(&request.name))?;
             return self.vm_reply(vm.id).await;
         }
-        let vm = vm_named(asker, &state, &request.name)?;
+        let vm = vm_named(principal, &state, &request.name)?;
         let change = spec::change(&request.vm.unwrap_or_default());
         let is_plain = request.spec.is_none() && rename.is_none() && !request.dry_run;
         if is_plain && (change.accept_disks || state.level < DAILY_VERBS) {
@@ -40,7 +40,7 @@ impl AdminService {
             .as_ref()
             .map_or(vm.defined, |_| LogIndex(request.defined));
         let name = rename.map_or(Ok(vm.name.clone()), name)?;
-        let (spec, disks) = self.wanted(asker, (&state, vm), request.spec, &change)?;
+        let (spec, disks) = self.wanted(principal, (&state, vm), request.spec, &change)?;
         if request.dry_run {
             let would =
                 state.defined_anew(LogIndex(state.applied.0 + 1), vm.id, &name, (&spec, &disks));
@@ -66,7 +66,7 @@ impl AdminService {
     /// All that a machine is to be. What is new in it is held to what a new machine is.
     pub(super) fn wanted(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         (state, vm): (&ClusterState, &Vm),
         written: Option<wire::VmSpec>,
         change: &VmChange,
@@ -92,7 +92,7 @@ impl AdminService {
             self.measure(disk)?;
         }
         let new = state.new_disks(vm.id, &disks);
-        self.may_have(asker, (&spec, &new), Some(&before.spec))?;
+        self.may_have(principal, (&spec, &new), Some(&before.spec))?;
         // Those that it has were not looked at. Should one be gone when this is applied, it must not be made anew from what it names.
         for disk in disks.iter_mut().filter(|disk| !new.contains(disk)) {
             disk.source = cluster_model::DiskSource::Existing;
@@ -113,7 +113,7 @@ impl AdminService {
 
     pub(super) async fn vm_wish(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmWishRequest,
     ) -> Result<VmReply, Status> {
         let wish = match request.wish() {
@@ -126,9 +126,9 @@ impl AdminService {
                 return Err(invalid("`wish`: pause, resume, reset, shutdown or reboot"));
             }
         };
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let state = self.cluster_state()?;
-        let vm = vm_named(asker, &state, &request.name)?;
+        let vm = vm_named(principal, &state, &request.name)?;
         let soft = self.backend.soft().await;
         let monitor = vm
             .ownership

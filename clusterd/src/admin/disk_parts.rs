@@ -5,9 +5,9 @@ use proto::admin::{VmBackupPart, VmBackupRequest};
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
-use super::asker::Asker;
 use super::backend::{BackendError, DiskParts, Wanted};
 use super::error::status;
+use super::principal::Principal;
 use crate::node::NodeHandle;
 use crate::operations::{Fault, Source, snapshot_reader};
 
@@ -17,7 +17,7 @@ const PARTS_MAX: usize = 16;
 /// What a machine's disk held at a snapshot, from whoever can read it.
 pub(super) async fn disk_parts(
     node: &NodeHandle,
-    asker: &Asker,
+    principal: &Principal,
     wanted: Wanted,
     request: VmBackupRequest,
 ) -> Result<DiskParts, BackendError> {
@@ -44,7 +44,7 @@ pub(super) async fn disk_parts(
         name: wanted.vm.to_string(),
         ..request
     });
-    asker.hand_on(handed.metadata_mut());
+    principal.hand_on(handed.metadata_mut());
     let answers = AdminClient::new(channel).vm_backup(handed).await;
     let failed = |status: Status| BackendError::Failed(status.message().to_owned());
     let mut answers = answers.map_err(failed)?.into_inner();

@@ -14,8 +14,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::asker::Asker;
 use super::error::invalid;
+use super::principal::Principal;
 use super::service::{AdminService, Answers, node_named};
 use super::views;
 
@@ -78,7 +78,7 @@ fn gap(state: &ClusterState, seen: (u64, u32)) -> Option<EventView> {
 impl AdminService {
     pub(super) async fn events(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: EventsRequest,
     ) -> Result<Answers<EventView>, Status> {
         let mut states = self.backend.state();
@@ -100,7 +100,7 @@ impl AdminService {
                 }
             },
             kind_prefix: request.kind_prefix,
-            tags: asker.narrowed_to().cloned(),
+            tags: principal.narrowed_to().cloned(),
         };
         let (sender, receiver) = mpsc::channel(QUEUE);
         let mut seen = (request.after_index, request.after_sequence);
@@ -147,11 +147,15 @@ impl AdminService {
         Ok(Box::pin(ReceiverStream::new(receiver)))
     }
 
-    pub(super) async fn why(&self, asker: &Asker, request: WhyRequest) -> Result<WhyReply, Status> {
+    pub(super) async fn why(
+        &self,
+        principal: &Principal,
+        request: WhyRequest,
+    ) -> Result<WhyReply, Status> {
         let state = self.cluster_state()?;
         let object = views::parse_object(&state, &request.object)?;
-        if asker.narrowed_to().is_some() {
-            asker.may_touch(match object {
+        if principal.narrowed_to().is_some() {
+            principal.may_touch(match object {
                 Object::Vm(vm) => state.vms.get(&vm),
                 Object::Migration(id) => state
                     .migrations

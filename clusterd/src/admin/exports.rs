@@ -6,9 +6,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::asker::Asker;
 use super::backend::Served;
 use super::error::{invalid, rejected};
+use super::principal::Principal;
 use super::service::{AdminService, Answers, asked, node_named, vm_named};
 
 /// Messages of a program that wait for its disks at most.
@@ -17,12 +17,12 @@ const QUEUE: usize = 4;
 impl AdminService {
     pub(super) async fn vm_export(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmExportRequest,
     ) -> Result<VmReply, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let state = self.cluster_state()?;
-        let vm = vm_named(asker, &state, &request.name)?.id;
+        let vm = vm_named(principal, &state, &request.name)?.id;
         let on = match request.node.as_str() {
             "" => None,
             text => Some(node_named(&state, text)?.id),
@@ -44,19 +44,19 @@ impl AdminService {
 
     pub(super) async fn serve(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         what: Served,
         mut input: Streaming<VmDisksInput>,
     ) -> Result<Answers<VmDisksOutput>, Status> {
         let first = input.message().await?;
         let first = first.ok_or_else(|| invalid("the first message names the machine"))?;
         let state = self.cluster_state()?;
-        let vm = vm_named(asker, &state, &first.name)?;
+        let vm = vm_named(principal, &state, &first.name)?;
         if vm.ownership.owner.is_none() {
             return Err(rejected(&state, &Rejection::NotRunning { vm: vm.id }));
         }
         let (sender, asks) = mpsc::channel(QUEUE);
-        let answers = self.backend.serve(asker, (vm.id, what), asks).await?;
+        let answers = self.backend.serve(principal, (vm.id, what), asks).await?;
         let forward = async move {
             let mut next = Some(first);
             while let Some(message) = next {
@@ -66,7 +66,11 @@ impl AdminService {
                 next = input.message().await.unwrap_or(None);
             }
         };
-        self.spawn_while_authorized(asker, Some(vm.id), forward);
-        Ok(self.while_authorized(asker, Some(vm.id), Box::pin(ReceiverStream::new(answers))))
+        self.spawn_while_authorized(principal, Some(vm.id), forward);
+        Ok(self.while_authorized(
+            principal,
+            Some(vm.id),
+            Box::pin(ReceiverStream::new(answers)),
+        ))
     }
 }

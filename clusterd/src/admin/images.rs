@@ -17,8 +17,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use super::BackendError;
-use super::asker::Asker;
 use super::error::{invalid, name, not_found, status};
+use super::principal::Principal;
 use super::service::{AdminService, Answers, asked, volume_named};
 
 /// Pieces that wait for a slow volume: some 8 MiB.
@@ -70,7 +70,7 @@ fn by(state: &ClusterState, volume: &Volume, me: NodeId) -> Result<NodeId, Statu
 impl AdminService {
     pub(super) async fn image_list(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: ImageListRequest,
     ) -> Result<ImageListReply, Status> {
         let state = self.cluster_state()?;
@@ -84,10 +84,10 @@ impl AdminService {
 
     pub(super) async fn image_delete(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: ImageDeleteRequest,
     ) -> Result<Done, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let command = Command::Image {
             name: name(&request.name)?,
             change: ImageChange::Delete,
@@ -105,7 +105,7 @@ impl AdminService {
 
     pub(super) async fn image_put(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         mut input: Streaming<ImagePart>,
     ) -> Result<Answers<ImageProgress>, Status> {
         let first = input.message().await?;
@@ -121,14 +121,14 @@ impl AdminService {
             let rest = input.take_while(Result::is_ok).filter_map(Result::ok);
             let handed = tokio_stream::iter(first).chain(rest);
             let mut handed = tonic::Request::new(handed);
-            asker.hand_on(handed.metadata_mut());
+            principal.hand_on(handed.metadata_mut());
             let answers = AdminClient::new(channel).image_put(handed).await?;
             return Ok(Box::pin(answers.into_inner()));
         }
         let (progress, answers) = mpsc::channel(ANSWERS_MAX);
-        let (service, asker) = (self.clone(), asker.clone());
+        let (service, principal) = (self.clone(), principal.clone());
         tokio::spawn(async move {
-            let put = service.bring(&asker, begins, input, &progress);
+            let put = service.bring(&principal, begins, input, &progress);
             let put = tokio::select! {
                 put = put => put,
                 // Whoever wanted it is gone.
@@ -142,12 +142,12 @@ impl AdminService {
     /// Makes an image's file, fills it, and says in the log what it has become.
     async fn bring(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         begins: ImageBegins,
         input: Streaming<ImagePart>,
         progress: &Progress,
     ) -> Result<ImageProgress, Status> {
-        let change = asked(asker, begins.change.clone())?;
+        let change = asked(principal, begins.change.clone())?;
         let state = self.cluster_state()?;
         let name = name(&begins.name)?;
         let volume = volume_named(&state, &begins.volume)?;
@@ -188,7 +188,7 @@ impl AdminService {
         let (send, parts) = mpsc::channel(PARTS_MAX);
         let broker = &member.host.broker;
         let (fed, filled) = tokio::join!(
-            self.feed(asker, &begins, input, send, progress),
+            self.feed(principal, &begins, input, send, progress),
             broker.fill_image(&state, image, parts)
         );
         let filled = filled
@@ -221,7 +221,7 @@ impl AdminService {
     /// Hands on what comes, from whoever asks or of a machine's disk, up to its end.
     async fn feed(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         begins: &ImageBegins,
         mut input: Streaming<ImagePart>,
         to: mpsc::Sender<WriteDiskPart>,
@@ -248,8 +248,8 @@ impl AdminService {
         };
         let (mut from, mut tries) = (from.clone(), 0);
         while tries < TRIES_MAX {
-            let (wanted, request) = self.wanted_part(asker, from.clone())?;
-            let parts = self.backend.disk_parts(asker, wanted, request).await;
+            let (wanted, request) = self.wanted_part(principal, from.clone())?;
+            let parts = self.backend.disk_parts(principal, wanted, request).await;
             let begun_at = from.offset;
             if let Ok(mut parts) = parts {
                 while let Some(part) = parts.recv().await.transpose()? {
@@ -276,7 +276,7 @@ impl AdminService {
 
     pub(super) async fn image_verify(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: ImageVerifyRequest,
     ) -> Result<Answers<ImageProgress>, Status> {
         let state = self.cluster_state()?;
@@ -294,7 +294,7 @@ impl AdminService {
             let channel = node.node_channel(by);
             let channel = channel.map_err(|error| BackendError::Failed(error.to_string()))?;
             let mut handed = tonic::Request::new(request);
-            asker.hand_on(handed.metadata_mut());
+            principal.hand_on(handed.metadata_mut());
             let answers = AdminClient::new(channel).image_verify(handed).await?;
             return Ok(Box::pin(answers.into_inner()));
         }

@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::asker::Asker;
 use super::error::not_found;
+use super::principal::Principal;
 use super::service::{AdminService, Answers, asked, migration_named, vm_named};
 use super::{page, views};
 
@@ -26,7 +26,7 @@ const QUEUE: usize = 16;
 impl AdminService {
     pub(super) async fn migration_list(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: MigrationListRequest,
     ) -> Result<MigrationListReply, Status> {
         let state = self.cluster_state()?;
@@ -34,14 +34,14 @@ impl AdminService {
         let only = if request.vm.is_empty() {
             None
         } else {
-            Some(vm_named(asker, &state, &request.vm)?.id)
+            Some(vm_named(principal, &state, &request.vm)?.id)
         };
         let wanted = state
             .migrations
             .values()
             .filter(|migration| request.all || migration.is_open())
             .filter(|migration| only.is_none_or(|only| only == migration.vm))
-            .filter(|migration| asker.sees_what_is_of(state.vms.get(&migration.vm)))
+            .filter(|migration| principal.sees_what_is_of(state.vms.get(&migration.vm)))
             .map(|migration| (migration.id.0, migration));
         let (migrations, next_page) = page::cut(request.page, page::OBJECTS_MAX, wanted)?;
         let views = migrations
@@ -55,10 +55,10 @@ impl AdminService {
 
     pub(super) async fn migration_watch(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: MigrationWatchRequest,
     ) -> Result<Answers<MigrationView>, Status> {
-        let id = migration_named(asker, &*self.cluster_state()?, &request.migration)?.id;
+        let id = migration_named(principal, &*self.cluster_state()?, &request.migration)?.id;
         let (sender, receiver) = mpsc::channel(QUEUE);
         let service = self.clone();
         tokio::spawn(async move {
@@ -113,11 +113,11 @@ impl AdminService {
 
     pub(super) async fn migration_limit(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: MigrationLimitRequest,
     ) -> Result<MigrationView, Status> {
-        let change = asked(asker, request.change)?;
-        let id = migration_named(asker, &*self.cluster_state()?, &request.migration)?.id;
+        let change = asked(principal, request.change)?;
+        let id = migration_named(principal, &*self.cluster_state()?, &request.migration)?.id;
         let command = Command::LimitMigration {
             migration: id,
             bandwidth_max_bytes_s: request.bandwidth_max_bytes_s,
@@ -130,11 +130,11 @@ impl AdminService {
 
     pub(super) async fn migration_cancel(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: MigrationCancelRequest,
     ) -> Result<MigrationView, Status> {
-        let change = asked(asker, request.change)?;
-        let id = migration_named(asker, &*self.cluster_state()?, &request.migration)?.id;
+        let change = asked(principal, request.change)?;
+        let id = migration_named(principal, &*self.cluster_state()?, &request.migration)?.id;
         let reason = if change.reason.is_empty() {
             format!("cancelled by {}", change.actor)
         } else {

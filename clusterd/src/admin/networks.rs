@@ -4,18 +4,18 @@ use cluster_model::{Command, Network};
 use proto::admin::{self as wire, Done, NetworkListReply, NetworkListRequest, NetworkSetRequest};
 use tonic::Status;
 
-use super::asker::Asker;
 use super::error::not_found;
+use super::principal::Principal;
 use super::service::{AdminService, asked, name, node_named};
 use super::spec::narrow;
 
 impl AdminService {
     pub(super) async fn network_set(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: NetworkSetRequest,
     ) -> Result<Done, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let (state, written) = (self.cluster_state()?, request.network.unwrap_or_default());
         let elsewhere = written.elsewhere.into_iter();
         let elsewhere = elsewhere.map(|(node, bridge)| Ok((node_named(&state, &node)?.id, bridge)));
@@ -34,7 +34,7 @@ impl AdminService {
 
     pub(super) async fn network_list(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: NetworkListRequest,
     ) -> Result<NetworkListReply, Status> {
         let state = self.cluster_state()?;
@@ -55,7 +55,10 @@ impl AdminService {
                 .iter()
                 .map(|(node, bridge)| (state.node_label(*node), bridge.clone()))
                 .collect(),
-            vms: state.plugged_into(name).filter(|vm| asker.sees(vm)).count() as u32,
+            vms: state
+                .plugged_into(name)
+                .filter(|vm| principal.sees(vm))
+                .count() as u32,
         });
         Ok(NetworkListReply {
             networks: networks.collect(),

@@ -19,19 +19,19 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::asker::Asker;
 use super::backend::{Backend, BackendError, ConsoleChunks, DiskAnswers};
 use super::backend::{DiskParts, Served, Wanted};
 use super::disk_parts;
-use super::soft::{Soft, SoftNode};
+use super::principal::Principal;
+use super::soft_state::{NodeSoftState, SoftState};
 use crate::backup::Backups;
 use crate::check;
 use crate::host::broker::Broker;
 use crate::lease::report::{NodeReport, Reporter};
 use crate::log::PROPOSE_TIMEOUT;
-use crate::node::{AskError, BeginError, Founded, NodeHandle, OldVolume};
+use crate::node::{AskError, BeginError, NewCluster, NodeHandle, OldVolume};
 use crate::raft::RaftStatus;
-use crate::trust::{self, Papers, Prepared, RecoveryKey};
+use crate::trust::{self, NodeCertificates, Prepared, RecoveryKey};
 
 /// How long an entry that the leader applied may take to be applied here.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
@@ -87,10 +87,10 @@ async fn in_time<T>(asked: impl Future<Output = Result<T, AskError>>) -> Result<
 }
 
 /// A report as views want it.
-fn soft_node(report: &NodeReport, heartbeat_ms: u64) -> SoftNode {
+fn soft_node(report: &NodeReport, heartbeat_ms: u64) -> NodeSoftState {
     let age_ms = report.age_ms;
     let left = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-    SoftNode {
+    NodeSoftState {
         monitors: report.monitors.clone(),
         retries: report.retries.clone(),
         lease_left_ms: Some(left(report.lease_left_ms) - left(age_ms)),
@@ -120,9 +120,9 @@ impl Backend for NodeBackend {
         self.node.member().map(|member| member.log.raft.metrics())
     }
 
-    async fn soft(&self) -> Soft {
+    async fn soft(&self) -> SoftState {
         let heartbeat_ms = u64::from(self.node.state().settings.heartbeat_ms);
-        let mut soft = Soft::default();
+        let mut soft = SoftState::default();
         match in_time(self.node.reports()).await {
             Ok(reports) => {
                 soft.nodes = reports
@@ -136,9 +136,9 @@ impl Backend for NodeBackend {
                 let raft = self.raft();
                 let leader = raft.and_then(|raft| raft.leadership.leader);
                 if let Some(leader) = leader {
-                    let suspect = SoftNode {
+                    let suspect = NodeSoftState {
                         suspect: true,
-                        ..SoftNode::default()
+                        ..NodeSoftState::default()
                     };
                     soft.nodes.insert(leader, suspect);
                 }
@@ -231,7 +231,7 @@ impl Backend for NodeBackend {
         fast: bool,
         takes_over: Option<OldVolume>,
         actor: &str,
-    ) -> Result<Founded, BackendError> {
+    ) -> Result<NewCluster, BackendError> {
         let settings = if fast {
             Settings::fast()
         } else {
@@ -251,7 +251,7 @@ impl Backend for NodeBackend {
             .map_err(|error| self.begin_failed(error))
     }
 
-    fn papers(&self) -> Option<Papers> {
+    fn papers(&self) -> Option<NodeCertificates> {
         self.node.member()?.keeper.papers()
     }
 
@@ -336,7 +336,7 @@ impl Backend for NodeBackend {
 
     async fn node_check(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         node: NodeId,
     ) -> Result<NodeCheckReply, BackendError> {
         let member = self.node.member().ok_or(BackendError::NoCluster)?;
@@ -381,7 +381,7 @@ impl Backend for NodeBackend {
         let mut request = tonic::Request::new(NodeCheckRequest {
             node: String::new(),
         });
-        asker.hand_on(request.metadata_mut());
+        principal.hand_on(request.metadata_mut());
         let mut client = AdminClient::new(channel);
         let asked = tokio::time::timeout(CHECK_TIMEOUT, client.node_check(request)).await;
         match asked {
@@ -396,16 +396,16 @@ impl Backend for NodeBackend {
 
     async fn disk_parts(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         wanted: Wanted,
         request: VmBackupRequest,
     ) -> Result<DiskParts, BackendError> {
-        disk_parts::disk_parts(&self.node, asker, wanted, request).await
+        disk_parts::disk_parts(&self.node, principal, wanted, request).await
     }
 
     async fn console(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         vm: VmId,
         typed: mpsc::Receiver<Vec<u8>>,
     ) -> Result<ConsoleChunks, BackendError> {
@@ -428,7 +428,7 @@ impl Backend for NodeBackend {
             name,
             data,
         }));
-        asker.hand_on(request.metadata_mut());
+        principal.hand_on(request.metadata_mut());
         let mut owner = AdminClient::new(self.channel_to_owner(vm)?);
         let output = owner.vm_console(request).await.map_err(failed)?;
         Ok(pass_on(output.into_inner(), |chunk| chunk))
@@ -436,7 +436,7 @@ impl Backend for NodeBackend {
 
     async fn serve(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         (vm, what): (VmId, Served),
         asks: mpsc::Receiver<Vec<u8>>,
     ) -> Result<DiskAnswers, BackendError> {
@@ -454,7 +454,7 @@ impl Backend for NodeBackend {
             name,
             data,
         }));
-        asker.hand_on(request.metadata_mut());
+        principal.hand_on(request.metadata_mut());
         let mut owner = AdminClient::new(self.channel_to_owner(vm)?);
         let output = match what {
             Served::Disks => owner.vm_disks(request).await,

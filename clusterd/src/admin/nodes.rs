@@ -16,10 +16,10 @@ use proto::admin::{
 };
 use tonic::{Code, Status};
 
-use super::asker::Asker;
 use super::error::{rejected, status};
 use super::plans::{planned, stranded_warning};
 use super::predict::Basis;
+use super::principal::Principal;
 use super::service::{AdminService, asked, node_named};
 use super::views;
 
@@ -29,7 +29,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 impl AdminService {
     pub(super) async fn node_list(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: NodeListRequest,
     ) -> Result<NodeListReply, Status> {
         let state = self.cluster_state()?;
@@ -45,7 +45,7 @@ impl AdminService {
 
     pub(super) async fn node_check(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: NodeCheckRequest,
     ) -> Result<NodeCheckReply, Status> {
         let state = self.cluster_state()?;
@@ -55,20 +55,20 @@ impl AdminService {
             request.node
         };
         let node = node_named(&state, &named)?.id;
-        let mut reply = self.backend.node_check(asker, node).await?;
+        let mut reply = self.backend.node_check(principal, node).await?;
         reply.monitors.retain(|monitor| {
             let vm = state.vms.values().find(|vm| vm.name.as_str() == monitor.vm);
-            asker.sees_what_is_of(vm)
+            principal.sees_what_is_of(vm)
         });
         Ok(reply)
     }
 
     pub(super) async fn node_confirm_off(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: NodeConfirmOffRequest,
     ) -> Result<proto::admin::Done, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         if let Some((index, _)) = self.answered(&change)? {
             return Ok(proto::admin::Done { log_index: index.0 });
         }
@@ -85,10 +85,10 @@ impl AdminService {
 
     pub(super) async fn node_remove(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: NodeRemoveRequest,
     ) -> Result<proto::admin::Done, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         if let Some((index, _)) = self.answered(&change)? {
             return Ok(proto::admin::Done { log_index: index.0 });
         }
@@ -123,7 +123,7 @@ impl AdminService {
 
     pub(super) async fn node_drain_status(
         &self,
-        _: &Asker,
+        _: &Principal,
         request: NodeDrainStatusRequest,
     ) -> Result<DrainStatus, Status> {
         let state = self.cluster_state()?;
@@ -197,10 +197,10 @@ impl AdminService {
 
     pub(super) async fn node_uncordon(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: NodeUncordonRequest,
     ) -> Result<NodeUncordonReply, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let state = self.cluster_state()?;
         let node = node_named(&state, &request.node)?.clone();
         // Known before anything is changed: what is shown below is what the leader is going to do.

@@ -19,8 +19,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::error::status;
-use super::service::{Answers, Asked, answer};
-use super::{AdminService, Asker, BackendError, NodeBackend, views};
+use super::service::{Answers, ChangeRequest, answer};
+use super::{AdminService, BackendError, NodeBackend, Principal, views};
 use crate::node::{Member, NodeHandle};
 
 /// Adds the node's API to its routes, and starts the task that runs its operations.
@@ -58,9 +58,9 @@ fn denied(denied: cluster_model::Denied) -> Status {
 }
 
 /// A request that another node answers in the caller's name.
-fn forwarded<T>(asker: &Asker, message: T) -> Request<T> {
+fn forwarded<T>(principal: &Principal, message: T) -> Request<T> {
     let mut request = Request::new(message);
-    asker.hand_on(request.metadata_mut());
+    principal.hand_on(request.metadata_mut());
     request
 }
 
@@ -85,7 +85,7 @@ impl OperationsService {
     }
 
     /// The operation that this very request started before, if it is a repetition.
-    fn started_before(&self, change: &Asked<'_>) -> Result<Option<OperationView>, Status> {
+    fn started_before(&self, change: &ChangeRequest<'_>) -> Result<Option<OperationView>, Status> {
         match self.admin.answered(change)? {
             Some((_, Outcome::Operation(id))) => self.view(id).map(Some),
             _ => Ok(None),
@@ -94,22 +94,22 @@ impl OperationsService {
 
     async fn propose(
         &self,
-        change: &Asked<'_>,
+        change: &ChangeRequest<'_>,
         command: OperationCommand,
     ) -> Result<(cluster_model::LogIndex, Outcome), Status> {
-        let authorized = command.authorize(&self.admin.state(), change.asker.who());
+        let authorized = command.authorize(&self.admin.state(), change.principal.who());
         authorized.map_err(denied)?;
         let command = Command::Operation(Box::new(command));
         self.admin.propose(change, command).await
     }
 
-    async fn start(&self, change: &Asked<'_>, task: Task) -> Result<OperationView, Status> {
+    async fn start(&self, change: &ChangeRequest<'_>, task: Task) -> Result<OperationView, Status> {
         self.start_or_resume(change, task, "", false).await
     }
 
     async fn start_or_resume(
         &self,
-        change: &Asked<'_>,
+        change: &ChangeRequest<'_>,
         task: Task,
         client_key: &str,
         resume: bool,
@@ -138,9 +138,9 @@ macro_rules! handlers {
             $(
                 async fn $method(&self, request: Request<$request>) -> Result<Response<$reply>, Status> {
                     let name = stringify!($request).trim_end_matches("Request");
-                    let asker = self.admin.asker(name, &request).await?.with_content(request.get_ref());
+                    let principal = self.admin.principal(name, &request).await?.with_content(request.get_ref());
                     let since = self.admin.unconfirmed(name, &request).await;
-                    let reply = OperationsService::$method(self, &asker, request.into_inner()).await?;
+                    let reply = OperationsService::$method(self, &principal, request.into_inner()).await?;
                     Ok(answer(reply, since))
                 }
             )*
@@ -153,17 +153,17 @@ macro_rules! handlers {
                 &self,
                 request: Request<OperationWatchRequest>,
             ) -> Result<Response<Self::OperationWatchStream>, Status> {
-                let asker = self.admin.asker("OperationWatch", &request).await?;
-                let views = OperationsService::operation_watch(self, &asker, request.into_inner()).await?;
-                Ok(Response::new(self.admin.while_authorized(&asker, None, views)))
+                let principal = self.admin.principal("OperationWatch", &request).await?;
+                let views = OperationsService::operation_watch(self, &principal, request.into_inner()).await?;
+                Ok(Response::new(self.admin.while_authorized(&principal, None, views)))
             }
 
             async fn operation_upload(
                 &self,
                 request: Request<Streaming<OperationUploadRequest>>,
             ) -> Result<Response<OperationView>, Status> {
-                let asker = self.admin.asker("OperationUpload", &request).await?;
-                let view = OperationsService::operation_upload(self, &asker, request.into_inner()).await?;
+                let principal = self.admin.principal("OperationUpload", &request).await?;
+                let view = OperationsService::operation_upload(self, &principal, request.into_inner()).await?;
                 Ok(Response::new(view))
             }
         }

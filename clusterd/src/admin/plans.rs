@@ -11,9 +11,9 @@ use proto::admin::{
 };
 use tonic::Status;
 
-use super::asker::Asker;
 use super::error::rejected;
 use super::predict::Basis;
+use super::principal::Principal;
 use super::service::{AdminService, asked, node_named};
 
 /// Machines named in a plan's left-alone list at most.
@@ -22,10 +22,10 @@ const LEFT_ALONE_MAX: usize = 10;
 impl AdminService {
     pub(super) async fn node_drain(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: NodeDrainRequest,
     ) -> Result<DrainPlan, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let observed = self.backend.observed().await?;
         let state = self.cluster_state()?;
         let node = node_named(&state, &request.node)?.clone();
@@ -75,7 +75,7 @@ impl AdminService {
 
     pub(super) async fn balance_status(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: BalanceStatusRequest,
     ) -> Result<BalancePlan, Status> {
         let observed = self.backend.observed().await?;
@@ -88,10 +88,10 @@ impl AdminService {
 
     pub(super) async fn balance_run(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: BalanceRunRequest,
     ) -> Result<BalancePlan, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let observed = self.backend.observed().await?;
         let state = self.cluster_state()?;
         let plan = balance::plan(&state, &observed, self.backend.wall_ms());

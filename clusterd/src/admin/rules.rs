@@ -6,8 +6,8 @@ use cluster_model::{ClusterState, Command, NodeId, Rule, VmId};
 use proto::admin::{self as wire, Done, RuleKind, RuleListReply, RuleListRequest, RuleSetRequest};
 use tonic::Status;
 
-use super::asker::Asker;
 use super::error::invalid;
+use super::principal::Principal;
 use super::service::{AdminService, asked, name, node_named, vm_named};
 
 /// Machines and nodes that one rule names at most.
@@ -16,16 +16,16 @@ const NAMED_MAX: usize = 1_000;
 impl AdminService {
     pub(super) async fn rule_set(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: RuleSetRequest,
     ) -> Result<Done, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let written = request.rule.unwrap_or_default();
         let command = Command::SetRule {
             name: name(&written.name)?,
             rule: match request.remove {
                 true => None,
-                false => Some(parse(asker, &*self.cluster_state()?, &written)?),
+                false => Some(parse(principal, &*self.cluster_state()?, &written)?),
             },
         };
         let (index, _) = self.propose(&change, command).await?;
@@ -34,7 +34,7 @@ impl AdminService {
 
     pub(super) async fn rule_list(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: RuleListRequest,
     ) -> Result<RuleListReply, Status> {
         let state = self.cluster_state()?;
@@ -69,14 +69,14 @@ impl AdminService {
 }
 
 /// A rule as people write it, with names, into the log's, with numbers.
-fn parse(asker: &Asker, state: &ClusterState, rule: &wire::Rule) -> Result<Rule, Status> {
+fn parse(principal: &Principal, state: &ClusterState, rule: &wire::Rule) -> Result<Rule, Status> {
     if rule.vms.len() + rule.nodes.len() > NAMED_MAX {
         return Err(invalid(format!("a rule names {NAMED_MAX} at most")));
     }
     let vms: Result<BTreeSet<VmId>, Status> = rule
         .vms
         .iter()
-        .map(|vm| Ok(vm_named(asker, state, vm)?.id))
+        .map(|vm| Ok(vm_named(principal, state, vm)?.id))
         .collect();
     let nodes: Result<BTreeSet<NodeId>, Status> = rule
         .nodes

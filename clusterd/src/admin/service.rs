@@ -16,10 +16,10 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::asker::Asker;
 use super::backend::{Backend, Served};
 pub(super) use super::error::name;
 use super::error::{invalid, not_found, rejected};
+use super::principal::Principal;
 use super::views;
 
 /// The longest id that a client may choose for a request, bytes.
@@ -55,8 +55,8 @@ impl AdminService {
     /// The API of a running node, ready to be served.
     pub fn of(node: crate::node::NodeHandle) -> AdminServer<AdminService> {
         let mut tasks = JoinSet::new();
-        tasks.spawn(super::volumes::upkeep::measure(node.clone()));
-        tasks.spawn(super::volumes::upkeep::store_definitions(node.clone()));
+        tasks.spawn(super::volumes::maintenance::measure(node.clone()));
+        tasks.spawn(super::volumes::maintenance::store_definitions(node.clone()));
         AdminServer::new(AdminService {
             _tasks: Arc::new(tasks),
             ..AdminService::new(Arc::new(super::NodeBackend::new(node)))
@@ -80,11 +80,11 @@ impl AdminService {
 
     /// Authenticates and authorizes a call. A node that has just restarted, or lags, may not know a valid token yet,
     /// so a token is refused only on state that a quorum has confirmed.
-    pub(super) fn asker<'a, T>(
+    pub(super) fn principal<'a, T>(
         &'a self,
         name: &'a str,
         request: &Request<T>,
-    ) -> BoxFuture<'a, Result<Asker, Status>> {
+    ) -> BoxFuture<'a, Result<Principal, Status>> {
         let head =
             Request::from_parts(request.metadata().clone(), request.extensions().clone(), ());
         self.authenticate(name, head)
@@ -94,9 +94,9 @@ impl AdminService {
         &'a self,
         name: &'a str,
         request: Request<()>,
-    ) -> BoxFuture<'a, Result<Asker, Status>> {
+    ) -> BoxFuture<'a, Result<Principal, Status>> {
         Box::pin(async move {
-            let prove = || Asker::prove(name, &request, &self.state(), self.backend.wall_ms());
+            let prove = || Principal::prove(name, &request, &self.state(), self.backend.wall_ms());
             match prove() {
                 Err(refusal)
                     if refusal.code() == tonic::Code::Unauthenticated
@@ -136,11 +136,11 @@ impl AdminService {
     /// then may be otherwise by now.
     pub(super) fn answered(
         &self,
-        change: &Asked<'_>,
+        change: &ChangeRequest<'_>,
     ) -> Result<Option<(LogIndex, Outcome)>, Status> {
         let state = self.state();
         let request = RequestId(change.request.clone());
-        let known = state.answer_to(&request, &change.actor, change.asker.content());
+        let known = state.answer_to(&request, &change.actor, change.principal.content());
         known
             .map(Reply::into_result)
             .transpose()
@@ -150,7 +150,7 @@ impl AdminService {
     /// Proposes a command under the id that the client chose.
     pub(super) async fn propose(
         &self,
-        change: &Asked<'_>,
+        change: &ChangeRequest<'_>,
         command: Command,
     ) -> Result<(LogIndex, Outcome), Status> {
         self.propose_as(&change.request, change, command).await
@@ -159,7 +159,7 @@ impl AdminService {
     /// Proposes one of several commands of one request, each under an id of its own.
     pub(super) async fn propose_part(
         &self,
-        change: &Asked<'_>,
+        change: &ChangeRequest<'_>,
         part: &str,
         command: Command,
     ) -> Result<(LogIndex, Outcome), Status> {
@@ -170,7 +170,7 @@ impl AdminService {
     async fn propose_as(
         &self,
         request: &str,
-        change: &Asked<'_>,
+        change: &ChangeRequest<'_>,
         command: Command,
     ) -> Result<(LogIndex, Outcome), Status> {
         let state = self.state();
@@ -181,11 +181,11 @@ impl AdminService {
             request: RequestId(request.to_owned()),
             actor: change.actor.clone(),
             at_ms: self.backend.wall_ms(),
-            asked: Some(change.asker.record(&change.reason)),
+            asked: Some(change.principal.record(&change.reason)),
             command,
         };
         self.backend
-            .propose(envelope, change.asker.credential())
+            .propose(envelope, change.principal.credential())
             .await?
             .into_result()
             .map_err(|rejection| rejected(&self.state(), &rejection))
@@ -193,15 +193,18 @@ impl AdminService {
 }
 
 /// Who asks for a change, parsed.
-pub(super) struct Asked<'a> {
-    pub(super) asker: &'a Asker,
+pub(super) struct ChangeRequest<'a> {
+    pub(super) principal: &'a Principal,
     pub(super) request: String,
     pub(super) actor: String,
     pub(super) reason: String,
 }
 
 /// Parses what every change carries.
-pub(super) fn asked(asker: &Asker, change: Option<Change>) -> Result<Asked<'_>, Status> {
+pub(super) fn asked(
+    principal: &Principal,
+    change: Option<Change>,
+) -> Result<ChangeRequest<'_>, Status> {
     let change = change.ok_or_else(|| {
         invalid("the request carries no `change`; use a clusterctl of this version")
     })?;
@@ -216,11 +219,11 @@ pub(super) fn asked(asker: &Asker, change: Option<Change>) -> Result<Asked<'_>, 
             "actor and reason: printable characters, 128 and 1,024 bytes at most",
         ));
     }
-    Ok(Asked {
-        asker,
+    Ok(ChangeRequest {
+        principal,
         request: format!("{}/{}", trust::ASKED, change.request_id),
         // Who proved to be somebody is that one, whatever the request says.
-        actor: asker.name(&change.actor),
+        actor: principal.name(&change.actor),
         reason: change.reason,
     })
 }
@@ -235,13 +238,13 @@ pub(super) fn node_named<'s>(state: &'s ClusterState, text: &str) -> Result<&'s 
 
 /// The machine of that name.
 pub(super) fn vm_named<'s>(
-    asker: &Asker,
+    principal: &Principal,
     state: &'s ClusterState,
     text: &str,
 ) -> Result<&'s cluster_model::Vm, Status> {
     let text = text.strip_prefix("vm/").unwrap_or(text);
     let vm = views::vm_named(state, text);
-    asker.may_touch(vm)?;
+    principal.may_touch(vm)?;
     vm.ok_or_else(|| not_found(state, "vm", text))
 }
 
@@ -255,13 +258,13 @@ pub(super) fn volume_named<'s>(state: &'s ClusterState, text: &str) -> Result<&'
 
 /// The migration with that id.
 pub(super) fn migration_named<'s>(
-    asker: &Asker,
+    principal: &Principal,
     state: &'s ClusterState,
     text: &str,
 ) -> Result<&'s cluster_model::Migration, Status> {
     let text = text.strip_prefix("migration/").unwrap_or(text);
     let migration = views::parse_migration(state, text);
-    asker.may_touch(migration.and_then(|migration| state.vms.get(&migration.vm)))?;
+    principal.may_touch(migration.and_then(|migration| state.vms.get(&migration.vm)))?;
     migration.ok_or_else(|| not_found(state, "migration", text))
 }
 
@@ -285,9 +288,9 @@ macro_rules! hand_on {
                 async fn $method(&self, request: Request<$request>) -> Result<Response<$reply>, Status> {
                     // A call's request is called after it.
                     let name = stringify!($request).trim_end_matches("Request");
-                    let asker = self.asker(name, &request).await?.with_content(request.get_ref());
+                    let principal = self.principal(name, &request).await?.with_content(request.get_ref());
                     let since = self.unconfirmed(name, &request).await;
-                    let reply = AdminService::$method(self, &asker, request.into_inner()).await?;
+                    let reply = AdminService::$method(self, &principal, request.into_inner()).await?;
                     Ok(answer(reply, since))
                 }
             )*
@@ -297,8 +300,8 @@ macro_rules! hand_on {
                 &self,
                 request: Request<Streaming<VmConsoleInput>>,
             ) -> Result<Response<Self::VmConsoleStream>, Status> {
-                let asker = self.asker("VmConsole", &request).await?;
-                let answers = AdminService::vm_console(self, &asker, request.into_inner()).await?;
+                let principal = self.principal("VmConsole", &request).await?;
+                let answers = AdminService::vm_console(self, &principal, request.into_inner()).await?;
                 Ok(Response::new(answers))
             }
 
@@ -307,8 +310,8 @@ macro_rules! hand_on {
                 &self,
                 request: Request<Streaming<VmDisksInput>>,
             ) -> Result<Response<Self::VmDisksStream>, Status> {
-                let asker = self.asker("VmDisks", &request).await?;
-                let answers = self.serve(&asker, Served::Disks, request.into_inner()).await?;
+                let principal = self.principal("VmDisks", &request).await?;
+                let answers = self.serve(&principal, Served::Disks, request.into_inner()).await?;
                 Ok(Response::new(answers))
             }
 
@@ -317,8 +320,8 @@ macro_rules! hand_on {
                 &self,
                 request: Request<Streaming<VmDisksInput>>,
             ) -> Result<Response<Self::VmScreenStream>, Status> {
-                let asker = self.asker("VmScreen", &request).await?;
-                let answers = self.serve(&asker, Served::Screen, request.into_inner()).await?;
+                let principal = self.principal("VmScreen", &request).await?;
+                let answers = self.serve(&principal, Served::Screen, request.into_inner()).await?;
                 Ok(Response::new(answers))
             }
 
@@ -327,10 +330,10 @@ macro_rules! hand_on {
                 &self,
                 request: Request<VmBackupRequest>,
             ) -> Result<Response<Self::VmBackupStream>, Status> {
-                let asker = self.asker("VmBackup", &request).await?;
-                let vm = vm_named(&asker, &*self.cluster_state()?, &request.get_ref().name)?.id;
-                let answers = AdminService::vm_backup(self, &asker, request.into_inner()).await?;
-                Ok(Response::new(self.while_authorized(&asker, Some(vm), answers)))
+                let principal = self.principal("VmBackup", &request).await?;
+                let vm = vm_named(&principal, &*self.cluster_state()?, &request.get_ref().name)?.id;
+                let answers = AdminService::vm_backup(self, &principal, request.into_inner()).await?;
+                Ok(Response::new(self.while_authorized(&principal, Some(vm), answers)))
             }
 
             type ImagePutStream = Answers<ImageProgress>;
@@ -338,9 +341,9 @@ macro_rules! hand_on {
                 &self,
                 request: Request<Streaming<ImagePart>>,
             ) -> Result<Response<Self::ImagePutStream>, Status> {
-                let asker = self.asker("ImagePut", &request).await?;
-                let answers = AdminService::image_put(self, &asker, request.into_inner()).await?;
-                Ok(Response::new(self.while_authorized(&asker, None, answers)))
+                let principal = self.principal("ImagePut", &request).await?;
+                let answers = AdminService::image_put(self, &principal, request.into_inner()).await?;
+                Ok(Response::new(self.while_authorized(&principal, None, answers)))
             }
 
             type ImageVerifyStream = Answers<ImageProgress>;
@@ -348,9 +351,9 @@ macro_rules! hand_on {
                 &self,
                 request: Request<ImageVerifyRequest>,
             ) -> Result<Response<Self::ImageVerifyStream>, Status> {
-                let asker = self.asker("ImageVerify", &request).await?;
-                let answers = AdminService::image_verify(self, &asker, request.into_inner()).await?;
-                Ok(Response::new(self.while_authorized(&asker, None, answers)))
+                let principal = self.principal("ImageVerify", &request).await?;
+                let answers = AdminService::image_verify(self, &principal, request.into_inner()).await?;
+                Ok(Response::new(self.while_authorized(&principal, None, answers)))
             }
 
             type MigrationWatchStream = Answers<MigrationView>;
@@ -358,18 +361,18 @@ macro_rules! hand_on {
                 &self,
                 request: Request<MigrationWatchRequest>,
             ) -> Result<Response<Self::MigrationWatchStream>, Status> {
-                let asker = self.asker("MigrationWatch", &request).await?;
-                let vm = migration_named(&asker, &*self.cluster_state()?, &request.get_ref().migration)?.vm;
-                let answers = AdminService::migration_watch(self, &asker, request.into_inner()).await?;
-                Ok(Response::new(self.while_authorized(&asker, Some(vm), answers)))
+                let principal = self.principal("MigrationWatch", &request).await?;
+                let vm = migration_named(&principal, &*self.cluster_state()?, &request.get_ref().migration)?.vm;
+                let answers = AdminService::migration_watch(self, &principal, request.into_inner()).await?;
+                Ok(Response::new(self.while_authorized(&principal, Some(vm), answers)))
             }
 
             type EventsStream = Answers<EventView>;
             async fn events(&self, request: Request<EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
-                let asker = self.asker("Events", &request).await?;
+                let principal = self.principal("Events", &request).await?;
                 let since = self.unconfirmed("Events", &request).await;
-                let answers = AdminService::events(self, &asker, request.into_inner()).await?;
-                Ok(answer(self.while_authorized(&asker, None, answers), since))
+                let answers = AdminService::events(self, &principal, request.into_inner()).await?;
+                Ok(answer(self.while_authorized(&principal, None, answers), since))
             }
         }
     };

@@ -5,14 +5,14 @@ use proto::admin::{self as wire, SettingsGetRequest, SettingsReply, SettingsSetR
 use serde_json::Value;
 use tonic::Status;
 
-use super::asker::Asker;
 use super::error::invalid;
+use super::principal::Principal;
 use super::service::{AdminService, asked};
 
 impl AdminService {
     pub(super) async fn settings_get(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: SettingsGetRequest,
     ) -> Result<SettingsReply, Status> {
         reply(&self.cluster_state()?.settings)
@@ -20,10 +20,10 @@ impl AdminService {
 
     pub(super) async fn settings_set(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: SettingsSetRequest,
     ) -> Result<SettingsReply, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let asked_for = request
             .settings
             .ok_or_else(|| invalid("no setting is named"))?;

@@ -11,9 +11,9 @@ use proto::admin::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use super::asker::Asker;
 use super::backend::Wanted;
 use super::error::{invalid, name, status};
+use super::principal::Principal;
 use super::service::{AdminService, Answers, asked, vm_named};
 use super::views;
 use crate::host::broker::DiskPart;
@@ -39,15 +39,15 @@ fn snapshot_named<'s>(vm: &'s Vm, text: &str) -> Result<&'s Snapshot, Status> {
 impl AdminService {
     pub(super) async fn vm_snapshot(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmSnapshotRequest,
     ) -> Result<VmReply, Status> {
         if request.action() == SnapshotAction::Measure {
-            return self.measure_snapshots(asker, request).await;
+            return self.measure_snapshots(principal, request).await;
         }
-        let change = asked(asker, request.change.clone())?;
+        let change = asked(principal, request.change.clone())?;
         let state = self.cluster_state()?;
-        let vm = vm_named(asker, &state, &request.name)?;
+        let vm = vm_named(principal, &state, &request.name)?;
         if self.answered(&change)?.is_none() {
             let snapshot = || snapshot_named(vm, &request.snapshot).map(|known| known.id);
             // A backup's first snapshot tracks changes. Cleaning up before it frees room for both.
@@ -103,11 +103,11 @@ impl AdminService {
     /// Describes a VM with all of its snapshots, deleted ones included, and their sizes if the storage answers.
     async fn measure_snapshots(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmSnapshotRequest,
     ) -> Result<VmReply, Status> {
         let state = self.cluster_state()?;
-        let vm = vm_named(asker, &state, &request.name)?;
+        let vm = vm_named(principal, &state, &request.name)?;
         let me = self.backend.node().ok().and_then(|node| node.member());
         let reaches = |node: NodeId| {
             let mut volumes = vm.disks.iter().map(|disk| state.volumes.get(&disk.volume));
@@ -117,7 +117,7 @@ impl AdminService {
         if !is_local
             && !vm.snapshots.is_empty()
             && let Some(node) = state.merging_node(vm).filter(|node| reaches(*node))
-            && let Some(reply) = self.measure_on(node, asker, request).await
+            && let Some(reply) = self.measure_on(node, principal, request).await
         {
             return Ok(reply);
         }
@@ -150,12 +150,12 @@ impl AdminService {
     async fn measure_on(
         &self,
         node: NodeId,
-        asker: &Asker,
+        principal: &Principal,
         request: VmSnapshotRequest,
     ) -> Option<VmReply> {
         let channel = self.backend.node().ok()?.node_channel(node).ok()?;
         let mut forwarded = tonic::Request::new(request);
-        asker.hand_on(forwarded.metadata_mut());
+        principal.hand_on(forwarded.metadata_mut());
         let mut client = AdminClient::new(channel);
         let reply = tokio::time::timeout(MEASURE_TIMEOUT, client.vm_snapshot(forwarded));
         Some(reply.await.ok()?.ok()?.into_inner())
@@ -163,12 +163,12 @@ impl AdminService {
 
     pub(super) async fn vm_resize(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmResizeRequest,
     ) -> Result<VmReply, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let state = self.cluster_state()?;
-        let vm = vm_named(asker, &state, &request.name)?.id;
+        let vm = vm_named(principal, &state, &request.name)?.id;
         if self.answered(&change)?.is_none() {
             let command = Command::GrowDisk {
                 vm,
@@ -182,22 +182,22 @@ impl AdminService {
 
     pub(super) async fn vm_backup(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmBackupRequest,
     ) -> Result<Answers<VmBackupPart>, Status> {
-        let (wanted, request) = self.wanted_part(asker, request)?;
-        let parts = self.backend.disk_parts(asker, wanted, request).await?;
+        let (wanted, request) = self.wanted_part(principal, request)?;
+        let parts = self.backend.disk_parts(principal, wanted, request).await?;
         Ok(Box::pin(ReceiverStream::new(parts)))
     }
 
     /// Which part of which disk a request is about.
     pub(super) fn wanted_part(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmBackupRequest,
     ) -> Result<(Wanted, VmBackupRequest), Status> {
         let state = self.cluster_state()?;
-        let vm = vm_named(asker, &state, &request.name)?;
+        let vm = vm_named(principal, &state, &request.name)?;
         let snapshot = snapshot_named(vm, &request.snapshot)?;
         if snapshot.keeps == Keeps::Changes || !snapshot.taken {
             return Err(invalid(format!(

@@ -21,13 +21,13 @@ use tokio::sync::{mpsc, watch};
 use tonic::{Code, Request, Status};
 
 use super::backend::{DiskParts, Wanted};
-use super::soft::Soft;
-use super::{AdminService, Asker, Backend, BackendError, ConsoleChunks, DiskAnswers, Served};
+use super::soft_state::SoftState;
+use super::{AdminService, Backend, BackendError, ConsoleChunks, DiskAnswers, Principal, Served};
 use crate::backup::Backups;
 use crate::host::broker::Broker;
-use crate::node::{Founded, NodeHandle, OldVolume};
+use crate::node::{NewCluster, NodeHandle, OldVolume};
 use crate::raft::RaftStatus;
-use crate::trust::{Caller, Papers, Prepared, RecoveryKey, Shown};
+use crate::trust::{Caller, Credential, NodeCertificates, Prepared, RecoveryKey};
 
 struct Fixed {
     state: watch::Sender<Arc<ClusterState>>,
@@ -57,10 +57,10 @@ impl Backend for Fixed {
         None
     }
 
-    async fn soft(&self) -> Soft {
-        Soft {
+    async fn soft(&self) -> SoftState {
+        SoftState {
             unknown: self.observed.clone().err(),
-            ..Soft::default()
+            ..SoftState::default()
         }
     }
 
@@ -85,7 +85,7 @@ impl Backend for Fixed {
         _: bool,
         _: Option<OldVolume>,
         _: &str,
-    ) -> Result<Founded, BackendError> {
+    ) -> Result<NewCluster, BackendError> {
         none()
     }
 
@@ -93,7 +93,7 @@ impl Backend for Fixed {
         none()
     }
 
-    fn papers(&self) -> Option<Papers> {
+    fn papers(&self) -> Option<NodeCertificates> {
         None
     }
 
@@ -144,13 +144,13 @@ impl Backend for Fixed {
         none()
     }
 
-    async fn node_check(&self, _: &Asker, _: NodeId) -> Result<NodeCheckReply, BackendError> {
+    async fn node_check(&self, _: &Principal, _: NodeId) -> Result<NodeCheckReply, BackendError> {
         none()
     }
 
     async fn disk_parts(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: Wanted,
         _: VmBackupRequest,
     ) -> Result<DiskParts, BackendError> {
@@ -159,7 +159,7 @@ impl Backend for Fixed {
 
     async fn console(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: VmId,
         _: mpsc::Receiver<Vec<u8>>,
     ) -> Result<ConsoleChunks, BackendError> {
@@ -168,7 +168,7 @@ impl Backend for Fixed {
 
     async fn serve(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: (VmId, Served),
         _: mpsc::Receiver<Vec<u8>>,
     ) -> Result<DiskAnswers, BackendError> {
@@ -335,7 +335,7 @@ fn change() -> Option<Change> {
 fn local<T>(request: T) -> Request<T> {
     let mut request = Request::new(request);
     request.extensions_mut().insert(Caller {
-        shown: Shown::Local { uid: 0 },
+        shown: Credential::Local { uid: 0 },
         from: "local".into(),
     });
     request
@@ -473,12 +473,12 @@ async fn who_asks_decides_what_is_shown_in_any_task() {
             role: Role::Viewer,
             tags: BTreeSet::from([name(tag)]),
         });
-        Asker::of(who, cluster_model::Call::VmList)
+        Principal::of(who, cluster_model::Call::VmList)
     };
     for (tag, shown) in [("web", 1), ("db", 0)] {
-        let (service, asker) = (service.clone(), narrowed(tag));
+        let (service, principal) = (service.clone(), narrowed(tag));
         let list = tokio::spawn(async move {
-            AdminService::vm_list(&service, &asker, VmListRequest::default()).await
+            AdminService::vm_list(&service, &principal, VmListRequest::default()).await
         });
         assert_eq!(list.await.unwrap().unwrap().vms.len(), shown, "{tag}");
     }

@@ -11,8 +11,8 @@ use proto::admin::{
 use proto::token::{ADDRESSES_MAX, AccessToken, JoinToken, Secret};
 use tonic::{Code, Status};
 
-use super::asker::{self, Asker};
 use super::error::{invalid, status};
+use super::principal::{self, Principal};
 use super::service::{AdminService, asked, name};
 use crate::trust;
 
@@ -105,10 +105,10 @@ fn role(text: &str) -> Result<NodeRole, Status> {
 impl AdminService {
     pub(super) async fn node_add(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: NodeAddRequest,
     ) -> Result<NodeAddReply, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let node = name(&request.name)?;
         let role = role(&request.role)?;
         let ttl_s = ttl(request.ttl_s, JOIN_TTL_S, JOIN_TTL_S_MAX)?;
@@ -146,10 +146,10 @@ impl AdminService {
 
     pub(super) async fn node_join(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: NodeJoinRequest,
     ) -> Result<NodeJoinReply, Status> {
-        asked(asker, request.change)?;
+        asked(principal, request.change)?;
         let node_id = self.backend.join(&request.token).await?.0;
         let state = self.state();
         let cluster = state.cluster.as_ref();
@@ -166,7 +166,7 @@ impl AdminService {
 
     pub(super) async fn join_token_list(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: JoinTokenListRequest,
     ) -> Result<JoinTokenListReply, Status> {
         let now_ms = self.backend.wall_ms();
@@ -193,10 +193,10 @@ impl AdminService {
 
     pub(super) async fn join_token_revoke(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: JoinTokenRevokeRequest,
     ) -> Result<Done, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let command = Command::RevokeJoinToken { id: request.id };
         let (index, _) = self.propose(&change, command).await?;
         Ok(Done { log_index: index.0 })
@@ -204,17 +204,17 @@ impl AdminService {
 
     pub(super) async fn token_create(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: TokenCreateRequest,
     ) -> Result<TokenCreateReply, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let role = Role::parse(&request.role).ok_or_else(|| {
             invalid(format!(
                 "role `{}`: use viewer, operator or admin",
                 request.role
             ))
         })?;
-        let tags = asker::tags(&request.tags)?;
+        let tags = principal::tags(&request.tags)?;
         let ttl_s = ttl(request.ttl_s, ACCESS_TTL_S, ACCESS_TTL_S_MAX)?;
         let token = AccessToken {
             ca_sha256: root(&*self.cluster_state()?)?.to_string(),
@@ -243,7 +243,7 @@ impl AdminService {
 
     pub(super) async fn token_list(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: TokenListRequest,
     ) -> Result<TokenListReply, Status> {
         let now_ms = self.backend.wall_ms();
@@ -268,10 +268,10 @@ impl AdminService {
 
     pub(super) async fn token_revoke(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: TokenRevokeRequest,
     ) -> Result<Done, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let command = Command::RevokeAccessToken { id: request.id };
         let (index, _) = self.propose(&change, command).await?;
         Ok(Done { log_index: index.0 })
@@ -279,7 +279,7 @@ impl AdminService {
 
     pub(super) async fn audit_list(
         &self,
-        _: &Asker,
+        _: &Principal,
         request: AuditListRequest,
     ) -> Result<AuditListReply, Status> {
         let state = self.cluster_state()?;

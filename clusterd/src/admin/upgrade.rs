@@ -4,8 +4,8 @@ use cluster_model::{ClusterState, Command};
 use proto::admin::{NodeLevels, UpgradeFinalizeRequest, UpgradeStatusReply, UpgradeStatusRequest};
 use tonic::{Code, Status};
 
-use super::asker::Asker;
 use super::error::status;
+use super::principal::Principal;
 use super::service::{AdminService, asked};
 use super::views;
 
@@ -27,7 +27,7 @@ impl AdminService {
 
     pub(super) async fn upgrade_status(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: UpgradeStatusRequest,
     ) -> Result<UpgradeStatusReply, Status> {
         Ok(self.levels(&*self.cluster_state()?))
@@ -35,10 +35,10 @@ impl AdminService {
 
     pub(super) async fn upgrade_finalize(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: UpgradeFinalizeRequest,
     ) -> Result<UpgradeStatusReply, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         if self.answered(&change)?.is_some() {
             return Ok(self.levels(&*self.cluster_state()?));
         }

@@ -15,11 +15,16 @@ use proto::monitor::{MigrationStage, MonitorStatus, Phase};
 use tonic::Status;
 
 use super::error::{invalid, not_found};
-use super::soft::{Soft, SoftNode};
+use super::soft_state::{NodeSoftState, SoftState};
 use super::spec;
 
 /// A node as `node list` shows it.
-pub fn node(state: &ClusterState, soft: &Soft, leader: Option<NodeId>, node: &Node) -> NodeView {
+pub fn node(
+    state: &ClusterState,
+    soft: &SoftState,
+    leader: Option<NodeId>,
+    node: &Node,
+) -> NodeView {
     let known = soft.nodes.get(&node.id);
     let migrations = |out: bool| {
         let count = state
@@ -74,7 +79,7 @@ pub fn node(state: &ClusterState, soft: &Soft, leader: Option<NodeId>, node: &No
 }
 
 /// What is to be said of a node besides: an absence, and that nothing is known of it beyond the log.
-fn note(soft: &Soft, known: Option<&SoftNode>, node: &Node) -> String {
+fn note(soft: &SoftState, known: Option<&NodeSoftState>, node: &Node) -> String {
     let absent = node
         .absence
         .map(|absence| format!("announced to be away for up to {} ms", absence.duration_ms));
@@ -101,7 +106,7 @@ pub fn node_state(node: &Node, suspect: bool) -> NodeState {
 }
 
 /// A machine as `vm list` and `vm show` show it.
-pub fn vm(state: &ClusterState, soft: &Soft, vm: &Vm) -> VmView {
+pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
     let owner = vm.ownership.owner;
     let monitor = owner
         .and_then(|owner| soft.monitor(owner, vm.id))
@@ -236,7 +241,7 @@ pub fn ownership_cause(cause: OwnershipCause) -> &'static str {
 }
 
 /// A machine's leases.
-pub fn leases(state: &ClusterState, soft: &Soft, vm: &Vm) -> Vec<LeaseView> {
+pub fn leases(state: &ClusterState, soft: &SoftState, vm: &Vm) -> Vec<LeaseView> {
     let owner = vm.ownership.owner;
     let left = owner
         .and_then(|owner| soft.nodes.get(&owner))
@@ -356,7 +361,7 @@ pub fn volume_file(state: &ClusterState, volume: &Volume, disk: &ListedDisk) -> 
 }
 
 /// A migration: its record, the source's progress while it runs, the summary once it ended.
-pub fn migration(state: &ClusterState, soft: &Soft, migration: &Migration) -> MigrationView {
+pub fn migration(state: &ClusterState, soft: &SoftState, migration: &Migration) -> MigrationView {
     let progress = soft
         .monitor(migration.from, migration.vm)
         .and_then(|monitor| monitor.migration.as_ref())

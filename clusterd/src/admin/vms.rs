@@ -17,11 +17,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use super::asker::Asker;
 use super::error::{invalid, rejected, status};
 use super::predict::Basis;
+use super::principal::Principal;
 use super::service::{
-    AdminService, Answers, Asked, asked, name, node_named, vm_named, volume_named,
+    AdminService, Answers, ChangeRequest, asked, name, node_named, vm_named, volume_named,
 };
 use super::{mac_addresses, page, spec, test_guest, views};
 
@@ -39,13 +39,13 @@ fn hosts(state: &ClusterState) -> impl Iterator<Item = &Node> {
 impl AdminService {
     pub(super) async fn vm_create(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmCreateRequest,
     ) -> Result<VmReply, Status> {
-        let asker = &asker
+        let principal = &principal
             .clone()
             .with_content(&mac_addresses::without_generated(&request));
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         if let Some((_, Outcome::Vm(id))) = self.answered(&change)? {
             return self.vm_reply(id).await;
         }
@@ -53,7 +53,7 @@ impl AdminService {
         let spec = request
             .spec
             .ok_or_else(|| invalid("`spec` is missing: what the machine is"))?;
-        let (spec, disks) = self.new_vm(asker, &vm_name, spec, request.start)?;
+        let (spec, disks) = self.new_vm(principal, &vm_name, spec, request.start)?;
         let desired = if request.start {
             Desired::Running
         } else {
@@ -79,7 +79,7 @@ impl AdminService {
     /// Completes the specification of a new VM with defaults, and checks that the caller may create it.
     pub(super) fn new_vm(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         _name: &cluster_model::Name,
         mut spec: proto::admin::VmSpec,
         start: bool,
@@ -98,7 +98,7 @@ impl AdminService {
         for disk in &mut disks {
             self.measure(disk)?;
         }
-        self.may_have(asker, (&spec, &disks), None)?;
+        self.may_have(principal, (&spec, &disks), None)?;
         if needs_blank_disks {
             test_guest::require_blank(&state, &disks)?;
         }
@@ -112,7 +112,7 @@ impl AdminService {
     /// `before` were looked at then.
     pub(super) fn may_have(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         (spec, disks): (&VmSpec, &[DiskSpec]),
         before: Option<&VmSpec>,
     ) -> Result<(), Status> {
@@ -129,7 +129,7 @@ impl AdminService {
             .witness
             .clone()
             .filter(|_| before.is_none_or(|it| it.witness != spec.witness));
-        asker.may_create(
+        principal.may_create(
             &self.state(),
             before,
             (
@@ -264,21 +264,21 @@ impl AdminService {
 
     pub(super) async fn vm_list(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmListRequest,
     ) -> Result<VmListReply, Status> {
         let state = self.cluster_state()?;
         let soft = self.backend.soft().await;
         let (vms, next_page) = match request.name.as_str() {
             "" => {
-                let seen = state.vms.values().filter(|vm| asker.sees(vm));
+                let seen = state.vms.values().filter(|vm| principal.sees(vm));
                 page::cut(
                     request.page,
                     page::OBJECTS_MAX,
                     seen.map(|vm| (vm.id.0, vm)),
                 )?
             }
-            text => (vec![vm_named(asker, &state, text)?], String::new()),
+            text => (vec![vm_named(principal, &state, text)?], String::new()),
         };
         let views = vms.into_iter().map(|vm| views::vm(&state, &soft, vm));
         Ok(VmListReply {
@@ -289,10 +289,10 @@ impl AdminService {
 
     pub(super) async fn vm_start(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmStartRequest,
     ) -> Result<VmReply, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let on = match request.node.as_str() {
             "" => None,
             text => Some(node_named(&*self.cluster_state()?, text)?.id),
@@ -303,19 +303,19 @@ impl AdminService {
 
     pub(super) async fn vm_stop(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmStopRequest,
     ) -> Result<VmReply, Status> {
         // The monitor stops the processors, then drains and flushes the disks; forced, it does not wait
         // for them: the way out where the storage does not answer.
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let state = self.cluster_state()?;
         if let Some(timeout_s) = request.timeout_s
             && !request.force
             && state.level >= GUEST_TIMEOUTS
             && self.answered(&change)?.is_none()
         {
-            let vm = vm_named(asker, &state, &request.name)?.id;
+            let vm = vm_named(principal, &state, &request.name)?.id;
             self.propose(&change, Command::StopVm { vm, timeout_s })
                 .await?;
             return self.vm_reply(vm).await;
@@ -326,7 +326,7 @@ impl AdminService {
 
     async fn desire(
         &self,
-        change: Asked<'_>,
+        change: ChangeRequest<'_>,
         text: &str,
         desired: Desired,
         forced: bool,
@@ -334,14 +334,14 @@ impl AdminService {
     ) -> Result<VmReply, Status> {
         if self.answered(&change)?.is_some() {
             let state = self.cluster_state()?;
-            return match vm_named(change.asker, &state, text) {
+            return match vm_named(change.principal, &state, text) {
                 Ok(vm) => self.vm_reply(vm.id).await,
                 // It did as it was told then, and is gone since.
                 Err(_) => Ok(VmReply::default()),
             };
         }
         let state = self.cluster_state()?;
-        let vm = vm_named(change.asker, &state, text)?;
+        let vm = vm_named(change.principal, &state, text)?;
         if desired == Desired::Running && !vm.goes_on() {
             self.has_qemu(&vm.wanted().spec)?;
         }
@@ -358,15 +358,15 @@ impl AdminService {
 
     pub(super) async fn vm_delete(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmDeleteRequest,
     ) -> Result<Done, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         if let Some((index, _)) = self.answered(&change)? {
             return Ok(Done { log_index: index.0 });
         }
         let state = self.cluster_state()?;
-        let vm = vm_named(asker, &state, &request.name)?.clone();
+        let vm = vm_named(principal, &state, &request.name)?.clone();
         let runs = vm.desired == Desired::Running && vm.held.is_none();
         if runs || vm.ownership.owner.is_some() {
             return Err(status(
@@ -389,10 +389,10 @@ impl AdminService {
 
     pub(super) async fn vm_migrate(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmMigrateRequest,
     ) -> Result<VmMigrateReply, Status> {
-        let change = asked(asker, request.change.clone())?;
+        let change = asked(principal, request.change.clone())?;
         if let Some((_, Outcome::Migration(id))) = self.answered(&change)? {
             return Ok(VmMigrateReply {
                 migration: self.migration_view(id).await,
@@ -400,7 +400,7 @@ impl AdminService {
             });
         }
         let state = self.cluster_state()?;
-        let vm = vm_named(asker, &state, &request.name)?.clone();
+        let vm = vm_named(principal, &state, &request.name)?.clone();
         let from = vm
             .ownership
             .owner
@@ -500,7 +500,7 @@ impl AdminService {
 
     pub(super) async fn vm_console(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         mut input: Streaming<VmConsoleInput>,
     ) -> Result<Answers<VmConsoleOutput>, Status> {
         let first = input
@@ -508,7 +508,7 @@ impl AdminService {
             .await?
             .ok_or_else(|| invalid("the console's first message names the machine"))?;
         let state = self.cluster_state()?;
-        let vm = vm_named(asker, &state, &first.name)?;
+        let vm = vm_named(principal, &state, &first.name)?;
         if vm.ownership.owner.is_none() {
             return Err(rejected(
                 &state,
@@ -516,7 +516,7 @@ impl AdminService {
             ));
         }
         let (typed, queue) = mpsc::channel(CONSOLE_QUEUE);
-        let output = self.backend.console(asker, vm.id, queue).await?;
+        let output = self.backend.console(principal, vm.id, queue).await?;
         let forward = async move {
             if !first.data.is_empty() && typed.send(first.data).await.is_err() {
                 return;
@@ -527,8 +527,12 @@ impl AdminService {
                 }
             }
         };
-        self.spawn_while_authorized(asker, Some(vm.id), forward);
-        Ok(self.while_authorized(asker, Some(vm.id), Box::pin(ReceiverStream::new(output))))
+        self.spawn_while_authorized(principal, Some(vm.id), forward);
+        Ok(self.while_authorized(
+            principal,
+            Some(vm.id),
+            Box::pin(ReceiverStream::new(output)),
+        ))
     }
 
     /// The node that the planner would choose, and why.

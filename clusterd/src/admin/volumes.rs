@@ -1,7 +1,7 @@
 //! Volumes and leases.
 
 mod definition_files;
-pub(super) mod upkeep;
+pub(super) mod maintenance;
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ use proto::broker::{
 use storage_disk::volume::VolumeUrl;
 use tonic::{Code, Status};
 
-use super::asker::Asker;
 use super::error::{invalid, status};
+use super::principal::Principal;
 use super::service::{AdminService, asked, name, node_named, vm_named, volume_named};
 use super::volume_security::Security;
 use super::{page, views};
@@ -37,10 +37,10 @@ impl AdminService {
     /// Probes, adopts and certifies a volume, then records it.
     pub(super) async fn volume_add(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VolumeAddRequest,
     ) -> Result<VolumeView, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let state = self.cluster_state()?;
         if let Some((_, Outcome::Volume(id))) = self.answered(&change)? {
             let known = state.volumes.get(&id);
@@ -165,10 +165,10 @@ impl AdminService {
     /// Tries a volume's fence again.
     pub(super) async fn volume_check(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VolumeCheckRequest,
     ) -> Result<VolumeView, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let state = self.cluster_state()?;
         let volume = volume_named(&state, &request.name)?;
         let swaps = if request.thorough { THOROUGH } else { USUAL };
@@ -188,7 +188,7 @@ impl AdminService {
 
     pub(super) async fn volume_list(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: VolumeListRequest,
     ) -> Result<VolumeListReply, Status> {
         let state = self.cluster_state()?;
@@ -249,10 +249,10 @@ impl AdminService {
 
     pub(super) async fn volume_remove(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VolumeRemoveRequest,
     ) -> Result<Done, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         if let Some((index, _)) = self.answered(&change)? {
             return Ok(Done { log_index: index.0 });
         }
@@ -265,7 +265,7 @@ impl AdminService {
 
     pub(super) async fn volume_files(
         &self,
-        _: &Asker,
+        _: &Principal,
         request: VolumeFilesRequest,
     ) -> Result<VolumeFilesReply, Status> {
         let state = self.cluster_state()?;
@@ -329,10 +329,10 @@ impl AdminService {
 
     pub(super) async fn volume_file_leave(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VolumeFileLeaveRequest,
     ) -> Result<Done, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         if let Some((index, _)) = self.answered(&change)? {
             return Ok(Done { log_index: index.0 });
         }
@@ -375,7 +375,7 @@ impl AdminService {
 
     pub(super) async fn lease_list(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: LeaseListRequest,
     ) -> Result<LeaseListReply, Status> {
         let state = self.cluster_state()?;
@@ -383,12 +383,12 @@ impl AdminService {
         let only = if request.vm.is_empty() {
             None
         } else {
-            Some(vm_named(asker, &state, &request.vm)?.id)
+            Some(vm_named(principal, &state, &request.vm)?.id)
         };
         let vms = state
             .vms
             .values()
-            .filter(|vm| only.is_none_or(|only| only == vm.id) && asker.sees(vm))
+            .filter(|vm| only.is_none_or(|only| only == vm.id) && principal.sees(vm))
             .map(|vm| (vm.id.0, vm));
         let (vms, next_page) = page::cut(request.page, page::OBJECTS_MAX, vms)?;
         let leases = vms

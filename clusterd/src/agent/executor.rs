@@ -16,11 +16,11 @@ use cluster_model::{
 use proto::failpoint::{self, Tripped};
 use tokio::task::JoinHandle;
 
-use super::asked::Asked;
-use super::{Means, view};
+use super::readiness_timer::ReadinessTimer;
+use super::{AgentContext, view};
 use crate::agent::permit;
 use crate::host::broker::{BrokerError, Writer};
-use crate::host::machine_file::{self, Incoming, Place};
+use crate::host::monitor_config::{self, Incoming, Place};
 use crate::host::monitors::{self, Monitor, MonitorError};
 use crate::host::retries::Subject;
 use crate::host::watchdog::{NotArmed, WatchedCall};
@@ -100,13 +100,13 @@ impl StepError {
 }
 
 /// Carries out one flow to its end. What the agent takes in comes after the flow's pause.
-pub(super) async fn run(means: Means, mut flow: Flow) -> Ended {
+pub(super) async fn run(context: AgentContext, mut flow: Flow) -> Ended {
     // Success does not clear a failure, because a re-key succeeds between two failed starts. It expires when the flows stop.
-    let (retries, subject) = (means.host.retries.clone(), Subject::Vm(flow.vm()));
+    let (retries, subject) = (context.host.retries.clone(), Subject::Vm(flow.vm()));
     retries.set_next_attempt(&subject, None);
     let mut executor = Executor {
         state: flow.state().clone(),
-        means,
+        context,
         building: None,
         asked_ready: None,
     };
@@ -143,26 +143,26 @@ pub(super) async fn run(means: Means, mut flow: Flow) -> Ended {
 
 /// One flow's means.
 pub(super) struct Executor {
-    pub(super) means: Means,
+    pub(super) context: AgentContext,
     /// The state that the acts were decided in.
     pub(super) state: Arc<ClusterState>,
     building: Option<JoinHandle<Result<Monitor, StepError>>>,
     /// Since when a destination is asked whether it is ready.
-    pub(super) asked_ready: Option<Asked>,
+    pub(super) asked_ready: Option<ReadinessTimer>,
 }
 
 impl Executor {
     fn seen(&self, vm: VmId) -> Seen {
         // The lease before the state: see `Seen`.
-        let lease_deadline_ns = self.means.lease.view().deadline_ns;
-        let state = self.means.log.state();
-        let table = self.means.host.monitors.table().borrow().clone();
-        let now_ns = self.means.host.clock.boottime_ns();
+        let lease_deadline_ns = self.context.lease.view().deadline_ns;
+        let state = self.context.log.state();
+        let table = self.context.host.monitors.table().borrow().clone();
+        let now_ns = self.context.host.clock.boottime_ns();
         let of_machine = table.values().filter(|monitor| monitor.vm() == vm);
         Seen {
             lease_deadline_ns,
             monitors: of_machine
-                .map(|monitor| view::monitor_view(self.means.me.node, &state, monitor, now_ns))
+                .map(|monitor| view::monitor_view(self.context.me.node, &state, monitor, now_ns))
                 .collect(),
             state,
             now_ns,
@@ -171,16 +171,16 @@ impl Executor {
 
     /// Carries out one step. When it returns, the state and the monitors show what it did.
     async fn step(&mut self, act: Option<&Act>, step: Step) -> Result<Answer, StepError> {
-        let means = self.means.clone();
+        let context = self.context.clone();
         match step {
-            Step::EnsureBroker => means.host.broker.ensure().await?,
+            Step::EnsureBroker => context.host.broker.ensure().await?,
             Step::MakeDisks {
                 vm,
                 token,
                 incoming,
             } => {
                 let vm = self.received(vm, incoming)?;
-                let broker = &means.host.broker;
+                let broker = &context.host.broker;
                 match vm.growth() {
                     Some(_) if incoming.is_none() => {
                         broker.grow_disks(&self.state, &vm, token).await?;
@@ -212,11 +212,11 @@ impl Executor {
                 tokio::time::sleep(Duration::from_nanos(ns)).await;
             }
             Step::VerifyAndCommit { vm, token } => {
-                let (vm, broker) = (self.vm(vm)?, &means.host.broker);
+                let (vm, broker) = (self.vm(vm)?, &context.host.broker);
                 broker.verify_and_commit(&self.state, vm, token).await?;
             }
             Step::LookAtDisks { vm } => {
-                let (vm, broker) = (self.vm(vm)?, &means.host.broker);
+                let (vm, broker) = (self.vm(vm)?, &context.host.broker);
                 if let Some(token) = broker.look_at_disks(&self.state, vm).await? {
                     let apart = rand::random_range(1..DRAWN_MAX);
                     return Ok(Answer::Newest { token, apart });
@@ -235,12 +235,12 @@ impl Executor {
             } => return self.revert(vm, token, from, deadline_ns).await,
             Step::Merge { vm, deadline_ns } => return self.merge(vm, deadline_ns).await,
             Step::ClaimRetired { vm, token } => {
-                let (vm, broker) = (self.vm(vm)?, &means.host.broker);
+                let (vm, broker) = (self.vm(vm)?, &context.host.broker);
                 let files = self.state.files_to_seal(vm);
                 broker.claim_files(&self.state, vm.id, files, token).await?;
             }
             Step::CommitRetired { vm, token } => {
-                let (vm, broker) = (self.vm(vm)?, &means.host.broker);
+                let (vm, broker) = (self.vm(vm)?, &context.host.broker);
                 let files = self.state.files_to_seal(vm);
                 broker
                     .commit_files(&self.state, vm.id, files, token)
@@ -250,14 +250,14 @@ impl Executor {
                 self.keep_snapshots(nonce, &snapshots).await?;
             }
             Step::TellWishes { nonce } => {
-                let monitor = means.host.monitors.get(nonce)?;
-                let wanted = machine_file::wishes(
+                let monitor = context.host.monitors.get(nonce)?;
+                let wanted = monitor_config::wishes(
                     &self.state,
                     self.vm(monitor.vm())?,
-                    means.host.broker.relays(),
+                    context.host.broker.relays(),
                 )?;
                 let told = monitor.tell_wishes(&wanted).await;
-                means.host.monitors.refresh(nonce).await;
+                context.host.monitors.refresh(nonce).await;
                 told?;
             }
             Step::Built => {
@@ -266,14 +266,16 @@ impl Executor {
                 return Ok(Answer::Monitor(self.view(&built)));
             }
             Step::Confirm => {
-                means.log.raft.read_index().await?;
-                return Ok(Answer::Confirmed(means.log.state()));
+                context.log.raft.read_index().await?;
+                return Ok(Answer::Confirmed(context.log.state()));
             }
             Step::Rekey { nonce, token } => {
-                let rekeyed = means.host.monitors.get(nonce)?.rekey(token).await;
-                means.host.monitors.refresh(nonce).await;
+                let rekeyed = context.host.monitors.get(nonce)?.rekey(token).await;
+                context.host.monitors.refresh(nonce).await;
                 rekeyed?;
-                return Ok(Answer::Monitor(self.view(&means.host.monitors.get(nonce)?)));
+                return Ok(Answer::Monitor(
+                    self.view(&context.host.monitors.get(nonce)?),
+                ));
             }
             Step::Run(permit) => self.hand_over(act, permit).await?,
             Step::End { nonce, why } => self.end(nonce, &why).await?,
@@ -282,11 +284,11 @@ impl Executor {
                 token,
                 forced,
             } => {
-                let monitor = means.host.monitors.get(nonce)?;
+                let monitor = context.host.monitors.get(nonce)?;
                 let timeout_s = self.vm(monitor.vm())?.shutdown_timeout_s();
                 monitor.stop_within(token, forced, timeout_s).await?;
             }
-            Step::Refresh { nonce } => means.host.monitors.refresh(nonce).await,
+            Step::Refresh { nonce } => context.host.monitors.refresh(nonce).await,
             Step::AskReady {
                 to,
                 migration,
@@ -299,11 +301,11 @@ impl Executor {
                 options,
             } => self.send(nonce, migration, ready, options).await?,
             Step::CancelSend { nonce, migration } => {
-                let monitor = means.host.monitors.get(nonce)?;
+                let monitor = context.host.monitors.get(nonce)?;
                 let cancelled = monitor
                     .cancel_migration(migration, "the migration was aborted")
                     .await;
-                means.host.monitors.refresh(nonce).await;
+                context.host.monitors.refresh(nonce).await;
                 cancelled?;
             }
             Step::Report { vm, migration } => self.report(vm, migration).await?,
@@ -323,13 +325,13 @@ impl Executor {
         from: DiskPosition,
         deadline_ns: u64,
     ) -> Result<Answer, StepError> {
-        let state = self.means.log.state();
+        let state = self.context.log.state();
         let machine = state.vms.get(&vm).ok_or(StepError::NoMachine { vm })?;
         if from == DiskPosition::default() {
             tracing::info!(%vm, %token, "putting its disks back to a snapshot");
         }
         let (_watched, writer) = self.begin_writing(machine, deadline_ns).await?;
-        let broker = &self.means.host.broker;
+        let broker = &self.context.host.broker;
         let reverted = broker.revert_part(&state, machine, writer, token, from);
         let next = self.renewing(writer, reverted).await?;
         Ok(next.map_or(Answer::Done, Answer::RevertFrom))
@@ -338,20 +340,20 @@ impl Executor {
     async fn merge(&self, vm: VmId, deadline_ns: u64) -> Result<Answer, StepError> {
         let vm = self.vm(vm)?;
         let (_watched, writer) = self.begin_writing(vm, deadline_ns).await?;
-        let broker = &self.means.host.broker;
+        let broker = &self.context.host.broker;
         let merged = self.renewing(writer, broker.merge(&self.state, vm, writer));
         Ok(Answer::Remaining(merged.await?))
     }
 
     /// Passes lease renewals on to the broker during a call, which on slow storage takes longer than one lease.
     async fn renewing<T>(&self, writer: Writer, call: impl Future<Output = T>) -> T {
-        let mut lease = self.means.lease.watch();
+        let mut lease = self.context.lease.watch();
         // The lease may have been renewed since the log was confirmed.
         lease.mark_changed();
         let renewals = async {
             while lease.changed().await.is_ok() {
                 let deadline_ns = lease.borrow_and_update().deadline_ns;
-                self.means.host.broker.renew(writer, deadline_ns).await;
+                self.context.host.broker.renew(writer, deadline_ns).await;
             }
             std::future::pending().await
         };
@@ -369,8 +371,8 @@ impl Executor {
         deadline_ns: u64,
     ) -> Result<(Option<WatchedCall>, Writer), StepError> {
         let directories = self.state.shared_directories(vm);
-        let watched = self.means.host.watchdog.watch_broker(directories).await?;
-        let node = self.state.nodes.get(&self.means.me.node);
+        let watched = self.context.host.watchdog.watch_broker(directories).await?;
+        let node = self.state.nodes.get(&self.context.me.node);
         let uid = node.map_or(0, |node| node.uid);
         let lease_id = rand::random();
         Ok((
@@ -384,7 +386,7 @@ impl Executor {
     }
 
     async fn keep_snapshots(&self, nonce: u64, snapshots: &[SnapshotId]) -> Result<(), StepError> {
-        let monitors = &self.means.host.monitors;
+        let monitors = &self.context.host.monitors;
         let monitor = monitors.get(nonce)?;
         let machine = self.vm(monitor.vm())?;
         let wanted = snapshots.iter().filter_map(|id| machine.snapshot(*id));
@@ -401,8 +403,13 @@ impl Executor {
     }
 
     fn view(&self, monitor: &Monitor) -> cluster_model::MonitorView {
-        let now_ns = self.means.host.clock.boottime_ns();
-        view::monitor_view(self.means.me.node, &self.means.log.state(), monitor, now_ns)
+        let now_ns = self.context.host.clock.boottime_ns();
+        view::monitor_view(
+            self.context.me.node,
+            &self.context.log.state(),
+            monitor,
+            now_ns,
+        )
     }
 
     /// Proposes a command of this node's own; the failpoints stand around those that a cutover may race with.
@@ -411,14 +418,14 @@ impl Executor {
         act: Option<&Act>,
         command: Command,
     ) -> Result<(), StepError> {
-        let means = &self.means;
+        let context = &self.context;
         match command {
             Command::Cutover { migration, .. } => {
                 failpoint::reach("agent.before_cutover").await?;
-                let proposed_ns = means.host.clock.monotonic_ns();
-                means.log.propose_own(command).await?;
-                let applied_ns = means.host.clock.monotonic_ns();
-                means.measured.note(migration, |measured| {
+                let proposed_ns = context.host.clock.monotonic_ns();
+                context.log.propose_own(command).await?;
+                let applied_ns = context.host.clock.monotonic_ns();
+                context.measured.note(migration, |measured| {
                     measured.handover.proposed_ns = proposed_ns;
                     measured.handover.applied_ns = applied_ns;
                 });
@@ -426,13 +433,13 @@ impl Executor {
             }
             Command::AbortMigration { .. } => {
                 failpoint::reach("agent.before_abort").await?;
-                means.log.propose_own(command).await?;
+                context.log.propose_own(command).await?;
                 metrics::counter!("clusterd_migration_failed_total", "phase" => "active")
                     .increment(1);
                 failpoint::reach("agent.after_abort").await?;
             }
             command => {
-                means.log.propose_own(command).await?;
+                context.log.propose_own(command).await?;
             }
         }
         if let Some(Act::Release {
@@ -446,18 +453,18 @@ impl Executor {
     }
 
     async fn claim(&self, act: Option<&Act>, vm: &Vm, token: Token) -> Result<(), StepError> {
-        let means = &self.means;
+        let context = &self.context;
         failpoint::reach("agent.before_claim").await?;
-        let begun_ns = means.host.clock.monotonic_ns();
-        let claimed = means.host.broker.claim(&self.state, vm, token).await;
+        let begun_ns = context.host.clock.monotonic_ns();
+        let claimed = context.host.broker.claim(&self.state, vm, token).await;
         if let Err(error @ BrokerError::Burnt { .. }) = &claimed {
             tracing::warn!(vm = %vm.id, %error, "the token is burnt");
         }
         claimed?;
-        let claimed_ns = means.host.clock.monotonic_ns();
+        let claimed_ns = context.host.clock.monotonic_ns();
         failpoint::reach("agent.after_claim").await?;
         if let Some(Act::ClaimForCutover { migration, .. }) = act {
-            means.measured.note(*migration, |measured| {
+            context.measured.note(*migration, |measured| {
                 measured.handover.claim_begun_ns = begun_ns;
                 measured.handover.claimed_ns = claimed_ns;
             });
@@ -490,14 +497,14 @@ impl Executor {
             None => monitors::name_of_start(vm.id, token),
         };
         let place = Place {
-            node: self.means.me.node,
-            address: self.means.me.config.storage_source(),
-            relays: self.means.host.broker.relays(),
-            qemu: &self.means.me.config.qemu,
+            node: self.context.me.node,
+            address: self.context.me.config.storage_source(),
+            relays: self.context.host.broker.relays(),
+            qemu: &self.context.me.config.qemu,
         };
-        let bridges = &self.means.me.config.bridges;
-        let file = machine_file::write(&self.state, vm, token, place, bridges, incoming)?;
-        let monitors = self.means.host.monitors.clone();
+        let bridges = &self.context.me.config.bridges;
+        let file = monitor_config::write(&self.state, vm, token, place, bridges, incoming)?;
+        let monitors = self.context.host.monitors.clone();
         // A task of its own, which does not end with its flow: broken off in the middle it would leave a process that
         // no table has until this daemon starts again. Whatever it makes comes into the table, and a monitor there
         // that no flow waits for is ended by the next look ("left over").
@@ -513,21 +520,21 @@ impl Executor {
         act: Option<&Act>,
         permit: cluster_model::permit::RunPermit,
     ) -> Result<(), StepError> {
-        let (means, vm) = (&self.means, permit.vm());
-        let permit_ns = means.host.clock.monotonic_ns();
+        let (context, vm) = (&self.context, permit.vm());
+        let permit_ns = context.host.clock.monotonic_ns();
         failpoint::reach("agent.before_permit").await?;
-        let monitor = means.host.monitors.get(permit.nonce())?;
+        let monitor = context.host.monitors.get(permit.nonce())?;
         let machine = self.state.vms.get(&vm);
         if machine.is_some_and(|vm| self.state.shared_directories(vm).next().is_some()) {
-            means.host.watchdog.armed().await?;
+            context.host.watchdog.armed().await?;
         }
-        let ran = permit::send(permit, means.lease.session(), &monitor).await;
-        means.host.monitors.refresh(monitor.nonce()).await;
+        let ran = permit::send(permit, context.lease.session(), &monitor).await;
+        context.host.monitors.refresh(monitor.nonce()).await;
         ran?;
         failpoint::reach("agent.after_permit").await?;
         match act {
             Some(Act::RunAfterCutover { migration, .. }) => {
-                means.measured.note(*migration, |measured| {
+                context.measured.note(*migration, |measured| {
                     measured.handover.permit_ns = permit_ns
                 });
             }
@@ -541,12 +548,12 @@ impl Executor {
     }
 
     async fn end(&self, nonce: u64, why: &str) -> Result<(), StepError> {
-        let Ok(monitor) = self.means.host.monitors.get(nonce) else {
+        let Ok(monitor) = self.context.host.monitors.get(nonce) else {
             return Ok(());
         };
         tracing::info!(vm = %monitor.vm(), pid = monitor.pid, why, "ending a monitor");
         self.keep_measurements(&monitor).await;
-        Ok(self.means.host.monitors.end(nonce, why).await?)
+        Ok(self.context.host.monitors.end(nonce, why).await?)
     }
 
     /// A source's measurements go with its process; its summary still needs them.
@@ -556,7 +563,7 @@ impl Executor {
         let progress = status.as_ref().unwrap_or(&monitor.status).migration.clone();
         if let Some(progress) = progress {
             let migration = MigrationId(progress.migration_id);
-            self.means
+            self.context
                 .measured
                 .note(migration, |measured| measured.source = Some(progress));
         }

@@ -14,8 +14,8 @@ use proto::monitor as wire;
 use proto::peer as peer_wire;
 use proto::peer::peer_client::PeerClient;
 
-use super::asked::Asked;
 use super::executor::{Executor, StepError};
+use super::readiness_timer::ReadinessTimer;
 use crate::config::ADDRESSES_MAX;
 use crate::host::networks::{addresses_on, ways_to};
 
@@ -39,7 +39,7 @@ impl Executor {
 
     /// Where a memory stream is accepted: each of this node's addresses for it, on a port that none of its monitors was given.
     pub(super) fn free_addresses(&self) -> Result<Vec<SocketAddr>, StepError> {
-        let config = &self.means.me.config;
+        let config = &self.context.me.config;
         let networks = self.state.migration_networks();
         let listen = match networks.none_named() {
             true => config.migration_listen.clone(),
@@ -49,7 +49,7 @@ impl Executor {
             let networks = self.state.settings.migration_networks.clone();
             return Err(StepError::OffNetworks { networks });
         }
-        let table = self.means.host.monitors.table();
+        let table = self.context.host.monitors.table();
         let taken: Vec<u16> = table
             .borrow()
             .values()
@@ -90,8 +90,8 @@ impl Executor {
         migration: MigrationId,
         nonce: u64,
     ) -> Result<Answer, StepError> {
-        let monitor = self.means.host.monitors.get(nonce)?;
-        self.asked_ready.get_or_insert(Asked {
+        let monitor = self.context.host.monitors.get(nonce)?;
+        self.asked_ready.get_or_insert(ReadinessTimer {
             migration,
             begun: Instant::now(),
             begun_at: SystemTime::now(),
@@ -102,7 +102,7 @@ impl Executor {
         };
         let node = self.state.nodes.get(&to);
         let address = node.map(|node| node.address.clone()).unwrap_or_default();
-        let channel = match self.means.dialer.channel(&address) {
+        let channel = match self.context.dialer.channel(&address) {
             Ok(channel) => channel,
             Err(error) => {
                 return Ok(Answer::NotReady {
@@ -113,7 +113,7 @@ impl Executor {
         };
         let request = peer_wire::PrepareIncomingRequest {
             migration_id: migration.0,
-            from_node: self.means.me.node.0,
+            from_node: self.context.me.node.0,
             source_fingerprint: monitor.status.channel_fingerprint.clone(),
         };
         let mut client = PeerClient::new(channel);
@@ -151,10 +151,10 @@ impl Executor {
         };
         if let Some(asked) = self.asked_ready.take() {
             crate::telemetry::step(
-                self.means.log.cluster_id(),
+                self.context.log.cluster_id(),
                 asked.migration,
                 name,
-                self.means.me.config.name.as_str(),
+                self.context.me.config.name.as_str(),
                 asked.begun_at,
                 asked.begun.elapsed(),
             );
@@ -167,7 +167,7 @@ impl Executor {
         nonce: u64,
         received: &Vm,
     ) -> Result<Vec<wire::MovedSnapshotFile>, StepError> {
-        let (vm, host) = (self.vm(received.id)?, &self.means.host);
+        let (vm, host) = (self.vm(received.id)?, &self.context.host);
         let moved: Vec<usize> = super::executor::along(received).collect();
         let mut offered = Vec::new();
         for disk in moved {
@@ -252,16 +252,16 @@ impl Executor {
                     self.state.expected_fixed_us(known.vm).unwrap_or_default()
                 }),
             }),
-            traceparent: crate::telemetry::traceparent(self.means.log.cluster_id(), migration),
+            traceparent: crate::telemetry::traceparent(self.context.log.cluster_id(), migration),
         };
         let sent = self
-            .means
+            .context
             .host
             .monitors
             .get(nonce)?
             .send_migration(request)
             .await;
-        self.means.host.monitors.refresh(nonce).await;
+        self.context.host.monitors.refresh(nonce).await;
         Ok(sent?)
     }
 }

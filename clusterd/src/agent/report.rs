@@ -32,20 +32,20 @@ impl Executor {
             Some(from) => self.ask_source(&from.address, id).await,
             None => None,
         };
-        let handover = self.means.measured.of(id).handover;
+        let handover = self.context.measured.of(id).handover;
         let mut summary = put_together(source.as_ref(), &progress, &handover, same_host);
         // When the guest ran, on the wall's clock.
         let running_ns = progress.timings.map_or(0, |timings| timings.running_ns);
         let ago_ns = self
-            .means
+            .context
             .host
             .clock
             .monotonic_ns()
             .saturating_sub(running_ns.max(1));
         let running_at = SystemTime::now() - Duration::from_nanos(ago_ns);
         crate::telemetry::migration_ended(
-            self.means.log.cluster_id(),
-            self.means.me.config.name.as_str(),
+            self.context.log.cluster_id(),
+            self.context.me.config.name.as_str(),
             migration,
             &summary,
             running_at,
@@ -62,7 +62,7 @@ impl Executor {
 
     /// What this node's monitor measured: also when its last word has not come by itself yet.
     async fn own_progress(&self, vm: VmId, id: MigrationId) -> wire::MigrationProgress {
-        let monitors = &self.means.host.monitors;
+        let monitors = &self.context.host.monitors;
         let find = || {
             let table = monitors.table().borrow().clone();
             let mut of_vm = table.values().filter(|monitor| monitor.vm() == vm);
@@ -82,7 +82,7 @@ impl Executor {
     }
 
     async fn ask_source(&self, address: &str, id: MigrationId) -> Option<wire::MigrationProgress> {
-        let mut client = PeerClient::new(self.means.dialer.channel(address).ok()?);
+        let mut client = PeerClient::new(self.context.dialer.channel(address).ok()?);
         let mut last = None;
         for _ in 0..ASK_TRIES {
             let request = SourceProgressRequest { migration_id: id.0 };

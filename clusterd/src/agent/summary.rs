@@ -4,7 +4,7 @@ use cluster_model::MigrationId;
 use cluster_model::summary::{MigrationSummary, Part, Round};
 use proto::monitor as wire;
 
-use super::measured::{Handover, Measurements};
+use super::measurements::{Handover, Measurements};
 use crate::host::monitors::Monitors;
 use crate::log::Log;
 

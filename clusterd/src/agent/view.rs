@@ -7,19 +7,19 @@ use cluster_model::state::Quiesce;
 use cluster_model::{ClusterState, LogIndex, MigrationId, NodeId, SnapshotId};
 use proto::monitor as wire;
 
-use super::Means;
+use super::AgentContext;
 use crate::host::monitors::{Monitor, Table};
 
-pub(super) fn sight(means: &Means, state: &ClusterState, monitors: &Table) -> Sight {
-    let now_ns = means.host.clock.boottime_ns();
+pub(super) fn sight(context: &AgentContext, state: &ClusterState, monitors: &Table) -> Sight {
+    let now_ns = context.host.clock.boottime_ns();
     Sight {
-        me: means.me.node,
-        incarnation: means.me.incarnation,
-        session_since: means.lease.session_since(),
-        lease_valid: means.lease.is_valid(now_ns),
+        me: context.me.node,
+        incarnation: context.me.incarnation,
+        session_since: context.lease.session_since(),
+        lease_valid: context.lease.is_valid(now_ns),
         monitors: monitors
             .values()
-            .map(|monitor| monitor_view(means.me.node, state, monitor, now_ns))
+            .map(|monitor| monitor_view(context.me.node, state, monitor, now_ns))
             .collect(),
         now_ns,
     }

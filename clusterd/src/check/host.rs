@@ -32,7 +32,7 @@ pub struct Link {
 
 /// What a directory lies on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct DiskSpace {
     /// The kind of file system, in words.
     pub file_system: String,
     /// It is gone when the host restarts.
@@ -57,7 +57,7 @@ pub struct HostFacts {
     /// To whom it gives huge pages, as the kernel says it; empty: to nobody, it has none.
     pub huge_pages: String,
     /// Where the data directory lies.
-    pub room: Result<Room, String>,
+    pub room: Result<DiskSpace, String>,
     /// The interface of the node's address.
     pub link: Result<Link, String>,
     /// How far monitors can be confined.
@@ -192,7 +192,7 @@ fn same_network(one: IpAddr, other: IpAddr, mask: Option<IpAddr>) -> bool {
 }
 
 /// What the directory lies on, or would, were it made.
-fn room(data_dir: &Path) -> Result<Room, String> {
+fn room(data_dir: &Path) -> Result<DiskSpace, String> {
     use nix::unistd::{AccessFlags, access};
     let there: PathBuf = data_dir
         .ancestors()
@@ -209,7 +209,7 @@ fn room(data_dir: &Path) -> Result<Room, String> {
     let block_bytes = u64::try_from(stat.block_size()).unwrap_or(0);
     // The magic numbers of linux/magic.h have 32 bits.
     let (file_system, in_memory, remote) = file_system(stat.filesystem_type().0 as u32);
-    Ok(Room {
+    Ok(DiskSpace {
         file_system,
         in_memory,
         remote,
@@ -257,6 +257,10 @@ fn file_system(magic: u32) -> (String, bool, bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    // Former names, kept for programs that use them.
+    #[doc(hidden)]
+    pub use self::DiskSpace as Room;
 
     #[test]
     fn an_address_belongs_to_the_interface_that_holds_it() {

@@ -19,7 +19,7 @@ use crate::host::monitors::qemu_probe;
 use crate::identity::Identity;
 use crate::log::Log;
 use crate::net::Dialer;
-use crate::trust::Keeper;
+use crate::trust::CertificateStore;
 use proto::machine_file::Measure;
 
 /// How long another node may take to answer.
@@ -55,7 +55,7 @@ pub async fn check(
     log: &Log,
     host: &Host,
     dialer: &Dialer,
-    keeper: &Keeper,
+    keeper: &CertificateStore,
 ) -> NodeChecked {
     let state = log.state();
     let (probe, facts, peers, volumes) = tokio::join!(

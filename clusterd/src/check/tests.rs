@@ -94,7 +94,7 @@ fn the_host_keeps_some_memory_for_itself() {
 #[test]
 fn the_log_belongs_on_a_disk_with_room() {
     let room = |in_memory, remote, free_bytes| {
-        Ok(Room {
+        Ok(DiskSpace {
             file_system: "some fs".into(),
             in_memory,
             remote,

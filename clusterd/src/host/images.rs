@@ -8,21 +8,25 @@ use cluster_model::{Command, ImageChange, Name, NodeId};
 
 use crate::log::Log;
 
+// Former names, kept for programs that use them.
+#[doc(hidden)]
+pub use self::ImageImports as Carried;
+
 /// How often it is looked whether one is stranded.
 const LOOK: Duration = Duration::from_secs(3);
 
 /// The images that come through this node now. Clones are the same.
 #[derive(Clone, Debug, Default)]
-pub struct Carried(Arc<Mutex<BTreeSet<Name>>>);
+pub struct ImageImports(Arc<Mutex<BTreeSet<Name>>>);
 
 /// While it lives, an image comes.
 #[derive(Debug)]
 pub struct Carrying {
-    all: Carried,
+    all: ImageImports,
     name: Name,
 }
 
-impl Carried {
+impl ImageImports {
     fn names(&self) -> std::sync::MutexGuard<'_, BTreeSet<Name>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -44,7 +48,7 @@ impl Drop for Carrying {
 }
 
 /// Gives up what is stranded, again and again.
-pub async fn give_up_stranded(me: NodeId, log: Log, carried: Carried) {
+pub async fn give_up_stranded(me: NodeId, log: Log, carried: ImageImports) {
     loop {
         tokio::time::sleep(LOOK).await;
         let state = log.state();

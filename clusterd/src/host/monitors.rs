@@ -23,16 +23,16 @@ use crate::host::confine::Confiner;
 use crate::host::process;
 use crate::host::reserved_ports::ReservedPorts;
 
-mod folder;
+mod directory;
 mod monitor;
 mod snapshots;
 mod spawn;
 mod table;
 
-pub use folder::{name_of_incoming, name_of_start};
+pub use directory::{name_of_incoming, name_of_start};
 pub use monitor::{Monitor, MonitorError};
 
-use folder::{client, private_folder};
+use directory::{client, private_folder};
 use spawn::first_status;
 pub use spawn::{cpu_features, migration_support, qemu_facts, qemu_probe};
 
@@ -125,7 +125,7 @@ impl Monitors {
     fn serve_reserved_ports(&self, folder: &Path, startup: Duration) {
         if let Some(ports) = self.inner.reserved_ports.get() {
             // The task ends when the monitor exits.
-            tokio::spawn(ports.clone().serve(folder::socket(folder), startup));
+            tokio::spawn(ports.clone().serve(directory::socket(folder), startup));
         }
     }
 

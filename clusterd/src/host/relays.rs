@@ -1,4 +1,4 @@
-//! Through whom this node reaches the servers of volumes, as [`super::ways`] has found out.
+//! Through whom this node reaches the servers of volumes, as [`super::storage_paths`] has found out.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

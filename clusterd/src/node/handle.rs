@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
-use super::late::Late;
+use super::deferred_service::DeferredService;
 use super::{BeginError, Member};
 use crate::clock::Clock;
 use crate::config::Config;
@@ -22,7 +22,7 @@ use crate::lease::report::{self, Reports};
 use crate::log::{CommandError, Log};
 use crate::net::{self, Dialer};
 use crate::raft::RaftService;
-use crate::trust::{Door, Keeper};
+use crate::trust::{CertificateStore, TlsListener};
 
 /// How long a question to another node may take.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,11 +56,11 @@ pub struct NodeHandle {
 pub(super) struct Shared {
     pub(super) config: Arc<Config>,
     pub(super) clock: Clock,
-    pub(super) keeper: Keeper,
-    pub(super) door: Door,
+    pub(super) keeper: CertificateStore,
+    pub(super) tls_listener: TlsListener,
     pub(super) dialer: Dialer,
     pub(super) member: watch::Sender<Option<Arc<Member>>>,
-    pub(super) raft_service: Late<RaftServer<RaftService<ClusterState>>>,
+    pub(super) raft_service: DeferredService<RaftServer<RaftService<ClusterState>>>,
     /// One beginning at a time.
     pub(super) beginning: tokio::sync::Mutex<()>,
     /// The cluster has taken this node out.

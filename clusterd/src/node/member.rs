@@ -14,7 +14,7 @@ use crate::lease::leader::Leader;
 use crate::lease::report::Seen;
 use crate::log::Log;
 use crate::net::Dialer;
-use crate::trust::{self, Keeper};
+use crate::trust::{self, CertificateStore};
 
 /// A node that belongs to a cluster.
 #[derive(Clone, Debug)]
@@ -32,7 +32,7 @@ pub struct Member {
     /// Its way to other nodes.
     pub dialer: Dialer,
     /// Its certificate, and whom it believes.
-    pub keeper: Keeper,
+    pub keeper: CertificateStore,
     /// What it measured of migrations.
     pub measured: Measurements,
 }

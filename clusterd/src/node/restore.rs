@@ -12,7 +12,7 @@ use super::{BEGIN_TIMEOUT, BeginError, NodeError, NodeHandle};
 use crate::raft::{self, GroupMember, StartError};
 use crate::recover::quorum;
 use crate::trust::authority::{self, RootKey};
-use crate::trust::{Papers, RecoveryKey};
+use crate::trust::{NodeCertificates, RecoveryKey};
 use crate::{backup, net};
 
 impl NodeHandle {
@@ -79,7 +79,7 @@ impl NodeHandle {
         };
         keeper.keep_issuing(issuing).map_err(NodeError::from)?;
         let pem = |root: &cluster_model::trust::Root| root.certificate_pem.clone();
-        let papers = Papers {
+        let papers = NodeCertificates {
             cluster: cluster.id,
             chain_pem: certified.chain_pem,
             ends_at_ms: certified.ends_at_ms,

@@ -17,19 +17,31 @@ pub(super) fn serve(
     routes: Routes,
     stop: &CancellationToken,
 ) -> tokio::task::JoinHandle<()> {
-    let judge: trust::Judge = {
+    let authorizer: trust::Authorizer = {
         let node = node.clone();
-        Arc::new(move |caller, path| trust::judge(&node.state(), caller, path))
+        Arc::new(move |caller, path| trust::authorize_peer(&node.state(), caller, path))
     };
     let for_peers = {
-        let (door, judge) = (node.shared.door.clone(), judge.clone());
+        let (tls_listener, authorizer) = (node.shared.tls_listener.clone(), authorizer.clone());
         let (routes, stop) = (routes.clone(), stop.clone());
-        async move { net::serve(listener, &door, judge, routes, stop.cancelled_owned()).await }
+        async move {
+            net::serve(
+                listener,
+                &tls_listener,
+                authorizer,
+                routes,
+                stop.cancelled_owned(),
+            )
+            .await
+        }
     };
     let for_host = tonic::transport::Server::builder()
-        .layer(trust::Guard::new(judge))
+        .layer(trust::AuthorizationLayer::new(authorizer))
         .add_routes(routes)
-        .serve_with_incoming_shutdown(trust::local_guests(local), stop.clone().cancelled_owned());
+        .serve_with_incoming_shutdown(
+            trust::local_connections(local),
+            stop.clone().cancelled_owned(),
+        );
     let stop = stop.clone();
     tokio::spawn(async move {
         let host = tokio::spawn(async move {

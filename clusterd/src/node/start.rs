@@ -8,10 +8,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use super::age;
+use super::deferred_service::DeferredService;
 use super::handle::Shared;
 use super::identity::{Kept, claim_folder, incarnation, read_identity, write_identity};
-use super::late::Late;
+use super::rollback_detection;
 use super::serve::serve;
 use super::{Member, NodeError, NodeHandle, reserve};
 use crate::agent::Measurements;
@@ -20,19 +20,19 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::host::broker::Broker;
 use crate::host::confine::Confiner;
-use crate::host::images::{self, Carried};
+use crate::host::images::{self, ImageImports};
 use crate::host::monitors::Monitors;
 use crate::host::reserved_ports::ReservedPorts;
 use crate::host::watchdog::{self, Watchdog};
-use crate::host::{Host, leftovers, logs, volumes, ways};
+use crate::host::{Host, leftovers, logs, storage_paths, volumes};
 use crate::identity::Identity;
 use crate::lease::leader::{self, Leader};
 use crate::lease::report::Reporter;
 use crate::lease::{Lease, heartbeat};
 use crate::log::Log;
 use crate::net::Dialer;
-use crate::trust::{Door, Keeper};
-use crate::{agent, chronicle, controllers, peer_service, raft, trust};
+use crate::trust::{CertificateStore, TlsListener};
+use crate::{agent, controllers, event_logger, peer_service, raft, trust};
 
 /// A running node.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ impl Node {
         // Before anything is written.
         reserve::release_if_needed(&data_dir);
         let identity = read_identity(&data_dir)?;
-        let keeper = Keeper::open(&data_dir)?;
+        let keeper = CertificateStore::open(&data_dir)?;
         let listener =
             TcpListener::bind(config.listen)
                 .await
@@ -69,11 +69,11 @@ impl Node {
         let handle = NodeHandle {
             shared: Arc::new(Shared {
                 dialer: Dialer::new(config.source_address(), keeper.clone()),
-                door: Door::new(keeper.clone()),
+                tls_listener: TlsListener::new(keeper.clone()),
                 keeper,
                 clock: Clock::default(),
                 member: watch::channel(None).0,
-                raft_service: Late::default(),
+                raft_service: DeferredService::default(),
                 beginning: tokio::sync::Mutex::default(),
                 removed: CancellationToken::new(),
                 tasks: Mutex::default(),
@@ -163,7 +163,7 @@ impl NodeHandle {
         broker.end_if_reconfigured().await;
         let confiner = Confiner::of_host(config.monitor_uids, data_dir);
         if kept.has_log {
-            age::check(data_dir)?;
+            rollback_detection::check(data_dir)?;
         }
         let (raft, monitors) = tokio::join!(
             raft::start_cluster(options, Arc::new(shared.dialer.clone())),
@@ -176,7 +176,7 @@ impl NodeHandle {
             kept.has_log = true;
             write_identity(data_dir, &kept).map_err(failed)?;
         }
-        age::accept(data_dir).map_err(failed)?;
+        rollback_detection::accept(data_dir).map_err(failed)?;
         shared.raft_service.set(raft.service());
         let (clock, dialer) = (shared.clock.clone(), shared.dialer.clone());
         let member = Arc::new(Member {
@@ -193,7 +193,7 @@ impl NodeHandle {
                 retries: Default::default(),
                 volumes_down: Arc::new(watch::channel(Default::default()).0),
                 off_networks: Arc::default(),
-                images: Carried::default(),
+                images: ImageImports::default(),
                 watchdog: Watchdog::new(config.watchdog.as_deref(), data_dir)?,
             },
             lease: Lease::default(),
@@ -223,14 +223,14 @@ impl NodeHandle {
         let clock = host.clock.clone();
         let node = self.clone();
         self.spawn(trust::keep_current(
-            trust::Means {
+            trust::RenewalContext {
                 node: me.node,
                 log: log.clone(),
                 keeper,
                 clock: clock.clone(),
                 dialer: dialer.clone(),
             },
-            self.shared.door.clone(),
+            self.shared.tls_listener.clone(),
             move || {
                 let node = node.clone();
                 async move { node.reports().await.ok() }
@@ -270,7 +270,7 @@ impl NodeHandle {
             host.clone(),
             lease.clone(),
         ));
-        self.spawn(ways::keep(
+        self.spawn(storage_paths::keep(
             me.node,
             me.config.clone(),
             log.clone(),
@@ -294,9 +294,12 @@ impl NodeHandle {
             host.broker.clone(),
             host.clock.clone(),
         ));
-        self.spawn(chronicle::write(log.clone()));
+        self.spawn(event_logger::write(log.clone()));
         self.spawn(reserve::keep(me.config.data_dir.clone()));
-        self.spawn(age::count(me.config.data_dir.clone(), log.clone()));
+        self.spawn(rollback_detection::count(
+            me.config.data_dir.clone(),
+            log.clone(),
+        ));
         self.spawn(logs::keep_short(me.config.data_dir.clone()));
         let broker = host.broker.clone();
         self.spawn(async move {
@@ -305,7 +308,7 @@ impl NodeHandle {
                 tracing::warn!(%error, "no storage broker yet");
             }
         });
-        self.spawn(agent::run(agent::Means {
+        self.spawn(agent::run(agent::AgentContext {
             me,
             log,
             host,

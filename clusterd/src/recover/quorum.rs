@@ -17,7 +17,7 @@ use crate::config::Config;
 use crate::net::Dialer;
 use crate::node::{self, NodeError, claim_folder, kept_identity};
 use crate::raft::{self, GroupMember, StoreError};
-use crate::trust::{Keeper, KeeperError};
+use crate::trust::{CertificateStore, CertificateStoreError};
 
 /// How long another node may take to say how far its log goes.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,7 +36,7 @@ pub enum QuorumError {
     Store(#[from] StoreError),
     /// Its certificate.
     #[error(transparent)]
-    Keeper(#[from] KeeperError),
+    Keeper(#[from] CertificateStoreError),
     /// A name that is none.
     #[error("{0}")]
     Name(String),
@@ -73,7 +73,7 @@ pub async fn go_on(
     let log = data_dir.join("raft");
     let found = raft::look(&log, me)?;
     let gone = named(&found.state, gone)?;
-    let dialer = Dialer::new(config.source_address(), Keeper::open(data_dir)?);
+    let dialer = Dialer::new(config.source_address(), CertificateStore::open(data_dir)?);
     let answers = ask_all(&found.state, me, &dialer).await;
     let may = |answers: &BTreeMap<NodeId, Survivor>| {
         recovery::may_go_on(&found.state, (me, found.end), &found.voters, &gone, answers)

@@ -7,14 +7,14 @@ use proto::tls::Identity;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     /// What the connection shows of them.
-    pub shown: Shown,
+    pub shown: Credential,
     /// Where they call from: an address, or `local`.
     pub from: String,
 }
 
 /// What a connection shows of whom it comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Shown {
+pub enum Credential {
     /// A process of this host, on the Unix socket, with its uid as the kernel says.
     Local {
         /// The uid.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cluster_model::{NodeId, NodeRole};
 
 use super::authority::{IssuingKey, RootKey, identity, new_key};
-use super::keeper::{Keeper, KeeperError, Papers};
+use super::certificate_store::{CertificateStore, CertificateStoreError, NodeCertificates};
 use super::sealed::RecoveryKey;
 
 /// A certificate authority that nobody else believes.
@@ -19,8 +19,8 @@ impl Authority {
     /// A new one.
     ///
     /// # Errors
-    /// See [`KeeperError`].
-    pub fn new() -> Result<Authority, KeeperError> {
+    /// See [`CertificateStoreError`].
+    pub fn new() -> Result<Authority, CertificateStoreError> {
         let now_ms = now_ms();
         let recovery = RecoveryKey::new().map_err(super::authority::AuthorityError::from)?;
         let root = RootKey::make(&recovery, now_ms)?;
@@ -33,8 +33,11 @@ impl Authority {
     /// What a node of this cluster shows.
     ///
     /// # Errors
-    /// See [`KeeperError`].
-    pub fn credentials(&self, node: NodeId) -> Result<proto::tls::Credentials, KeeperError> {
+    /// See [`CertificateStoreError`].
+    pub fn credentials(
+        &self,
+        node: NodeId,
+    ) -> Result<proto::tls::Credentials, CertificateStoreError> {
         let key = new_key()?;
         let identity = identity(&self.cluster, node, NodeRole::Voter);
         let public = super::authority::PublicKey::of(&key)?;
@@ -49,14 +52,18 @@ impl Authority {
     /// The papers of a node.
     ///
     /// # Errors
-    /// See [`KeeperError`].
-    pub fn keeper(&self, node: NodeId, role: NodeRole) -> Result<Keeper, KeeperError> {
-        let keeper = Keeper::with_key(None, new_key()?);
+    /// See [`CertificateStoreError`].
+    pub fn keeper(
+        &self,
+        node: NodeId,
+        role: NodeRole,
+    ) -> Result<CertificateStore, CertificateStoreError> {
+        let keeper = CertificateStore::with_key(None, new_key()?);
         let identity = identity(&self.cluster, node, role);
         let certified = self
             .issuing
             .certify(&identity, &keeper.public_key()?, now_ms())?;
-        keeper.install(Papers {
+        keeper.install(NodeCertificates {
             cluster: self.cluster.clone(),
             chain_pem: certified.chain_pem,
             ends_at_ms: certified.ends_at_ms,

@@ -13,8 +13,8 @@ use proto::tls::{self, Expect};
 use proto::token::{JoinToken, Secret};
 
 use super::authority::{Certified, PublicKey, identity};
-use super::caller::{Caller, Shown};
-use super::keeper::{Keeper, Papers};
+use super::caller::{Caller, Credential};
+use super::certificate_store::{CertificateStore, NodeCertificates};
 use crate::clock::Clock;
 use crate::log::{Log, PROPOSE_TIMEOUT};
 use crate::net::Dialer;
@@ -44,7 +44,7 @@ impl From<Certificate> for Certified {
 
 /// Certifies `node` by the issuing key that this node has.
 fn certify(
-    keeper: &Keeper,
+    keeper: &CertificateStore,
     state: &ClusterState,
     node: NodeId,
     key: &PublicKey,
@@ -69,7 +69,7 @@ fn certify(
 /// Answers a node that shows a join token.
 pub async fn answer_join(
     log: &Log,
-    keeper: &Keeper,
+    keeper: &CertificateStore,
     clock: &Clock,
     request: JoinRequest,
     from: &str,
@@ -83,7 +83,7 @@ pub async fn answer_join(
 
 async fn let_in(
     log: &Log,
-    keeper: &Keeper,
+    keeper: &CertificateStore,
     clock: &Clock,
     request: JoinRequest,
     from: &str,
@@ -134,7 +134,7 @@ async fn let_in(
 
 /// Answers a node that asks for a new certificate.
 pub fn answer_renew(
-    keeper: &Keeper,
+    keeper: &CertificateStore,
     state: &ClusterState,
     now_ms: u64,
     request: &RenewRequest,
@@ -156,7 +156,7 @@ pub fn answer_renew(
 
 /// Answers a voter that asks for the issuing key.
 pub fn answer_issuing_key(
-    keeper: &Keeper,
+    keeper: &CertificateStore,
     state: &ClusterState,
     request: &IssuingKeyRequest,
     caller: &Caller,
@@ -167,11 +167,11 @@ pub fn answer_issuing_key(
     };
     let voter = match &caller.shown {
         // As the log says, not as the certificate does: it may be older.
-        Shown::Node(identity) => state
+        Credential::Node(identity) => state
             .nodes
             .get(&identity.node)
             .is_some_and(|node| node.role.may_lead()),
-        Shown::Local { .. } | Shown::Foreign(_) | Shown::Nothing => false,
+        Credential::Local { .. } | Credential::Foreign(_) | Credential::Nothing => false,
     };
     if !voter {
         tracing::warn!(
@@ -200,10 +200,10 @@ pub fn answer_issuing_key(
 /// What each of them said.
 pub async fn ask_to_join(
     dialer: &Dialer,
-    keeper: &Keeper,
+    keeper: &CertificateStore,
     token: &JoinToken,
     advertise: &str,
-) -> Result<(NodeId, Papers), String> {
+) -> Result<(NodeId, NodeCertificates), String> {
     let root = token.root().map_err(|error| error.to_string())?;
     let key = keeper.public_key().map_err(|error| error.to_string())?;
     let config = tls::client(Expect::Root(root), None).map_err(|error| error.to_string())?;
@@ -234,7 +234,7 @@ pub async fn ask_to_join(
     Err(said.join("; "))
 }
 
-fn joined(token: &JoinToken, reply: JoinReply) -> Result<(NodeId, Papers), String> {
+fn joined(token: &JoinToken, reply: JoinReply) -> Result<(NodeId, NodeCertificates), String> {
     if !reply.refused.is_empty() {
         return Err(reply.refused);
     }
@@ -244,7 +244,7 @@ fn joined(token: &JoinToken, reply: JoinReply) -> Result<(NodeId, Papers), Strin
     if reply.cluster_id != token.cluster {
         return Err("it is of another cluster than the token".into());
     }
-    let papers = Papers {
+    let papers = NodeCertificates {
         cluster: reply.cluster_id,
         chain_pem: certificate.chain_pem,
         ends_at_ms: certificate.ends_at_ms,

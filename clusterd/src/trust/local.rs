@@ -10,18 +10,20 @@ use tokio::net::UnixStream;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::server::Connected;
 
-use super::caller::{Caller, Shown};
+use super::caller::{Caller, Credential};
 
 /// A connection of a process on this host.
 #[derive(Debug)]
-pub struct LocalGuest {
+pub struct LocalConnection {
     stream: UnixStream,
     uid: u32,
 }
 
 /// The connections of root and of this daemon's own user; others are turned away. The socket's mode says the
 /// same, this does not rest on it.
-pub fn guests(listener: UnixListenerStream) -> impl Stream<Item = io::Result<LocalGuest>> {
+pub fn connections(
+    listener: UnixListenerStream,
+) -> impl Stream<Item = io::Result<LocalConnection>> {
     let own = nix::unistd::geteuid().as_raw();
     listener.filter_map(move |accepted| async move {
         let stream = match accepted {
@@ -29,7 +31,7 @@ pub fn guests(listener: UnixListenerStream) -> impl Stream<Item = io::Result<Loc
             Err(error) => return Some(Err(error)),
         };
         match stream.peer_cred() {
-            Ok(peer) if peer.uid() == 0 || peer.uid() == own => Some(Ok(LocalGuest {
+            Ok(peer) if peer.uid() == 0 || peer.uid() == own => Some(Ok(LocalConnection {
                 uid: peer.uid(),
                 stream,
             })),
@@ -45,17 +47,17 @@ pub fn guests(listener: UnixListenerStream) -> impl Stream<Item = io::Result<Loc
     })
 }
 
-impl Connected for LocalGuest {
+impl Connected for LocalConnection {
     type ConnectInfo = Caller;
     fn connect_info(&self) -> Caller {
         Caller {
-            shown: Shown::Local { uid: self.uid },
+            shown: Credential::Local { uid: self.uid },
             from: "local".into(),
         }
     }
 }
 
-impl AsyncRead for LocalGuest {
+impl AsyncRead for LocalConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -65,7 +67,7 @@ impl AsyncRead for LocalGuest {
     }
 }
 
-impl AsyncWrite for LocalGuest {
+impl AsyncWrite for LocalConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -14,9 +14,9 @@ use proto::peer::peer_client::PeerClient;
 use proto::peer::{IssuingKeyRequest, RenewRequest};
 
 use super::authority::{Above, BACKDATED, Certified, IssuingKey, NODE_LIFE};
-use super::door::Door;
-use super::keeper::Keeper;
+use super::certificate_store::CertificateStore;
 use super::rotation;
+use super::tls_listener::TlsListener;
 use crate::clock::Clock;
 use crate::lease::report::Reports;
 use crate::log::Log;
@@ -49,13 +49,13 @@ fn is_of_this_time(ends_at_ms: u64, now_ms: u64) -> bool {
 
 /// What keeps a node's trust current.
 #[derive(Debug)]
-pub struct Means {
+pub struct RenewalContext {
     /// Which node it is.
     pub node: NodeId,
     /// Its log.
     pub log: Log,
     /// Its trust.
-    pub keeper: Keeper,
+    pub keeper: CertificateStore,
     /// Its clocks.
     pub clock: Clock,
     /// Its way to those that sign.
@@ -64,8 +64,8 @@ pub struct Means {
 
 /// Keeps this node's trust current for as long as its task lives. `reports` asks the leader what nodes said of theirs.
 pub async fn keep_current<R: Future<Output = Option<Reports>>>(
-    means: Means,
-    door: Door,
+    means: RenewalContext,
+    tls_listener: TlsListener,
     reports: impl Fn() -> R,
 ) {
     let mut state = means.log.raft.state();
@@ -77,8 +77,8 @@ pub async fn keep_current<R: Future<Output = Option<Reports>>>(
             tracing::error!(%error, "what the log says of trust cannot be used");
         }
         let addresses = now.nodes.values().map(|node| node.address.parse());
-        door.expect(addresses.flatten().map(|address: SocketAddr| address.ip()));
-        door.break_removed(|node| now.peer_standing(node) == Standing::Removed);
+        tls_listener.expect(addresses.flatten().map(|address: SocketAddr| address.ip()));
+        tls_listener.break_removed(|node| now.peer_standing(node) == Standing::Removed);
         let wait = match look(&means).await {
             Ok(()) => {
                 pause = PAUSE;
@@ -110,13 +110,13 @@ fn rotates(state: &ClusterState) -> bool {
     authority.is_some_and(|authority| authority.roots.len() > 1)
 }
 
-async fn look(means: &Means) -> Result<(), String> {
+async fn look(means: &RenewalContext) -> Result<(), String> {
     let state = means.log.state();
     let (Some(authority), Some(own)) = (&state.trust.authority, state.nodes.get(&means.node))
     else {
         return Ok(());
     };
-    let failed = |error: super::KeeperError| error.to_string();
+    let failed = |error: super::CertificateStoreError| error.to_string();
     let held = means.keeper.issuing();
     let mut lacks = Ok(());
     if !own.role.may_lead() {
@@ -179,7 +179,7 @@ async fn look(means: &Means) -> Result<(), String> {
 }
 
 /// Nodes that may hold the issuing key, likeliest first.
-fn signers(means: &Means, first: NodeId) -> Vec<String> {
+fn signers(means: &RenewalContext, first: NodeId) -> Vec<String> {
     let state = means.log.state();
     let mut signers: Vec<_> = state
         .nodes
@@ -193,7 +193,10 @@ fn signers(means: &Means, first: NodeId) -> Vec<String> {
         .collect()
 }
 
-async fn ask_for_issuing_key(means: &Means, authority: &Authority) -> Result<IssuingKey, String> {
+async fn ask_for_issuing_key(
+    means: &RenewalContext,
+    authority: &Authority,
+) -> Result<IssuingKey, String> {
     let mut said = Vec::new();
     for address in signers(means, authority.issuing.made_by) {
         let request = IssuingKeyRequest {
@@ -222,7 +225,7 @@ async fn ask_for_issuing_key(means: &Means, authority: &Authority) -> Result<Iss
     Err(format!("nobody gives the issuing key: {}", said.join("; ")))
 }
 
-async fn renew(means: &Means) -> Result<Certified, String> {
+async fn renew(means: &RenewalContext) -> Result<Certified, String> {
     let key = means
         .keeper
         .public_key()
@@ -263,7 +266,7 @@ async fn renew(means: &Means) -> Result<Certified, String> {
 }
 
 async fn ask<T, F>(
-    means: &Means,
+    means: &RenewalContext,
     address: &str,
     call: impl FnOnce(PeerClient<tonic::transport::Channel>) -> F,
 ) -> Result<T, String>

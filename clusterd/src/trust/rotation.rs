@@ -15,7 +15,7 @@ use cluster_model::trust::{Authority, Issuing, Root, Sha256};
 use cluster_model::{ClusterState, Command, Liveness, NodeId};
 
 use super::authority::{ISSUING_LIFE, IssuingKey, RootKey};
-use super::keeper::{Keeper, KeeperError};
+use super::certificate_store::{CertificateStore, CertificateStoreError};
 use super::sealed::RecoveryKey;
 use crate::lease::report::{Reports, TrustReport};
 use crate::log::Log;
@@ -40,14 +40,17 @@ pub struct Prepared {
 /// # Errors
 /// When the recovery key is another one, or nothing can be kept.
 pub fn prepare_rotation(
-    keeper: &Keeper,
+    keeper: &CertificateStore,
     node: NodeId,
     now_ms: u64,
     authority: &Authority,
     recovery: &RecoveryKey,
     new_root: bool,
-) -> Result<Prepared, KeeperError> {
-    let newest = authority.roots.last().ok_or(KeeperError::NoPapers)?;
+) -> Result<Prepared, CertificateStoreError> {
+    let newest = authority
+        .roots
+        .last()
+        .ok_or(CertificateStoreError::NoPapers)?;
     // Whoever rotates shows that they hold the present recovery key, also for a new root.
     let present = RootKey::open(newest, recovery)?;
     let generation = authority.issuing.generation + 1;
@@ -74,7 +77,7 @@ pub fn prepare_rotation(
 }
 
 /// How far this node has followed a rotation.
-pub fn report(keeper: &Keeper) -> TrustReport {
+pub fn report(keeper: &CertificateStore) -> TrustReport {
     TrustReport {
         generation: keeper.papers().map_or(0, |papers| papers.generation),
         newest_root: newest_root_believed(keeper),
@@ -82,7 +85,7 @@ pub fn report(keeper: &Keeper) -> TrustReport {
 }
 
 /// The newest root that this node believes.
-fn newest_root_believed(keeper: &Keeper) -> Option<Sha256> {
+fn newest_root_believed(keeper: &CertificateStore) -> Option<Sha256> {
     let papers = keeper.papers()?;
     let certificates = proto::tls::certificates(papers.roots.last()?).ok()?;
     Some(Sha256(proto::tls::fingerprint(certificates.first()?)))
@@ -90,7 +93,11 @@ fn newest_root_believed(keeper: &Keeper) -> Option<Sha256> {
 
 /// The next step of a rotation that is under way, if this node is the one to propose it and every node that
 /// lives is ready.
-pub fn next_step(keeper: &Keeper, state: &ClusterState, reports: &Reports) -> Option<Command> {
+pub fn next_step(
+    keeper: &CertificateStore,
+    state: &ClusterState,
+    reports: &Reports,
+) -> Option<Command> {
     let authority = state.trust.authority.as_ref()?;
     let [old, new] = authority.roots.as_slice() else {
         return None;
@@ -142,12 +149,12 @@ pub fn next_step(keeper: &Keeper, state: &ClusterState, reports: &Reports) -> Op
 /// # Errors
 /// When the new key cannot be made or kept.
 pub fn succession(
-    keeper: &Keeper,
+    keeper: &CertificateStore,
     node: NodeId,
     leads: bool,
     state: &ClusterState,
     now_ms: u64,
-) -> Result<Option<Command>, KeeperError> {
+) -> Result<Option<Command>, CertificateStoreError> {
     let Some(authority) = &state.trust.authority else {
         return Ok(None);
     };
@@ -183,7 +190,12 @@ pub fn succession(
 }
 
 /// Proposes [`next_step`], if there is one.
-pub(super) async fn go_on(keeper: &Keeper, log: &Log, state: &ClusterState, reports: &Reports) {
+pub(super) async fn go_on(
+    keeper: &CertificateStore,
+    log: &Log,
+    state: &ClusterState,
+    reports: &Reports,
+) {
     if let Some(command) = next_step(keeper, state, reports) {
         match log.propose_own(command).await {
             Ok((index, _)) => tracing::info!(entry = %index, "a rotation of the root goes on"),

@@ -14,7 +14,7 @@ use clusterd::raft::{
     self, Machine, MembershipError, Options, RaftHandle, StartError, StoreError, Timing,
 };
 use clusterd::trust::ephemeral::Authority;
-use clusterd::trust::{Door, Judge, Keeper};
+use clusterd::trust::{Authorizer, CertificateStore, TlsListener};
 use proto::peer::peer_server::{Peer, PeerServer};
 use proto::peer::{
     HeartbeatReply, HeartbeatRequest, HostFactsReply, HostFactsRequest, IssuingKeyReply,
@@ -164,8 +164,8 @@ pub struct Node {
     pub id: NodeId,
     pub address: SocketAddr,
     pub dialer: Dialer,
-    keeper: Keeper,
-    door: Door,
+    keeper: CertificateStore,
+    tls_listener: TlsListener,
     dir: PathBuf,
     running: Option<Running>,
 }
@@ -294,7 +294,7 @@ impl Cluster {
             .authority
             .keeper(NodeId(id), NodeRole::Voter)
             .expect("papers");
-        let door = Door::new(keeper.clone());
+        let tls_listener = TlsListener::new(keeper.clone());
         let dialer = Dialer::new(IpAddr::V4(ip), keeper.clone());
         let dir = self.dir.path().join(format!("n{id}"));
         self.nodes.insert(
@@ -304,7 +304,7 @@ impl Cluster {
                 address,
                 dialer,
                 keeper,
-                door,
+                tls_listener,
                 dir,
                 running: None,
             },
@@ -330,7 +330,7 @@ impl Cluster {
         let options = self.options(id, create);
         let node = self.nodes.get_mut(&id).expect("the node");
         let tasks = Tasks::new();
-        let (dialer, door) = (node.dialer.clone(), node.door.clone());
+        let (dialer, tls_listener) = (node.dialer.clone(), node.tls_listener.clone());
         let handle = eventually("the node starts", || {
             let (options, dialer) = (options.clone(), dialer.clone());
             let starting = tasks.spawn(raft::start::<Notes>(options, dialer));
@@ -355,8 +355,8 @@ impl Cluster {
             };
             let listener = TcpListener::from_std(listener).expect("on this runtime");
             // These tests are about the log; who may speak is looked at elsewhere.
-            let judge: Judge = Arc::new(|_, _| Ok(()));
-            net::serve(listener, &door, judge, routes.routes(), stopped)
+            let judge: Authorizer = Arc::new(|_, _| Ok(()));
+            net::serve(listener, &tls_listener, judge, routes.routes(), stopped)
                 .await
                 .expect("serve");
         });

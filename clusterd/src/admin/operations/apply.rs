@@ -9,8 +9,8 @@ use tonic::{Code, Status};
 use super::OperationsService;
 use super::copies::desired;
 use crate::admin::error::{invalid, rejected, status};
-use crate::admin::service::{Asked, asked, name};
-use crate::admin::{Asker, spec, views};
+use crate::admin::service::{ChangeRequest, asked, name};
+use crate::admin::{Principal, spec, views};
 
 /// Gives disks without a file and NICs without an address those of the VM, in order. Any beyond them are new.
 fn match_existing(spec: &mut VmSpec, existing: &VmSpec) -> Result<(), Status> {
@@ -102,17 +102,17 @@ fn growth(
 impl OperationsService {
     pub(super) async fn vm_apply(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmApplyRequest,
     ) -> Result<VmApplyReply, Status> {
         let (change, state) = (
-            asked(asker, request.change.clone())?,
+            asked(principal, request.change.clone())?,
             self.admin.cluster_state()?,
         );
         let name = name(&request.name)?;
         let existing = state.vm_named(&name);
         if existing.is_some() {
-            asker.may_touch(existing)?;
+            principal.may_touch(existing)?;
         }
         let mut reply = VmApplyReply {
             before: self.view_of(&name).await?,
@@ -126,7 +126,7 @@ impl OperationsService {
         let mut spec = request.spec.ok_or_else(|| invalid("`spec` is missing"))?;
         let (definition, mut sizes) = match existing {
             None => (
-                self.admin.new_vm(asker, &name, spec, request.start)?,
+                self.admin.new_vm(principal, &name, spec, request.start)?,
                 Vec::new(),
             ),
             Some(vm) if request.defined.is_some_and(|it| it != vm.defined.0) => {
@@ -140,7 +140,7 @@ impl OperationsService {
                 let growth = growth(&state, vm, &spec)?;
                 let definition =
                     self.admin
-                        .wanted(asker, (&state, vm), Some(spec), &VmChange::default())?;
+                        .wanted(principal, (&state, vm), Some(spec), &VmChange::default())?;
                 (definition, growth)
             }
         };
@@ -190,7 +190,7 @@ impl OperationsService {
     }
 
     /// Below level 3, the log has no command that does all of it.
-    async fn apply_in_steps(&self, change: &Asked<'_>, task: Task) -> Result<(), Status> {
+    async fn apply_in_steps(&self, change: &ChangeRequest<'_>, task: Task) -> Result<(), Status> {
         let Task::Apply {
             existing,
             target,

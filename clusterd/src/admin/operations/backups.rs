@@ -16,7 +16,7 @@ use super::{OperationsService, denied, forwarded};
 use crate::admin::disk_parts::fault_status;
 use crate::admin::error::{invalid, status};
 use crate::admin::service::{asked, name, vm_named, volume_named};
-use crate::admin::{Asker, spec};
+use crate::admin::{Principal, spec};
 use crate::operations::repository;
 use crate::volume_files::VolumeFiles;
 
@@ -47,19 +47,23 @@ fn parse_backup(text: &str) -> Result<(&str, Name), Status> {
     Ok((backup, vm))
 }
 
-fn may_see(asker: &Asker, manifest: &Manifest) -> bool {
+fn may_see(principal: &Principal, manifest: &Manifest) -> bool {
     let tags = manifest.spec["tags"].as_array().into_iter().flatten();
     let mut tags = tags.filter_map(|tag| Name::new(tag.as_str()?).ok());
-    asker
+    principal
         .narrowed_to()
         .is_none_or(|own| tags.any(|tag| own.contains(&tag)))
 }
 
-fn views(asker: &Asker, listing: &Listing, request: &VmBackupListRequest) -> Vec<VmBackupView> {
+fn views(
+    principal: &Principal,
+    listing: &Listing,
+    request: &VmBackupListRequest,
+) -> Vec<VmBackupView> {
     let retention = repository::retention(retention(request.retention));
     let verdicts = listing.judge(retention, |_| true);
     let judged = listing.backups.iter().zip(verdicts);
-    let visible = judged.filter(|(backup, _)| may_see(asker, backup));
+    let visible = judged.filter(|(backup, _)| may_see(principal, backup));
     let readable = visible.map(|(backup, verdict)| VmBackupView {
         name: backup.name.clone(),
         vm: backup.vm.clone(),
@@ -81,7 +85,7 @@ fn views(asker: &Asker, listing: &Listing, request: &VmBackupListRequest) -> Vec
     let unreadable = listing
         .unreadable
         .iter()
-        .filter(|_| asker.narrowed_to().is_none());
+        .filter(|_| principal.narrowed_to().is_none());
     let unreadable = unreadable.map(|(name, error)| VmBackupView {
         name: name.clone(),
         problem: error.to_string(),
@@ -97,7 +101,7 @@ enum Place {
 }
 
 impl OperationsService {
-    async fn locate(&self, asker: &Asker, from: &str) -> Result<Place, Status> {
+    async fn locate(&self, principal: &Principal, from: &str) -> Result<Place, Status> {
         let (member, state) = (self.member()?, self.admin.cluster_state()?);
         let me = member.me.node;
         let repository = if from.contains(':') {
@@ -114,24 +118,27 @@ impl OperationsService {
                 }
             }
         };
-        repository.authorize(asker.who()).map_err(denied)?;
+        repository.authorize(principal.who()).map_err(denied)?;
         let files = repository::files(&member, &repository).await;
         Ok(Place::Here(repository, files.map_err(fault_status)?.into()))
     }
 
     pub(super) async fn vm_backup_create(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmBackupCreateRequest,
     ) -> Result<OperationView, Status> {
-        let (change, state) = (asked(asker, request.change)?, self.admin.cluster_state()?);
+        let (change, state) = (
+            asked(principal, request.change)?,
+            self.admin.cluster_state()?,
+        );
         if let Some(operation) = self.started_before(&change)? {
             return Ok(operation);
         }
         let volume = Some(request.volume.as_str()).filter(|name| !name.is_empty());
         let volume = volume.map(|name| volume_named(&state, name)).transpose()?;
         let task = Task::Backup {
-            vm: vm_named(asker, &state, &request.vm)?.id,
+            vm: vm_named(principal, &state, &request.vm)?.id,
             to: volume.map(|volume| volume.id),
             full: request.full,
         };
@@ -141,13 +148,13 @@ impl OperationsService {
 
     pub(super) async fn vm_backup_list(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmBackupListRequest,
     ) -> Result<VmBackupListReply, Status> {
-        let files = match self.locate(asker, &request.from).await? {
+        let files = match self.locate(principal, &request.from).await? {
             Place::Here(_, files) => *files,
             Place::Elsewhere(mut client) => {
-                let reply = client.vm_backup_list(forwarded(asker, request)).await?;
+                let reply = client.vm_backup_list(forwarded(principal, request)).await?;
                 return Ok(reply.into_inner());
             }
         };
@@ -157,7 +164,7 @@ impl OperationsService {
             let repository = repository::of_vm(files, vm.as_str());
             let mut listing = repository.files().await.map_err(backup_status)?;
             listing.backups = vec![repository.manifest(backup).await.map_err(backup_status)?];
-            reply.backups = views(asker, &listing, &request);
+            reply.backups = views(principal, &listing, &request);
             return Ok(reply);
         }
         let vms = match request.vm.as_str() {
@@ -172,21 +179,23 @@ impl OperationsService {
             let listing = repository::of_vm(files.clone(), &vm).list(Some(&vm)).await;
             reply
                 .backups
-                .extend(views(asker, &listing.map_err(backup_status)?, &request));
+                .extend(views(principal, &listing.map_err(backup_status)?, &request));
         }
         Ok(reply)
     }
 
     pub(super) async fn vm_backup_verify(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmBackupVerifyRequest,
     ) -> Result<OperationView, Status> {
-        let change = asked(asker, request.change.clone())?;
-        let from = match self.locate(asker, &request.from).await? {
+        let change = asked(principal, request.change.clone())?;
+        let from = match self.locate(principal, &request.from).await? {
             Place::Here(from, _) => from,
             Place::Elsewhere(mut client) => {
-                let reply = client.vm_backup_verify(forwarded(asker, request)).await?;
+                let reply = client
+                    .vm_backup_verify(forwarded(principal, request))
+                    .await?;
                 return Ok(reply.into_inner());
             }
         };
@@ -197,10 +206,10 @@ impl OperationsService {
 
     pub(super) async fn vm_backup_prune(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmBackupPruneRequest,
     ) -> Result<OperationView, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let retention = retention(request.retention);
         if retention == Retention::default() {
             return Err(invalid("`retention` must keep some backups"));
@@ -215,10 +224,10 @@ impl OperationsService {
 
     pub(super) async fn vm_restore(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmRestoreRequest,
     ) -> Result<OperationView, Status> {
-        let change = asked(asker, request.change.clone())?;
+        let change = asked(principal, request.change.clone())?;
         if let Some(operation) = self.started_before(&change)? {
             return Ok(operation);
         }
@@ -226,14 +235,14 @@ impl OperationsService {
             let manifest = Manifest::parse(&request.backup, request.manifest_json.as_bytes());
             (None, manifest.map_err(backup_status)?)
         } else {
-            match self.locate(asker, &request.from).await? {
+            match self.locate(principal, &request.from).await? {
                 Place::Here(from, files) => (
                     Some(from),
-                    checked_manifest(asker, *files, &request.backup).await?,
+                    checked_manifest(principal, *files, &request.backup).await?,
                 ),
                 Place::Elsewhere(mut client) => {
                     return Ok(client
-                        .vm_restore(forwarded(asker, request))
+                        .vm_restore(forwarded(principal, request))
                         .await?
                         .into_inner());
                 }
@@ -248,7 +257,7 @@ impl OperationsService {
         let task = Task::Restore {
             backup: manifest.name,
             from,
-            target: self.copy_of(asker, (name, spec), &request.volume, request.start)?,
+            target: self.copy_of(principal, (name, spec), &request.volume, request.start)?,
         };
         let operation = self
             .start_or_resume(&change, task, &request.client_key, true)
@@ -262,14 +271,14 @@ impl OperationsService {
 
 /// Reads a manifest, and checks that its files are there with the right lengths.
 async fn checked_manifest(
-    asker: &Asker,
+    principal: &Principal,
     files: VolumeFiles,
     backup: &str,
 ) -> Result<Manifest, Status> {
     let (backup, vm) = parse_backup(backup)?;
     let repository = repository::of_vm(files, vm.as_str());
     let manifest = repository.manifest(backup).await.map_err(backup_status)?;
-    if !may_see(asker, &manifest) {
+    if !may_see(principal, &manifest) {
         let name = backup.to_owned();
         return Err(backup_status(BackupError::NotFound { name }));
     }

@@ -12,7 +12,7 @@ use tonic::Status;
 use super::{OperationsService, spec_of};
 use crate::admin::error::rejected;
 use crate::admin::service::{asked, name, vm_named, volume_named};
-use crate::admin::{Asker, spec};
+use crate::admin::{Principal, spec};
 
 pub(super) fn desired(start: bool) -> Desired {
     match start {
@@ -25,7 +25,7 @@ impl OperationsService {
     /// Turns the specification of an existing or saved VM into that of a new one whose disks the operation fills.
     pub(super) fn copy_of(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         (name, mut spec): (Name, VmSpec),
         volume: &str,
         start: bool,
@@ -42,7 +42,7 @@ impl OperationsService {
         if let Some(Boot::Disk(boot)) = &mut spec.boot {
             boot.hardware_revision.get_or_insert(1);
         }
-        let (spec, disks) = self.admin.new_vm(asker, &name, spec, start)?;
+        let (spec, disks) = self.admin.new_vm(principal, &name, spec, start)?;
         Ok(NewVm {
             name,
             spec,
@@ -53,31 +53,31 @@ impl OperationsService {
 
     pub(super) async fn vm_clone(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmCloneRequest,
     ) -> Result<OperationView, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         if let Some(operation) = self.started_before(&change)? {
             return Ok(operation);
         }
         let state = self.admin.cluster_state()?;
-        let source = vm_named(asker, &state, &request.vm)?;
+        let source = vm_named(principal, &state, &request.vm)?;
         let mut spec = spec_of(&state, source);
         spec::forget_identity(&mut spec);
         let copy = (name(&request.name)?, spec);
         let task = Task::Clone {
             source: source.id,
-            target: self.copy_of(asker, copy, &request.volume, request.start)?,
+            target: self.copy_of(principal, copy, &request.volume, request.start)?,
         };
         self.start(&change, task).await
     }
 
     pub(super) async fn image_import(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: ImageImportRequest,
     ) -> Result<OperationView, Status> {
-        let change = asked(asker, request.change.clone())?;
+        let change = asked(principal, request.change.clone())?;
         let task = Task::ImportImage {
             name: name(&request.name)?,
             kind: request.kind().into(),
@@ -90,12 +90,15 @@ impl OperationsService {
 
     pub(super) async fn vm_move_disks(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmMoveDisksRequest,
     ) -> Result<OperationView, Status> {
-        let (change, state) = (asked(asker, request.change)?, self.admin.cluster_state()?);
+        let (change, state) = (
+            asked(principal, request.change)?,
+            self.admin.cluster_state()?,
+        );
         let task = Task::MoveDisks {
-            vm: vm_named(asker, &state, &request.vm)?.id,
+            vm: vm_named(principal, &state, &request.vm)?.id,
             to: volume_named(&state, &request.volume)?.id,
         };
         if request.dry_run {
@@ -127,12 +130,12 @@ impl OperationsService {
 
     pub(super) async fn vm_shutdown(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: VmShutdownRequest,
     ) -> Result<OperationView, Status> {
-        let change = asked(asker, request.change)?;
+        let change = asked(principal, request.change)?;
         let task = Task::Shutdown {
-            vm: vm_named(asker, &*self.admin.cluster_state()?, &request.vm)?.id,
+            vm: vm_named(principal, &*self.admin.cluster_state()?, &request.vm)?.id,
             timeout_s: request.timeout_s,
             force: request.force,
         };

@@ -10,16 +10,19 @@ use tonic::{Code, Status};
 
 use super::OperationsService;
 use super::backups::retention;
-use crate::admin::asker::{Asker, tags};
 use crate::admin::error::status;
+use crate::admin::principal::{Principal, tags};
 use crate::admin::service::{asked, name, vm_named, volume_named};
 
 fn parse(
-    asker: &Asker,
+    principal: &Principal,
     state: &ClusterState,
     spec: wire::ScheduleSpec,
 ) -> Result<ScheduleSpec, Status> {
-    let vms = spec.vms.iter().map(|vm| Ok(vm_named(asker, state, vm)?.id));
+    let vms = spec
+        .vms
+        .iter()
+        .map(|vm| Ok(vm_named(principal, state, vm)?.id));
     Ok(ScheduleSpec {
         vms: vms.collect::<Result<_, Status>>()?,
         tags: tags(&spec.tags)?,
@@ -31,28 +34,31 @@ fn parse(
 }
 
 fn view(
-    asker: &Asker,
+    principal: &Principal,
     state: &ClusterState,
     (name, schedule): (&Name, &Schedule),
     now_ms: u64,
 ) -> ScheduleView {
     let spec = &schedule.spec;
     let overdue: Vec<_> = schedule.overdue(state, now_ms).map(|vm| vm.id).collect();
-    let results = schedule.vms(state).filter(|vm| asker.sees(vm)).map(|vm| {
-        let run = schedule.runs.get(&vm.id).cloned().unwrap_or_default();
-        ScheduleResult {
-            vm: vm.name.to_string(),
-            succeeded_at_ms: run.succeeded_at_ms,
-            error: run.error.unwrap_or_default(),
-            overdue: overdue.contains(&vm.id),
-        }
-    });
+    let results = schedule
+        .vms(state)
+        .filter(|vm| principal.sees(vm))
+        .map(|vm| {
+            let run = schedule.runs.get(&vm.id).cloned().unwrap_or_default();
+            ScheduleResult {
+                vm: vm.name.to_string(),
+                succeeded_at_ms: run.succeeded_at_ms,
+                error: run.error.unwrap_or_default(),
+                overdue: overdue.contains(&vm.id),
+            }
+        });
     let vms = spec.vms.iter().filter_map(|vm| state.vms.get(vm));
     ScheduleView {
         name: name.to_string(),
         spec: Some(wire::ScheduleSpec {
             vms: vms
-                .filter(|vm| asker.sees(vm))
+                .filter(|vm| principal.sees(vm))
                 .map(|vm| vm.name.to_string())
                 .collect(),
             tags: spec.tags.iter().map(Name::to_string).collect(),
@@ -74,10 +80,13 @@ fn view(
 impl OperationsService {
     pub(super) async fn schedule_set(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: ScheduleSetRequest,
     ) -> Result<Done, Status> {
-        let (change, state) = (asked(asker, request.change)?, self.admin.cluster_state()?);
+        let (change, state) = (
+            asked(principal, request.change)?,
+            self.admin.cluster_state()?,
+        );
         let name = name(&request.name)?;
         let is_unknown = request.spec.is_none() && !state.operations.schedules.contains_key(&name);
         if is_unknown && self.admin.answered(&change)?.is_none() {
@@ -89,7 +98,7 @@ impl OperationsService {
             name,
             spec: request
                 .spec
-                .map(|spec| parse(asker, &state, spec))
+                .map(|spec| parse(principal, &state, spec))
                 .transpose()?,
         };
         let (index, _) = self.propose(&change, command).await?;
@@ -98,13 +107,15 @@ impl OperationsService {
 
     pub(super) async fn schedule_list(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         _: ScheduleListRequest,
     ) -> Result<ScheduleListReply, Status> {
         let (state, now_ms) = (self.admin.cluster_state()?, self.admin.backend.wall_ms());
         let schedules = state.operations.schedules.iter();
-        let views = schedules.map(|(name, schedule)| view(asker, &state, (name, schedule), now_ms));
-        let visible = views.filter(|it| asker.narrowed_to().is_none() || !it.results.is_empty());
+        let views =
+            schedules.map(|(name, schedule)| view(principal, &state, (name, schedule), now_ms));
+        let visible =
+            views.filter(|it| principal.narrowed_to().is_none() || !it.results.is_empty());
         Ok(ScheduleListReply {
             schedules: visible.collect(),
         })

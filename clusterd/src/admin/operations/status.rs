@@ -10,7 +10,7 @@ use proto::admin::{
 use tonic::{Code, Status};
 
 use super::{OperationsService, denied};
-use crate::admin::Asker;
+use crate::admin::Principal;
 use crate::admin::error::{invalid, status};
 use crate::admin::service::{Answers, asked};
 
@@ -216,28 +216,28 @@ fn sees(who: &Who, operation: &Operation) -> bool {
         .is_none_or(|tags| !tags.is_disjoint(&operation.tags))
 }
 
-fn migrations_and_drains(state: &ClusterState, asker: &Asker) -> Vec<OperationView> {
+fn migrations_and_drains(state: &ClusterState, principal: &Principal) -> Vec<OperationView> {
     let migrations = state.migrations.values();
-    let migrations = migrations.filter(|it| asker.sees_what_is_of(state.vms.get(&it.vm)));
+    let migrations = migrations.filter(|it| principal.sees_what_is_of(state.vms.get(&it.vm)));
     let drains = state
         .drains
         .values()
-        .filter(|_| asker.narrowed_to().is_none());
+        .filter(|_| principal.narrowed_to().is_none());
     let migrations = migrations.map(|it| migration_view(state, it));
     migrations
         .chain(drains.map(|it| drain_view(state, it)))
         .collect()
 }
 
-fn find(state: &ClusterState, asker: &Asker, id: &str) -> Result<OperationView, Status> {
+fn find(state: &ClusterState, principal: &Principal, id: &str) -> Result<OperationView, Status> {
     let found = match parse_id(id) {
         Some(id) => {
             let operation = state.operations.records.get(&id);
             operation
-                .filter(|it| sees(asker.who(), it))
+                .filter(|it| sees(principal.who(), it))
                 .map(|it| view(state, it))
         }
-        None => migrations_and_drains(state, asker)
+        None => migrations_and_drains(state, principal)
             .into_iter()
             .find(|it| it.id == id),
     };
@@ -251,39 +251,44 @@ fn is_open(view: &OperationView) -> bool {
 impl OperationsService {
     pub(super) async fn operation_list(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         _: OperationListRequest,
     ) -> Result<OperationListReply, Status> {
         let state = self.admin.cluster_state()?;
         let records = state.operations.records.values();
-        let visible = records.filter(|it| sees(asker.who(), it));
+        let visible = records.filter(|it| sees(principal.who(), it));
         let mut operations: Vec<_> = visible.map(|it| view(&state, it)).collect();
-        operations.extend(migrations_and_drains(&state, asker));
+        operations.extend(migrations_and_drains(&state, principal));
         operations.sort_by_key(|operation| operation.started_at_ms);
         Ok(OperationListReply { operations })
     }
 
     pub(super) async fn operation_watch(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: OperationWatchRequest,
     ) -> Result<Answers<OperationView>, Status> {
         // The operation may have been started through another node a moment ago.
-        if find(&*self.admin.cluster_state()?, asker, &request.id).is_err() {
+        if find(&*self.admin.cluster_state()?, principal, &request.id).is_err() {
             self.admin.backend.confirm().await?;
-            find(&self.admin.state(), asker, &request.id)?;
+            find(&self.admin.state(), principal, &request.id)?;
         }
-        let watch = (self.admin.backend.state(), None, asker.clone(), request.id);
+        let watch = (
+            self.admin.backend.state(),
+            None,
+            principal.clone(),
+            request.id,
+        );
         let views =
-            futures::stream::try_unfold(watch, |(mut states, last, asker, id)| async move {
+            futures::stream::try_unfold(watch, |(mut states, last, principal, id)| async move {
                 loop {
                     if last.as_ref().is_some_and(|last| !is_open(last)) {
                         return Ok(None);
                     }
                     let state = states.borrow_and_update().clone();
-                    let view = find(&state, &asker, &id)?;
+                    let view = find(&state, &principal, &id)?;
                     if last.as_ref() != Some(&view) {
-                        return Ok(Some((view.clone(), (states, Some(view), asker, id))));
+                        return Ok(Some((view.clone(), (states, Some(view), principal, id))));
                     }
                     if states.changed().await.is_err() {
                         return Ok(None);
@@ -295,16 +300,16 @@ impl OperationsService {
 
     pub(super) async fn operation_cancel(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: OperationCancelRequest,
     ) -> Result<OperationView, Status> {
         let (change, state) = (request.change, self.admin.cluster_state()?);
-        let before = find(&state, asker, &request.id)?;
+        let before = find(&state, principal, &request.id)?;
         if let Some(id) = parse_id(&request.id) {
             let command = OperationCommand::Cancel { id };
-            self.propose(&asked(asker, change)?, command).await?;
+            self.propose(&asked(principal, change)?, command).await?;
         } else if let Some(node) = request.id.strip_prefix(DRAIN_PREFIX) {
-            cluster_model::authorise(asker.who(), Call::NodeUncordon, None).map_err(denied)?;
+            cluster_model::authorise(principal.who(), Call::NodeUncordon, None).map_err(denied)?;
             if !is_open(&before) {
                 return Err(invalid(format!(
                     "the drain has ended; to use the node again: clusterctl uncordon {node}"
@@ -315,14 +320,14 @@ impl OperationsService {
                 node: node.to_owned(),
                 failback: false,
             };
-            self.admin.node_uncordon(asker, uncordon).await?;
+            self.admin.node_uncordon(principal, uncordon).await?;
             let state = "cancelled".to_owned();
             return Ok(OperationView { state, ..before });
         } else {
             let migration = request.id.clone();
             let cancel = MigrationCancelRequest { change, migration };
-            self.admin.migration_cancel(asker, cancel).await?;
+            self.admin.migration_cancel(principal, cancel).await?;
         }
-        find(&self.admin.state(), asker, &request.id)
+        find(&self.admin.state(), principal, &request.id)
     }
 }

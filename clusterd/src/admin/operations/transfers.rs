@@ -17,7 +17,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::status::{parse_id, unknown};
 use super::{OperationsService, denied, forwarded};
-use crate::admin::Asker;
+use crate::admin::Principal;
 use crate::admin::disk_parts::fault_status;
 use crate::admin::error::{invalid, status};
 use crate::admin::service::Answers;
@@ -66,14 +66,14 @@ enum Runner {
 
 impl OperationsService {
     /// Finds the runner of an operation whose data the caller may transfer.
-    async fn runner_of(&self, asker: &Asker, id: &str) -> Result<Runner, Status> {
+    async fn runner_of(&self, principal: &Principal, id: &str) -> Result<Runner, Status> {
         let member = self.member()?;
         // Two nodes with different views would forward a call to each other.
         self.admin.backend.confirm().await?;
         let operation = self.record(parse_id(id).ok_or_else(|| unknown(id))?)?;
         let cancel = OperationCommand::Cancel { id: operation.id };
         cancel
-            .authorize(&member.state(), asker.who())
+            .authorize(&member.state(), principal.who())
             .map_err(denied)?;
         if !operation.task.needs_client() {
             return Err(invalid(format!("{id} transfers no data with a client")));
@@ -91,16 +91,16 @@ impl OperationsService {
 
     pub(super) async fn operation_upload(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         mut input: Streaming<OperationUploadRequest>,
     ) -> Result<OperationView, Status> {
         let first = input.message().await?;
         let first = first.ok_or_else(|| invalid("the first message must name the operation"))?;
-        let attempt = match self.runner_of(asker, &first.id).await? {
+        let attempt = match self.runner_of(principal, &first.id).await? {
             Runner::Here(attempt) => attempt,
             Runner::Elsewhere(mut client) => {
                 let rest = input.map_while(Result::ok);
-                let all = forwarded(asker, tokio_stream::once(first).chain(rest));
+                let all = forwarded(principal, tokio_stream::once(first).chain(rest));
                 return Ok(client.operation_upload(all).await?.into_inner());
             }
         };
@@ -116,7 +116,9 @@ impl OperationsService {
         if first.offset > file.checkpoint {
             return Err(retry("the upload must resume from the current checkpoint"));
         }
-        let input = self.admin.while_authorized(asker, None, Box::pin(input));
+        let input = self
+            .admin
+            .while_authorized(principal, None, Box::pin(input));
         let source = Source::spawn(move |extents| receive(input, extents));
         // A task of its own, so that a disconnect does not abandon writes in flight.
         let filled = tokio::spawn(async move {
@@ -134,13 +136,15 @@ impl OperationsService {
 
     pub(super) async fn operation_report(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: OperationReportRequest,
     ) -> Result<OperationView, Status> {
-        let attempt = match self.runner_of(asker, &request.id).await? {
+        let attempt = match self.runner_of(principal, &request.id).await? {
             Runner::Here(attempt) => attempt,
             Runner::Elsewhere(mut client) => {
-                let reply = client.operation_report(forwarded(asker, request)).await?;
+                let reply = client
+                    .operation_report(forwarded(principal, request))
+                    .await?;
                 return Ok(reply.into_inner());
             }
         };
@@ -185,13 +189,14 @@ impl OperationsService {
 
     pub(super) async fn operation_read(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: OperationReadRequest,
     ) -> Result<Answers<DiskChunk>, Status> {
         self.admin.backend.confirm().await?;
         let operation = self.record(OperationId(request.id))?;
         let runner = operation.runner.filter(|_| operation.is_open());
-        if operation.task.needs_client() || runner.map(Who::Node).as_ref() != Some(asker.who()) {
+        if operation.task.needs_client() || runner.map(Who::Node).as_ref() != Some(principal.who())
+        {
             let message = "only the node that runs an operation may read its source";
             return Err(status(Code::PermissionDenied, "E-DENIED", message));
         }

@@ -10,23 +10,23 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::{AdminService, Answers};
-use crate::admin::asker::Asker;
+use crate::admin::principal::Principal;
 
 /// How often expiry is checked. Changes of the state are noticed at once.
 const EXPIRY_CHECK: Duration = Duration::from_secs(1);
 
 impl AdminService {
     /// Resolves to the refusal when the caller may no longer make this call, on `vm` if it concerns one.
-    fn access_lost(&self, asker: &Asker, vm: Option<VmId>) -> BoxFuture<'static, Status> {
-        let (asker, backend) = (asker.clone(), self.backend.clone());
+    fn access_lost(&self, principal: &Principal, vm: Option<VmId>) -> BoxFuture<'static, Status> {
+        let (principal, backend) = (principal.clone(), self.backend.clone());
         Box::pin(async move {
-            if asker.credential().is_none() {
+            if principal.credential().is_none() {
                 return std::future::pending().await;
             }
             let mut states = backend.state();
             loop {
                 let state = states.borrow_and_update().clone();
-                if let Err(refusal) = asker.recheck(&state, vm, backend.wall_ms()) {
+                if let Err(refusal) = principal.recheck(&state, vm, backend.wall_ms()) {
                     return refusal;
                 }
                 tokio::select! {
@@ -40,11 +40,11 @@ impl AdminService {
     /// Runs a task that forwards the caller's input until the caller loses access.
     pub(in crate::admin) fn spawn_while_authorized(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         vm: Option<VmId>,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        let lost = self.access_lost(asker, vm);
+        let lost = self.access_lost(principal, vm);
         tokio::spawn(async move {
             tokio::select! {
                 biased;
@@ -57,14 +57,14 @@ impl AdminService {
     /// Passes `answers` on until the caller loses access, then ends with the refusal.
     pub(in crate::admin) fn while_authorized<T: Send + 'static>(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         vm: Option<VmId>,
         mut answers: Answers<T>,
     ) -> Answers<T> {
-        if asker.credential().is_none() {
+        if principal.credential().is_none() {
             return answers;
         }
-        let lost = self.access_lost(asker, vm);
+        let lost = self.access_lost(principal, vm);
         let (sender, receiver) = mpsc::channel(1);
         let (refuse, refused) = oneshot::channel();
         // A task of its own drops the source even if the client has stopped reading.

@@ -12,7 +12,7 @@ use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg}
 use storage_disk::disk::{DiskSpec, LocalDisk};
 use storage_disk::volume::VolumeUrl;
 
-use super::folder::socket;
+use super::directory::socket;
 use super::monitor::CALL_TIMEOUT;
 use super::{Monitor, MonitorError};
 

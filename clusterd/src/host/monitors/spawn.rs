@@ -13,9 +13,9 @@ use proto::monitor as wire;
 use proto::monitor::monitor_client::MonitorClient;
 use tonic::transport::Channel;
 
-use super::folder::{client, log_tail, private_file, private_folder, socket};
+use super::directory::{client, log_tail, private_file, private_folder, socket};
 use super::{KILL_TIMEOUT, Monitor, MonitorError, Monitors};
-use crate::host::machine_file::MachineFile;
+use crate::host::monitor_config::MachineFile;
 use crate::host::qemu::Accel;
 use crate::host::{confine, process};
 

@@ -9,7 +9,7 @@ use proto::monitor::monitor_client::MonitorClient;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use super::folder::{incoming_of, socket};
+use super::directory::{incoming_of, socket};
 use super::monitor::CALL_TIMEOUT;
 use super::{KILL_TIMEOUT, Monitor, MonitorError, Monitors};
 use crate::host::process;

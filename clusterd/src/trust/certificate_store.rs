@@ -27,7 +27,7 @@ const NEXT: &str = "issuing-next.json";
 
 /// Why this node's papers cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum KeeperError {
+pub enum CertificateStoreError {
     /// The files.
     #[error("cannot use {}: {source}", path.display())]
     File {
@@ -58,7 +58,7 @@ pub enum KeeperError {
 /// A node's papers as they lie on its disk. No secret is among them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Papers {
+pub struct NodeCertificates {
     /// The cluster's id.
     pub cluster: String,
     /// Its certificate and those above it.
@@ -118,7 +118,7 @@ struct Keys {
 /// What TLS uses now.
 #[derive(Debug)]
 struct Current {
-    papers: Papers,
+    papers: NodeCertificates,
     identity: Identity,
     credentials: Credentials,
     anchors: Anchors,
@@ -127,7 +127,7 @@ struct Current {
 
 /// This node's trust. Clones are the same.
 #[derive(Clone, Debug)]
-pub struct Keeper {
+pub struct CertificateStore {
     inner: Arc<Inner>,
 }
 
@@ -147,7 +147,7 @@ struct Inner {
 
 /// How to make one connection.
 #[derive(Clone, Debug)]
-pub struct Introduction {
+pub struct TlsClientSetup {
     /// Whom to expect, and what to show.
     pub config: Arc<ClientConfig>,
     /// Set when the connection is to be given up. One that was made without a certificate has no rights for as long as
@@ -155,9 +155,9 @@ pub struct Introduction {
     pub outdated: Arc<AtomicBool>,
 }
 
-impl From<Arc<ClientConfig>> for Introduction {
-    fn from(config: Arc<ClientConfig>) -> Introduction {
-        Introduction {
+impl From<Arc<ClientConfig>> for TlsClientSetup {
+    fn from(config: Arc<ClientConfig>) -> TlsClientSetup {
+        TlsClientSetup {
             config,
             outdated: Arc::default(),
         }
@@ -178,17 +178,17 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Keeper {
+impl CertificateStore {
     /// Opens what `data_dir` has; a key is made when there is none.
     ///
     /// # Errors
-    /// See [`KeeperError`].
-    pub fn open(data_dir: &Path) -> Result<Keeper, KeeperError> {
+    /// See [`CertificateStoreError`].
+    pub fn open(data_dir: &Path) -> Result<CertificateStore, CertificateStoreError> {
         let folder = data_dir.join("trust");
         make_private(&folder)?;
         let key_path = folder.join("node.key");
         let key = match read(&key_path)? {
-            Some(pem) => KeyPair::from_pem(&pem).map_err(|_| KeeperError::Damaged {
+            Some(pem) => KeyPair::from_pem(&pem).map_err(|_| CertificateStoreError::Damaged {
                 path: key_path,
                 why: "there is no key in it".into(),
             })?,
@@ -198,8 +198,8 @@ impl Keeper {
                 key
             }
         };
-        let keeper = Keeper::with_key(Some(folder.clone()), key);
-        let papers: Option<Papers> = read_json(&folder.join("papers.json"))?;
+        let keeper = CertificateStore::with_key(Some(folder.clone()), key);
+        let papers: Option<NodeCertificates> = read_json(&folder.join("papers.json"))?;
         if let Some(papers) = papers {
             keeper.publish(papers)?;
         }
@@ -208,7 +208,7 @@ impl Keeper {
         Ok(keeper)
     }
 
-    fn open_issuing(&self, name: &str) -> Result<Option<IssuingKey>, KeeperError> {
+    fn open_issuing(&self, name: &str) -> Result<Option<IssuingKey>, CertificateStoreError> {
         let Some(folder) = &self.inner.folder else {
             return Ok(None);
         };
@@ -221,7 +221,7 @@ impl Keeper {
         let Some(sealed) = read_json::<SealedIssuing>(&path)? else {
             return Ok(None);
         };
-        let damaged = |error: SealError| KeeperError::Damaged {
+        let damaged = |error: SealError| CertificateStoreError::Damaged {
             path: path.clone(),
             why: error.to_string(),
         };
@@ -236,7 +236,7 @@ impl Keeper {
         Ok(Some(key))
     }
 
-    fn seal_issuing(&self, name: &str, key: &IssuingKey) -> Result<(), KeeperError> {
+    fn seal_issuing(&self, name: &str, key: &IssuingKey) -> Result<(), CertificateStoreError> {
         let Some(folder) = &self.inner.folder else {
             return Ok(());
         };
@@ -257,22 +257,22 @@ impl Keeper {
         write(&folder.join(name), &text)
     }
 
-    fn remove(&self, name: &str) -> Result<(), KeeperError> {
+    fn remove(&self, name: &str) -> Result<(), CertificateStoreError> {
         let Some(folder) = &self.inner.folder else {
             return Ok(());
         };
         let path = folder.join(name);
         match std::fs::remove_file(&path) {
             Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                Err(KeeperError::File { path, source })
+                Err(CertificateStoreError::File { path, source })
             }
             _ => Ok(()),
         }
     }
 
     /// One that keeps nothing on a disk.
-    pub(super) fn with_key(folder: Option<PathBuf>, key: KeyPair) -> Keeper {
-        Keeper {
+    pub(super) fn with_key(folder: Option<PathBuf>, key: KeyPair) -> CertificateStore {
+        CertificateStore {
             inner: Arc::new(Inner {
                 folder,
                 key,
@@ -289,7 +289,7 @@ impl Keeper {
     ///
     /// # Errors
     /// When its key is of another kind.
-    pub fn public_key(&self) -> Result<PublicKey, KeeperError> {
+    pub fn public_key(&self) -> Result<PublicKey, CertificateStoreError> {
         Ok(PublicKey::of(&self.inner.key)?)
     }
 
@@ -300,8 +300,8 @@ impl Keeper {
     /// Takes papers up: kept first, then used.
     ///
     /// # Errors
-    /// See [`KeeperError`].
-    pub fn install(&self, papers: Papers) -> Result<(), KeeperError> {
+    /// See [`CertificateStoreError`].
+    pub fn install(&self, papers: NodeCertificates) -> Result<(), CertificateStoreError> {
         // Tried before they replace what works.
         self.current_of(&papers)?;
         if let Some(folder) = &self.inner.folder {
@@ -311,7 +311,7 @@ impl Keeper {
         self.publish(papers)
     }
 
-    fn current_of(&self, papers: &Papers) -> Result<Current, KeeperError> {
+    fn current_of(&self, papers: &NodeCertificates) -> Result<Current, CertificateStoreError> {
         let key_pem = self.inner.key.serialize_pem();
         let credentials = Credentials::from_pem(&papers.chain_pem, &key_pem)?;
         let identity = credentials.identity().map_err(tls::TlsError::from)?;
@@ -339,7 +339,7 @@ impl Keeper {
         })
     }
 
-    fn publish(&self, papers: Papers) -> Result<(), KeeperError> {
+    fn publish(&self, papers: NodeCertificates) -> Result<(), CertificateStoreError> {
         let current = self.current_of(&papers)?;
         self.inner.current.send_replace(Some(Arc::new(current)));
         std::mem::take(&mut *lock(&self.inner.outdated)).store(true, Ordering::Relaxed);
@@ -347,7 +347,7 @@ impl Keeper {
     }
 
     /// Its papers; `None` before it belongs to a cluster.
-    pub fn papers(&self) -> Option<Papers> {
+    pub fn papers(&self) -> Option<NodeCertificates> {
         let current = self.inner.current.borrow();
         current.as_ref().map(|current| current.papers.clone())
     }
@@ -361,10 +361,10 @@ impl Keeper {
     /// Takes up a new certificate.
     ///
     /// # Errors
-    /// See [`KeeperError`].
-    pub fn renewed(&self, certified: Certified) -> Result<(), KeeperError> {
-        let papers = self.papers().ok_or(KeeperError::NoPapers)?;
-        self.install(Papers {
+    /// See [`CertificateStoreError`].
+    pub fn renewed(&self, certified: Certified) -> Result<(), CertificateStoreError> {
+        let papers = self.papers().ok_or(CertificateStoreError::NoPapers)?;
+        self.install(NodeCertificates {
             chain_pem: certified.chain_pem,
             ends_at_ms: certified.ends_at_ms,
             generation: certified.generation,
@@ -375,8 +375,8 @@ impl Keeper {
     /// Believes what the log says now: whose roots, and which node answers where.
     ///
     /// # Errors
-    /// See [`KeeperError`].
-    pub fn believe(&self, state: &ClusterState) -> Result<(), KeeperError> {
+    /// See [`CertificateStoreError`].
+    pub fn believe(&self, state: &ClusterState) -> Result<(), CertificateStoreError> {
         let addresses = state
             .nodes
             .values()
@@ -406,7 +406,7 @@ impl Keeper {
         if papers.roots == roots && papers.foreign == foreign {
             return Ok(());
         }
-        self.install(Papers {
+        self.install(NodeCertificates {
             roots,
             foreign,
             ..papers
@@ -416,8 +416,8 @@ impl Keeper {
     /// Keeps the issuing CA's key, sealed.
     ///
     /// # Errors
-    /// See [`KeeperError`].
-    pub fn keep_issuing(&self, key: IssuingKey) -> Result<(), KeeperError> {
+    /// See [`CertificateStoreError`].
+    pub fn keep_issuing(&self, key: IssuingKey) -> Result<(), CertificateStoreError> {
         self.seal_issuing(ISSUING, &key)?;
         *lock(&self.inner.issuing) = Some(Arc::new(key));
         Ok(())
@@ -426,8 +426,8 @@ impl Keeper {
     /// Keeps a key that was made here, before the log is asked to let it sign.
     ///
     /// # Errors
-    /// See [`KeeperError`].
-    pub fn keep_next(&self, key: &Arc<IssuingKey>) -> Result<(), KeeperError> {
+    /// See [`CertificateStoreError`].
+    pub fn keep_next(&self, key: &Arc<IssuingKey>) -> Result<(), CertificateStoreError> {
         self.seal_issuing(NEXT, key)?;
         *lock(&self.inner.next) = Some(key.clone());
         Ok(())
@@ -441,8 +441,8 @@ impl Keeper {
     /// Lets the key that was made here sign, if it is the one that the log names; whether it does.
     ///
     /// # Errors
-    /// See [`KeeperError`].
-    pub fn promote_next(&self, issuing: &Issuing) -> Result<bool, KeeperError> {
+    /// See [`CertificateStoreError`].
+    pub fn promote_next(&self, issuing: &Issuing) -> Result<bool, CertificateStoreError> {
         let Some(next) = self.next().filter(|next| next.issuing == *issuing) else {
             return Ok(false);
         };
@@ -456,8 +456,8 @@ impl Keeper {
     /// Forgets the issuing CA's key: this node does not vote any more.
     ///
     /// # Errors
-    /// See [`KeeperError`].
-    pub fn forget_issuing(&self) -> Result<(), KeeperError> {
+    /// See [`CertificateStoreError`].
+    pub fn forget_issuing(&self) -> Result<(), CertificateStoreError> {
         *lock(&self.inner.issuing) = None;
         *lock(&self.inner.next) = None;
         self.remove(ISSUING)?;
@@ -505,7 +505,7 @@ impl Keeper {
     ///
     /// # Errors
     /// When this node has no papers.
-    pub fn introduction(&self, address: &str) -> Result<Introduction, KeeperError> {
+    pub fn introduction(&self, address: &str) -> Result<TlsClientSetup, CertificateStoreError> {
         // Taken first: papers that come meanwhile set it.
         let outdated = lock(&self.inner.outdated).clone();
         let current = self
@@ -513,7 +513,7 @@ impl Keeper {
             .current
             .borrow()
             .clone()
-            .ok_or(KeeperError::NoPapers)?;
+            .ok_or(CertificateStoreError::NoPapers)?;
         let meant = lock(&self.inner.addresses).get(address).copied();
         let expect = Expect::Node(
             current.anchors.clone(),
@@ -525,7 +525,7 @@ impl Keeper {
         Ok(if good {
             config.into()
         } else {
-            Introduction { config, outdated }
+            TlsClientSetup { config, outdated }
         })
     }
 
@@ -537,33 +537,35 @@ impl Keeper {
     }
 }
 
-fn make_private(folder: &Path) -> Result<(), KeeperError> {
+fn make_private(folder: &Path) -> Result<(), CertificateStoreError> {
     use std::os::unix::fs::DirBuilderExt;
     let made = std::fs::DirBuilder::new()
         .mode(0o700)
         .recursive(true)
         .create(folder);
-    made.map_err(|source| KeeperError::File {
+    made.map_err(|source| CertificateStoreError::File {
         path: folder.to_owned(),
         source,
     })
 }
 
-fn read(path: &Path) -> Result<Option<String>, KeeperError> {
+fn read(path: &Path) -> Result<Option<String>, CertificateStoreError> {
     match std::fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(KeeperError::File {
+        Err(source) => Err(CertificateStoreError::File {
             path: path.to_owned(),
             source,
         }),
     }
 }
 
-fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<Option<T>, KeeperError> {
+fn read_json<T: serde::de::DeserializeOwned>(
+    path: &Path,
+) -> Result<Option<T>, CertificateStoreError> {
     read(path)?
         .map(|text| {
-            serde_json::from_str(&text).map_err(|error| KeeperError::Damaged {
+            serde_json::from_str(&text).map_err(|error| CertificateStoreError::Damaged {
                 path: path.to_owned(),
                 // Where, not what: the file may hold a sealed key.
                 why: format!("line {}, column {}", error.line(), error.column()),
@@ -573,7 +575,7 @@ fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<Option<T>, K
 }
 
 /// Written whole or not at all, for its owner only.
-fn write(path: &Path, content: &[u8]) -> Result<(), KeeperError> {
+fn write(path: &Path, content: &[u8]) -> Result<(), CertificateStoreError> {
     let written = || -> io::Result<()> {
         let new = path.with_extension("new");
         let mut file = std::fs::File::options()
@@ -587,7 +589,7 @@ fn write(path: &Path, content: &[u8]) -> Result<(), KeeperError> {
         std::fs::rename(&new, path)?;
         std::fs::File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
     };
-    written().map_err(|source| KeeperError::File {
+    written().map_err(|source| CertificateStoreError::File {
         path: path.to_owned(),
         source,
     })

@@ -21,7 +21,7 @@ const BEAT: Duration = Duration::from_secs(10);
 
 /// What is in the folder, and beside it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Age {
+struct RollbackMarker {
     /// Drawn when the folder became a member's: what stood here before has another.
     folder: String,
     /// Goes up.
@@ -41,7 +41,7 @@ fn beside(data_dir: &Path) -> PathBuf {
     path.into()
 }
 
-fn read(path: &Path) -> io::Result<Option<Age>> {
+fn read(path: &Path) -> io::Result<Option<RollbackMarker>> {
     match std::fs::read(path) {
         // One that is damaged says nothing.
         Ok(text) => Ok(serde_json::from_slice(&text).ok()),
@@ -50,7 +50,7 @@ fn read(path: &Path) -> io::Result<Option<Age>> {
     }
 }
 
-fn write(path: &Path, age: &Age) -> io::Result<()> {
+fn write(path: &Path, age: &RollbackMarker) -> io::Result<()> {
     write_whole(path, &serde_json::to_vec(age)?)
 }
 
@@ -124,7 +124,7 @@ pub(super) fn accept(data_dir: &Path) -> io::Result<()> {
     let beside = read(&beside(data_dir)).ok().flatten();
     let counts = [&known, &beside].map(|age| age.as_ref().map_or(0, |age| age.count));
     let folder = known.map_or_else(|| uuid::Uuid::new_v4().to_string(), |age| age.folder);
-    let age = Age {
+    let age = RollbackMarker {
         folder,
         count: counts[0].max(counts[1]) + 1,
         journal: journal(data_dir)?,
@@ -135,7 +135,7 @@ pub(super) fn accept(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Writes the file beside the folder: after the one in it, which is never behind.
-fn tell(data_dir: &Path, age: &Age) {
+fn tell(data_dir: &Path, age: &RollbackMarker) {
     let path = beside(data_dir);
     if let Err(error) = write(&path, age) {
         tracing::debug!(path = %path.display(), %error, "nothing stands beside the folder that tells its age");

@@ -1,8 +1,8 @@
 //! Who asks: proved at the door, looked at before each call, and carried along with what the call changes.
 //!
-//! Every call of the API goes through [`Asker::prove`], in the one place where the generated service
+//! Every call of the API goes through [`Principal::prove`], in the one place where the generated service
 //! hands it on. What is about one machine is looked at again where that machine is found
-//! ([`Asker::may_touch`]), since only then its tags are known.
+//! ([`Principal::may_touch`]), since only then its tags are known.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status};
 
 use super::error::{invalid, status};
-use crate::trust::{Caller, Shown};
+use crate::trust::{Caller, Credential};
 
 /// Where a node that hands a call on says for which local user it does so.
 const FOR_LOCAL: &str = "baton-for-local";
@@ -22,9 +22,9 @@ const FOR_LOCAL: &str = "baton-for-local";
 const IMAGE_FOLDER: &str = "/var/lib/baton/images/";
 
 /// Who makes a call. Whatever a call reaches gets it as an argument: there is none to be had otherwise, since
-/// only [`Asker::prove`] makes one.
+/// only [`Principal::prove`] makes one.
 #[derive(Clone, Debug)]
-pub struct Asker {
+pub struct Principal {
     who: Who,
     call: Call,
     from: String,
@@ -33,7 +33,7 @@ pub struct Asker {
     content: u64,
 }
 
-impl Asker {
+impl Principal {
     /// Proves who makes the call of that name, and refuses it where they may not. `state`: as applied here;
     /// `now_ms`: the wall clock, by which tokens end.
     pub(super) fn prove<T>(
@@ -41,7 +41,7 @@ impl Asker {
         request: &Request<T>,
         state: &ClusterState,
         now_ms: u64,
-    ) -> Result<Asker, Status> {
+    ) -> Result<Principal, Status> {
         let call = Call::parse(name)
             .ok_or_else(|| Status::internal(format!("{name} is in no table of calls")))?;
         let caller = request
@@ -50,7 +50,7 @@ impl Asker {
             .cloned()
             .ok_or_else(|| Status::unauthenticated("it is not known who calls"))?;
         let (who, credential) = who(&caller, request.metadata(), state, now_ms)?;
-        let asker = Asker {
+        let principal = Principal {
             who,
             call,
             from: caller.from,
@@ -58,16 +58,16 @@ impl Asker {
             content: 0,
         };
         // What narrowed tokens may do to a machine is looked at where the machine is known.
-        if !(asker.who.narrowed_to().is_some() && call.concerns_machine()) {
-            allowed(&asker, None)?;
+        if !(principal.who.narrowed_to().is_some() && call.concerns_machine()) {
+            allowed(&principal, None)?;
         }
-        Ok(asker)
+        Ok(principal)
     }
 
     /// Somebody, proved by a test.
     #[cfg(test)]
-    pub(super) fn of(who: Who, call: Call) -> Asker {
-        Asker {
+    pub(super) fn of(who: Who, call: Call) -> Principal {
+        Principal {
             who,
             call,
             from: "test".into(),
@@ -77,8 +77,8 @@ impl Asker {
     }
 
     /// The same who asks for that: a request that is repeated says the same again.
-    pub(super) fn with_content(self, request: &impl Message) -> Asker {
-        Asker {
+    pub(super) fn with_content(self, request: &impl Message) -> Principal {
+        Principal {
             content: xxhash_rust::xxh3::xxh3_64(&request.encode_to_vec()),
             ..self
         }
@@ -233,14 +233,14 @@ fn who(
     }
     let may_lead = |node| state.peer_standing(node) == trust::Standing::Member { may_lead: true };
     let who = match &caller.shown {
-        Shown::Local { uid } => Who::Local { uid: *uid },
-        Shown::Node(identity) => match text(FOR_LOCAL).map(str::parse) {
+        Credential::Local { uid } => Who::Local { uid: *uid },
+        Credential::Node(identity) => match text(FOR_LOCAL).map(str::parse) {
             // A voter holds the log and could write into it what it wants; its word is taken.
             Some(Ok(uid)) if may_lead(identity.node) => Who::Local { uid },
             _ => Who::Node(identity.node),
         },
-        Shown::Foreign(name) => Who::Foreign(name.clone()),
-        Shown::Nothing => Who::Nobody,
+        Credential::Foreign(name) => Who::Foreign(name.clone()),
+        Credential::Nothing => Who::Nobody,
     };
     Ok((who, None))
 }
@@ -254,14 +254,15 @@ fn bearer(header: &str, state: &ClusterState, now_ms: u64) -> Result<Who, Status
         .map_err(|refusal| refused(refusal.to_string()))
 }
 
-fn allowed(asker: &Asker, on: Option<&Vm>) -> Result<(), Status> {
-    trust::authorise(&asker.who, asker.call, on).map_err(|denied| refuse(asker, &denied))
+fn allowed(principal: &Principal, on: Option<&Vm>) -> Result<(), Status> {
+    trust::authorise(&principal.who, principal.call, on)
+        .map_err(|denied| refuse(principal, &denied))
 }
 
-fn refuse(asker: &Asker, denied: &trust::Denied) -> Status {
+fn refuse(principal: &Principal, denied: &trust::Denied) -> Status {
     metrics::counter!("clusterd_calls_refused_total").increment(1);
-    tracing::warn!(from = asker.from, %denied, "refused");
-    match asker.who {
+    tracing::warn!(from = principal.from, %denied, "refused");
+    match principal.who {
         Who::Nobody => status(
             Code::Unauthenticated,
             "E-TOKEN",

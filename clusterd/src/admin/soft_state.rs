@@ -7,18 +7,22 @@ use proto::monitor::{MonitorStatus, Phase};
 
 use crate::host::retries::Retry;
 
+// Former names, kept for programs that use them.
+#[doc(hidden)]
+pub use self::{NodeSoftState as SoftNode, SoftState as Soft};
+
 /// The soft state of every node that has spoken lately.
 #[derive(Clone, Debug, Default)]
-pub struct Soft {
+pub struct SoftState {
     /// By node.
-    pub nodes: BTreeMap<NodeId, SoftNode>,
+    pub nodes: BTreeMap<NodeId, NodeSoftState>,
     /// Why the leader's part of it is missing: then nothing is known of any other node.
     pub unknown: Option<String>,
 }
 
 /// One node's.
 #[derive(Clone, Debug, Default)]
-pub struct SoftNode {
+pub struct NodeSoftState {
     /// Its monitors as they last reported.
     pub monitors: Vec<MonitorStatus>,
     /// What is left of its lease, ms; unknown away from the leader.
@@ -33,7 +37,7 @@ pub struct SoftNode {
     pub retries: Vec<Retry>,
 }
 
-impl Soft {
+impl SoftState {
     /// The monitor of a machine on a node.
     pub fn monitor(&self, node: NodeId, vm: VmId) -> Option<&MonitorStatus> {
         self.nodes

@@ -21,8 +21,8 @@ use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::transport::server::Connected;
 
-use super::Keeper;
-use super::caller::{Caller, Shown};
+use super::CertificateStore;
+use super::caller::{Caller, Credential};
 use crate::net::Breakable;
 
 /// Handshakes under way at a time with whoever is not at a node's address: each has a descriptor and some kilobytes.
@@ -89,18 +89,18 @@ impl Drop for Counted {
 
 /// The door. Clones are the same one.
 #[derive(Clone, Debug)]
-pub struct Door {
-    keeper: Keeper,
+pub struct TlsListener {
+    keeper: CertificateStore,
     /// Connections of each node, to be broken when it is removed.
     of_nodes: Arc<Mutex<HashMap<NodeId, Vec<Weak<AtomicBool>>>>>,
     /// Where the cluster's nodes are: strangers must not take their places in the queue.
     nodes_at: Arc<Mutex<HashSet<IpAddr>>>,
 }
 
-impl Door {
+impl TlsListener {
     /// The door that `keeper`'s papers open.
-    pub fn new(keeper: Keeper) -> Door {
-        Door {
+    pub fn new(keeper: CertificateStore) -> TlsListener {
+        TlsListener {
             keeper,
             of_nodes: Arc::default(),
             nodes_at: Arc::default(),
@@ -113,18 +113,22 @@ impl Door {
     }
 
     /// Accepts on `listener`; gives connections that have shaken hands. It ends when the receiver is dropped.
-    pub fn open(&self, listener: TcpListener) -> mpsc::Receiver<io::Result<Guest>> {
-        let (guests, taken) = mpsc::channel(GUESTS_MAX);
-        tokio::spawn(self.clone().keep(listener, guests));
+    pub fn open(&self, listener: TcpListener) -> mpsc::Receiver<io::Result<TlsConnection>> {
+        let (connections, taken) = mpsc::channel(GUESTS_MAX);
+        tokio::spawn(self.clone().keep(listener, connections));
         taken
     }
 
-    async fn keep(self, listener: TcpListener, guests: mpsc::Sender<io::Result<Guest>>) {
+    async fn keep(
+        self,
+        listener: TcpListener,
+        connections: mpsc::Sender<io::Result<TlsConnection>>,
+    ) {
         let (of_nodes, of_others) = (Arc::<Count>::default(), Arc::<Count>::default());
         let unnamed = Arc::<Count>::default();
         loop {
             let accepted = tokio::select! {
-                () = guests.closed() => return,
+                () = connections.closed() => return,
                 accepted = listener.accept() => accepted,
             };
             let (stream, from) = match accepted {
@@ -145,13 +149,14 @@ impl Door {
                     .increment(1);
                 continue;
             };
-            let (door, guests, unnamed) = (self.clone(), guests.clone(), unnamed.clone());
+            let (tls_listener, connections, unnamed) =
+                (self.clone(), connections.clone(), unnamed.clone());
             tokio::spawn(async move {
-                let shaken = door.shake(stream, from, &unnamed).await;
+                let shaken = tls_listener.shake(stream, from, &unnamed).await;
                 drop(counted);
                 match shaken {
                     // The server may be stopping.
-                    Ok(guest) => drop(guests.send(Ok(guest)).await),
+                    Ok(connection) => drop(connections.send(Ok(connection)).await),
                     Err(error) => {
                         metrics::counter!("clusterd_connections_refused_total", "reason" => "tls")
                             .increment(1);
@@ -167,7 +172,7 @@ impl Door {
         stream: TcpStream,
         from: SocketAddr,
         unnamed: &Arc<Count>,
-    ) -> io::Result<Guest> {
+    ) -> io::Result<TlsConnection> {
         let config = self
             .keeper
             .server_config()
@@ -177,23 +182,23 @@ impl Door {
         let stream = tls::accept(config, stream).await?;
         let shown = self.shown(&stream)?;
         let counted = match shown {
-            Shown::Nothing => Some(
+            Credential::Nothing => Some(
                 unnamed
                     .one(from.ip(), UNNAMED_OF_ONE_MAX, UNNAMED_MAX)
                     .ok_or_else(|| {
                         io::Error::other("too many connections without a certificate")
                     })?,
             ),
-            Shown::Local { .. } | Shown::Node(_) | Shown::Foreign(_) => None,
+            Credential::Local { .. } | Credential::Node(_) | Credential::Foreign(_) => None,
         };
         let broken = Arc::new(AtomicBool::new(false));
-        if let Shown::Node(identity) = &shown {
+        if let Credential::Node(identity) = &shown {
             let mut of_nodes = lock(&self.of_nodes);
             let of_node = of_nodes.entry(identity.node).or_default();
             of_node.retain(|other| other.strong_count() > 0);
             of_node.push(Arc::downgrade(&broken));
         }
-        let visitor = Visitor {
+        let remote = RemotePeer {
             caller: Caller {
                 shown,
                 from: from.to_string(),
@@ -201,13 +206,13 @@ impl Door {
             _counted: counted,
         };
         let why = "its node was removed from the cluster";
-        Ok(Breakable::of(visitor, stream, broken, why))
+        Ok(Breakable::of(remote, stream, broken, why))
     }
 
     /// Whom the connection's certificate names; TLS has found it good, and this tells of whose cluster it is.
-    fn shown(&self, stream: &tls::ServerStream<TcpStream>) -> io::Result<Shown> {
+    fn shown(&self, stream: &tls::ServerStream<TcpStream>) -> io::Result<Credential> {
         let Some([leaf, above @ ..]) = stream.get_ref().1.peer_certificates() else {
-            return Ok(Shown::Nothing);
+            return Ok(Credential::Nothing);
         };
         let gone = || io::Error::other("the papers have gone meanwhile");
         let now = UnixTime::since_unix_epoch(Duration::from_nanos(proto::clock::realtime_ns()));
@@ -218,8 +223,8 @@ impl Door {
             .member(leaf, above, Usage::Client, now)
             .map_err(io::Error::other)?;
         Ok(match member {
-            Member::Ours(identity) => Shown::Node(identity),
-            Member::Foreign(name, _) => Shown::Foreign(name),
+            Member::Ours(identity) => Credential::Node(identity),
+            Member::Foreign(name, _) => Credential::Foreign(name),
         })
     }
 
@@ -239,15 +244,15 @@ impl Door {
 
 /// Who is at the other end of a connection.
 #[derive(Debug)]
-pub struct Visitor {
+pub struct RemotePeer {
     caller: Caller,
     _counted: Option<Counted>,
 }
 
 /// A connection that has shaken hands.
-pub type Guest = Breakable<tls::ServerStream<TcpStream>, Visitor>;
+pub type TlsConnection = Breakable<tls::ServerStream<TcpStream>, RemotePeer>;
 
-impl Connected for Guest {
+impl Connected for TlsConnection {
     type ConnectInfo = Caller;
     fn connect_info(&self) -> Caller {
         self.whose().caller.clone()
@@ -255,42 +260,42 @@ impl Connected for Guest {
 }
 
 /// Says whether a caller may make a call at all: `/service/Method`.
-pub type Judge = Arc<dyn Fn(&Caller, &str) -> Result<(), Status> + Send + Sync>;
+pub type Authorizer = Arc<dyn Fn(&Caller, &str) -> Result<(), Status> + Send + Sync>;
 
-/// Puts a [`Judge`] before every service.
+/// Puts a [`Authorizer`] before every service.
 #[derive(Clone)]
-pub struct Guard {
-    judge: Judge,
+pub struct AuthorizationLayer {
+    authorizer: Authorizer,
 }
 
-impl Guard {
+impl AuthorizationLayer {
     /// That judge.
-    pub fn new(judge: Judge) -> Guard {
-        Guard { judge }
+    pub fn new(authorizer: Authorizer) -> AuthorizationLayer {
+        AuthorizationLayer { authorizer }
     }
 }
 
-impl<S> tower::Layer<S> for Guard {
-    type Service = Guarded<S>;
-    fn layer(&self, inner: S) -> Guarded<S> {
-        Guarded {
-            judge: self.judge.clone(),
+impl<S> tower::Layer<S> for AuthorizationLayer {
+    type Service = Authorized<S>;
+    fn layer(&self, inner: S) -> Authorized<S> {
+        Authorized {
+            authorizer: self.authorizer.clone(),
             inner,
         }
     }
 }
 
-/// A service behind a [`Judge`].
+/// A service behind a [`Authorizer`].
 #[derive(Clone)]
-pub struct Guarded<S> {
-    judge: Judge,
+pub struct Authorized<S> {
+    authorizer: Authorizer,
     inner: S,
 }
 
 type HttpRequest = tonic::codegen::http::Request<tonic::body::Body>;
 type HttpResponse = tonic::codegen::http::Response<tonic::body::Body>;
 
-impl<S> tower::Service<HttpRequest> for Guarded<S>
+impl<S> tower::Service<HttpRequest> for Authorized<S>
 where
     S: tower::Service<HttpRequest, Response = HttpResponse>,
 {
@@ -305,7 +310,7 @@ where
     fn call(&mut self, request: HttpRequest) -> Self::Future {
         let caller = request.extensions().get::<Caller>();
         let judged = match caller {
-            Some(caller) => (self.judge)(caller, request.uri().path()),
+            Some(caller) => (self.authorizer)(caller, request.uri().path()),
             None => Err(Status::unauthenticated("it is not known who calls")),
         };
         match judged {

@@ -5,7 +5,7 @@ use cluster_model::trust::Standing;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-use super::caller::{Caller, Shown};
+use super::caller::{Caller, Credential};
 
 /// The services, as their paths begin.
 const RAFT: &str = "/baton.peer.v1.Raft/";
@@ -31,14 +31,14 @@ pub fn says_removed(status: &Status) -> bool {
 ///
 /// # Errors
 /// The answer to give instead.
-pub fn judge(state: &ClusterState, caller: &Caller, path: &str) -> Result<(), Status> {
+pub fn authorize_peer(state: &ClusterState, caller: &Caller, path: &str) -> Result<(), Status> {
     let (raft, peer) = (path.starts_with(RAFT), path.starts_with(PEER));
     if (!raft && !peer) || OPEN.contains(&path) {
         return Ok(());
     }
     let node = match &caller.shown {
-        Shown::Node(identity) => identity.node,
-        Shown::Local { .. } | Shown::Foreign(_) | Shown::Nothing => {
+        Credential::Node(identity) => identity.node,
+        Credential::Local { .. } | Credential::Foreign(_) | Credential::Nothing => {
             return Err(Status::unauthenticated(
                 "this is between the nodes of the cluster; it takes a node's certificate",
             ));

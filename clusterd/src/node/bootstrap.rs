@@ -12,14 +12,14 @@ use super::{BeginError, Member, NodeError, NodeHandle, OldVolume};
 use crate::host::confine::BROKER_UIDS;
 use crate::log::CommandError;
 use crate::trust::authority::{self, AuthorityError, RootKey};
-use crate::trust::{self, Papers, RecoveryKey};
+use crate::trust::{self, NodeCertificates, RecoveryKey};
 
 /// How long the first administrator's token is good, ms: 90 days.
 const FIRST_TOKEN_MS: u64 = 90 * 24 * 3_600 * 1_000;
 
 /// A cluster just made, with what is shown once.
 #[derive(Debug)]
-pub struct Founded {
+pub struct NewCluster {
     /// The cluster.
     pub cluster: ClusterInfo,
     /// Opens its root's key.
@@ -56,7 +56,7 @@ impl NodeHandle {
         name: Name,
         settings: Settings,
         takes_over: Option<&OldVolume>,
-    ) -> Result<Founded, BeginError> {
+    ) -> Result<NewCluster, BeginError> {
         let (node, actor, takes_over) = (self.clone(), actor.to_owned(), takes_over.cloned());
         to_its_end(async move {
             let takes_over = takes_over.as_ref();
@@ -71,7 +71,7 @@ impl NodeHandle {
         name: Name,
         settings: Settings,
         takes_over: Option<&OldVolume>,
-    ) -> Result<Founded, BeginError> {
+    ) -> Result<NewCluster, BeginError> {
         settings.validate()?;
         let _one = self.shared.beginning.lock().await;
         self.may_found()?;
@@ -109,7 +109,7 @@ impl NodeHandle {
         let cluster = state.cluster.clone().ok_or(CommandError::Rejected(
             cluster_model::Rejection::NotInitialised,
         ))?;
-        Ok(Founded {
+        Ok(NewCluster {
             cluster,
             recovery_key,
             access_token,
@@ -164,7 +164,7 @@ impl NodeHandle {
             },
         };
         keeper.keep_issuing(issuing).map_err(NodeError::from)?;
-        let papers = Papers {
+        let papers = NodeCertificates {
             cluster,
             chain_pem: certified.chain_pem,
             ends_at_ms: certified.ends_at_ms,

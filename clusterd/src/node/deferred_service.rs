@@ -13,46 +13,46 @@ use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
 
 /// Answers `Unavailable` until its server is set, and then passes everything on to it.
-pub struct Late<S> {
+pub struct DeferredService<S> {
     server: Arc<OnceLock<S>>,
 }
 
-impl<S> std::fmt::Debug for Late<S> {
+impl<S> std::fmt::Debug for DeferredService<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Late")
+        f.debug_struct("DeferredService")
             .field("is_set", &self.server.get().is_some())
             .finish()
     }
 }
 
-impl<S> Clone for Late<S> {
+impl<S> Clone for DeferredService<S> {
     fn clone(&self) -> Self {
-        Late {
+        DeferredService {
             server: self.server.clone(),
         }
     }
 }
 
-impl<S> Default for Late<S> {
+impl<S> Default for DeferredService<S> {
     fn default() -> Self {
-        Late {
+        DeferredService {
             server: Arc::default(),
         }
     }
 }
 
-impl<S> Late<S> {
+impl<S> DeferredService<S> {
     /// Sets the server, once; a second one is ignored.
     pub fn set(&self, server: S) {
         let _ = self.server.set(server);
     }
 }
 
-impl<S: NamedService> NamedService for Late<S> {
+impl<S: NamedService> NamedService for DeferredService<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S> Service<Request<Body>> for Late<S>
+impl<S> Service<Request<Body>> for DeferredService<S>
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone,
 {

@@ -79,7 +79,7 @@ pub async fn let_through(
 pub async fn keep(me: NodeId, config: Arc<Config>, log: Log, host: Host, dialer: Dialer) {
     let mut state = log.raft.state();
     let mut monitors = host.monitors.table();
-    let mut keeper = Keeper {
+    let mut reconciler = PathReconciler {
         me,
         config,
         host,
@@ -89,7 +89,7 @@ pub async fn keep(me: NodeId, config: Arc<Config>, log: Log, host: Host, dialer:
     };
     loop {
         let now = state.borrow_and_update().clone();
-        let again = keeper.look(&now).await;
+        let again = reconciler.look(&now).await;
         if again.is_some() {
             // The log may be busy, and others are asked each time.
             tokio::time::sleep(LOOK_SOON).await;
@@ -108,7 +108,7 @@ pub async fn keep(me: NodeId, config: Arc<Config>, log: Log, host: Host, dialer:
     }
 }
 
-struct Keeper {
+struct PathReconciler {
     me: NodeId,
     config: Arc<Config>,
     host: Host,
@@ -119,7 +119,7 @@ struct Keeper {
     told: HashMap<u64, Vec<Way>>,
 }
 
-impl Keeper {
+impl PathReconciler {
     /// Says after what time it is to be said again if nothing changes.
     async fn look(&mut self, state: &ClusterState) -> Option<Duration> {
         let through_me = redirected(state).any(|(_, _, way)| way.through == self.me);
