@@ -4,7 +4,7 @@ use std::path::Path;
 
 use clap::Parser;
 
-use super::options::{DATA_DIR_BYTES_MAX, host_alone};
+use super::options::{DATA_DIR_BYTES_MAX, Options, host_alone};
 use super::*;
 
 #[test]
@@ -139,4 +139,26 @@ fn a_data_directory_too_long_for_its_sockets_is_refused() {
     let long = format!("/tmp/{}", "x".repeat(DATA_DIR_BYTES_MAX));
     let error = load(folder.path(), "", &["--name", "a", "--data-dir", &long]).unwrap_err();
     assert!(error.to_string().contains("--data-dir"), "{error}");
+}
+
+#[test]
+fn the_sample_file_has_a_valid_example_of_every_key() {
+    let sample = include_str!("../../../deploy/clusterd.toml");
+    let is_example = |line: &&str| {
+        let key = line.split_once(" = ").map(|(key, _)| key);
+        line.starts_with('[') || key.is_some_and(|key| !key.contains(' '))
+    };
+    let lines = sample.lines().map(|line| line.trim_start_matches("# "));
+    let examples = lines.filter(is_example).collect::<Vec<_>>().join("\n");
+    toml::from_str::<Options>(&examples).unwrap();
+    let documented: toml::Table = toml::from_str(&examples).unwrap();
+
+    // The error for an unknown key lists the known ones, including those that have no flag.
+    let error = toml::from_str::<Options>("unknown = 1").unwrap_err();
+    let (_, known) = error.message().split_once("expected one of").unwrap();
+    let mut known: Vec<&str> = known.split('`').skip(1).step_by(2).collect();
+    let mut documented: Vec<&str> = documented.keys().map(String::as_str).collect();
+    known.sort_unstable();
+    documented.sort_unstable();
+    assert_eq!(documented, known, "update deploy/clusterd.toml");
 }
