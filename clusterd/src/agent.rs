@@ -94,7 +94,7 @@ pub async fn run(context: AgentContext) {
         tokio::select! {
             changed = state.changed() => if changed.is_err() {
                 // The log has stopped: nothing may be decided any more.
-                tracing::error!("the replicated log has stopped; this node's agent stops too");
+                tracing::error!("the Raft log has stopped; stopping the node agent");
                 return std::future::pending().await;
             },
             _ = table.changed() => {}

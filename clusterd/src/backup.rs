@@ -39,7 +39,7 @@ pub enum BackupError {
         source: io::Error,
     },
     /// It is no whole backup.
-    #[error("{} is no whole backup: {why}", path.display())]
+    #[error("{} is not a valid backup: {why}", path.display())]
     Damaged {
         /// Which.
         path: PathBuf,
@@ -47,7 +47,7 @@ pub enum BackupError {
         why: DecodeError,
     },
     /// The name is none of a backup.
-    #[error("there is no backup `{0}` here; look: clusterctl cluster backup list")]
+    #[error("there is no backup `{0}` on this node; see: clusterctl cluster backup list")]
     NoSuch(String),
 }
 
@@ -243,8 +243,8 @@ pub async fn keep(backups: Backups, log: Log, clock: Clock) {
             due.then(|| backups.write(&state, now_ms, kept)).transpose()
         });
         match written.await {
-            Ok(Ok(Some(written))) => tracing::info!(name = written.name, "backed up"),
-            Ok(Err(error)) => tracing::warn!(%error, "no backup was written"),
+            Ok(Ok(Some(written))) => tracing::info!(name = written.name, "wrote a cluster backup"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot write a cluster backup"),
             Ok(Ok(None)) | Err(_) => {}
         }
     }

@@ -46,7 +46,7 @@ const ENDS_SOON_MS: u64 = 30 * 24 * 3_600 * 1_000;
 /// ...and by more than this certificates are not valid yet, or no more.
 const CLOCK_MAX_MS: u64 = 3_600_000;
 
-const ENABLE_KVM: &str = "enable virtualisation in the firmware, and: modprobe kvm_intel (or kvm_amd); in a virtual machine, allow nesting on its host";
+const ENABLE_KVM: &str = "enable virtualization in the firmware, then run: modprobe kvm_intel (or kvm_amd); if this host is a VM, enable nested virtualization";
 const SET_LISTEN: &str = "set listen = \"ADDRESS:7440\" in /etc/baton/clusterd.toml, with this host's management address; then: systemctl restart clusterd";
 
 /// Whether machines can run here; `needed` is false for a node that only votes, `without` says that guests run without it.
@@ -55,19 +55,22 @@ fn kvm(version: &Result<i32, String>, needed: bool, without: bool) -> Finding {
     match version {
         _ if needed && without => Finding::warning(
             name,
-            "guests run in user mode, for trials: nothing keeps them from their monitors",
+            "guests run in user mode, which is only for evaluation: they are not isolated from their monitors",
             "on a host with /dev/kvm, start clusterd without BATON_USER_MODE",
         ),
-        Ok(KVM_API) => Finding::ok(name, format!("/dev/kvm opens, API version {KVM_API}")),
+        Ok(KVM_API) => Finding::ok(
+            name,
+            format!("/dev/kvm is available, API version {KVM_API}"),
+        ),
         Ok(other) => Finding::failed(
             name,
             format!("/dev/kvm has API version {other}, not {KVM_API}"),
-            "run a kernel of Linux's own",
+            "use a standard Linux kernel",
         ),
         Err(why) if needed => Finding::failed(name, why, advice),
         Err(why) => Finding::warning(
             name,
-            format!("{why}; this node only votes, so no machine will run here"),
+            format!("{why}; this node only votes, so it runs no VMs"),
             "",
         ),
     }
@@ -111,17 +114,16 @@ fn cpu(own: &Cpu, others: &[(String, Cpu)]) -> Finding {
     if !vendors.is_empty() {
         return Finding::failed(
             name,
-            format!("{told}; of another vendor: {}", vendors.join(", ")),
-            "make a cluster of its own for hosts of each vendor: no machine moves live between them",
+            format!("{told}; different vendor: {}", vendors.join(", ")),
+            "create a separate cluster for each CPU vendor: VMs cannot live-migrate between vendors",
         );
     }
     let models = names(&|other| other.model != own.model);
     if !models.is_empty() {
         return Finding::warning(
             name,
-            format!("{told}; another model: {}", models.join(", ")),
-            "machines that run already may have to be started again before they can move to an older model; those that start from \
-             now on are told only of what all nodes can do",
+            format!("{told}; different model: {}", models.join(", ")),
+            "running VMs may need a restart before they can migrate to an older model; VMs started from now on use only the features that all nodes have",
         );
     }
     let as_all = match others.len() {
@@ -134,16 +136,20 @@ fn cpu(own: &Cpu, others: &[(String, Cpu)]) -> Finding {
 /// Whether what is offered to machines leaves the host enough.
 fn memory(total_mib: Option<u64>, offered_mib: u64, committed_mib: Option<u64>) -> Finding {
     let name = "memory";
-    let advice = |mib: u64| format!("offer less: memory-mib = {mib} in clusterd.toml");
+    let advice = |mib: u64| format!("reduce the offer: set memory-mib = {mib} in clusterd.toml");
     let Some(total_mib) = total_mib else {
-        return Finding::warning(name, "/proc/meminfo does not say what there is", "");
+        return Finding::warning(name, "cannot read the memory size from /proc/meminfo", "");
     };
     let taken =
-        committed_mib.map_or_else(String::new, |mib| format!(", {mib} MiB taken by machines"));
+        committed_mib.map_or_else(String::new, |mib| format!(", {mib} MiB assigned to VMs"));
     let told = format!("{offered_mib} MiB of {total_mib} MiB are offered{taken}");
     let fits = cluster_model::memory::default_offer_mib(total_mib);
     if offered_mib > total_mib {
-        Finding::failed(name, format!("{told}: more than there is"), advice(fits))
+        Finding::failed(
+            name,
+            format!("{told}: more than the host has"),
+            advice(fits),
+        )
     } else if offered_mib > fits {
         Finding::warning(
             name,
@@ -153,8 +159,8 @@ fn memory(total_mib: Option<u64>, offered_mib: u64, committed_mib: Option<u64>) 
     } else if committed_mib.is_some_and(|committed| committed > offered_mib) {
         Finding::warning(
             name,
-            format!("{told}: more than is offered"),
-            "move machines away, or offer more: memory-mib in clusterd.toml",
+            format!("{told}: VMs use more than is offered"),
+            "migrate VMs to other nodes, or raise memory-mib in clusterd.toml",
         )
     } else {
         Finding::ok(name, told)
@@ -170,7 +176,7 @@ fn data_dir(path: &Path, room: &Result<DiskSpace, String>) -> Finding {
             return Finding::failed(
                 name,
                 format!("{}: {why}", path.display()),
-                "make it, or choose another: data-dir in clusterd.toml",
+                "create the directory, or change data-dir in clusterd.toml",
             );
         }
     };
@@ -183,22 +189,26 @@ fn data_dir(path: &Path, room: &Result<DiskSpace, String>) -> Finding {
     if room.in_memory {
         Finding::failed(
             name,
-            format!("{told}: gone after a restart of the host, and with it votes that were given"),
-            "put it on a disk: data-dir in clusterd.toml",
+            format!("{told}: a host restart would erase the Raft log and this node's votes"),
+            "set data-dir in clusterd.toml to a directory on a disk",
         )
     } else if room.free_bytes < ROOM_MIN_BYTES {
-        Finding::failed(name, told, "make room: a node whose log is full stops")
+        Finding::failed(
+            name,
+            told,
+            "free some space: a node stops when it cannot write its Raft log",
+        )
     } else if room.remote {
         Finding::warning(
             name,
-            format!("{told}: this node waits whenever that server does"),
-            "put it on a disk of this host: data-dir in clusterd.toml",
+            format!("{told}: this node stalls whenever that file server does"),
+            "set data-dir in clusterd.toml to a directory on a local disk",
         )
     } else if room.free_bytes < ROOM_WARN_BYTES {
         Finding::warning(
             name,
             told,
-            "make room: 1 GiB for the log and machines' logs",
+            "free some space: the Raft log and VM logs need 1 GiB",
         )
     } else {
         Finding::ok(name, told)
@@ -228,16 +238,16 @@ fn huge_pages(enabled: &str) -> Finding {
         .split_whitespace()
         .find_map(|word| word.strip_prefix('[')?.strip_suffix(']'));
     match chosen {
-        Some("always" | "madvise") => Finding::ok(name, "guests run in them"),
+        Some("always" | "madvise") => Finding::ok(name, "enabled for guests"),
         Some(_) => Finding::warning(
             name,
-            "switched off: machines take longer to move",
-            "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled, and transparent_hugepage=madvise on the kernel's command line",
+            "disabled: migrations take longer",
+            "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled, and add transparent_hugepage=madvise to the kernel command line",
         ),
         None => Finding::warning(
             name,
-            "this kernel has none: machines take longer to move",
-            "run a kernel with CONFIG_TRANSPARENT_HUGEPAGE",
+            "not supported by this kernel: migrations take longer",
+            "use a kernel with CONFIG_TRANSPARENT_HUGEPAGE",
         ),
     }
 }
@@ -251,7 +261,7 @@ fn mtu(link: &Result<Link, String>, others: &[(String, u32)]) -> Finding {
             return Finding::warning(
                 name,
                 why.as_str(),
-                "listen on an address of one interface: listen in clusterd.toml",
+                "set listen in clusterd.toml to the address of one interface",
             );
         }
     };
@@ -263,7 +273,7 @@ fn mtu(link: &Result<Link, String>, others: &[(String, u32)]) -> Finding {
         .collect();
     let set = |mtu: u32| {
         format!(
-            "ip link set dev {} mtu {mtu}, and where the host's network is configured",
+            "ip link set dev {} mtu {mtu}; set it in the host's network configuration too",
             link.name
         )
     };
@@ -273,10 +283,10 @@ fn mtu(link: &Result<Link, String>, others: &[(String, u32)]) -> Finding {
         Finding::warning(
             name,
             format!(
-                "{told}, and {}: large packets may be lost without a word",
+                "{told}, but {}: large packets may be dropped silently",
                 differing.join(", ")
             ),
-            "give every node's interface the same MTU, and the switches between them at least that",
+            "use the same MTU on every node, and at least that MTU on the switches between them",
         )
     } else if link.mtu < MTU_USUAL {
         Finding::warning(
@@ -291,7 +301,7 @@ fn mtu(link: &Result<Link, String>, others: &[(String, u32)]) -> Finding {
 
 /// Whether this host's clock agrees with `whose`; by how much theirs is ahead, ms, `None` where nobody said.
 fn clock(ahead_ms: Option<i64>, whose: &str) -> Finding {
-    let (name, advice) = ("clock", "keep it by NTP: timedatectl set-ntp true");
+    let (name, advice) = ("clock", "enable NTP: timedatectl set-ntp true");
     let Some(ahead_ms) = ahead_ms else {
         return Finding::ok(name, format!("{whose} to compare with"));
     };
@@ -304,7 +314,7 @@ fn clock(ahead_ms: Option<i64>, whose: &str) -> Finding {
     if apart > CLOCK_MAX_MS {
         Finding::failed(
             name,
-            format!("{told}: certificates are not valid at such a time"),
+            format!("{told}: certificates will be rejected as expired or not yet valid"),
             advice,
         )
     } else if apart > CLOCK_WARN_MS {
@@ -321,12 +331,12 @@ fn certificates(ends_at_ms: u64, root_ends_at_ms: u64, now_ms: u64) -> Finding {
     if ends_at_ms <= now_ms {
         return Finding::failed(
             name,
-            "this node's certificate has ended, and nobody renews it",
-            "see that its clock is right and that it reaches a voter; where none is good any more: clusterd recover-trust, on one voter",
+            "this node's certificate has expired and was not renewed",
+            "check this node's clock and its connection to a voter; if all certificates have expired, run on one voter: clusterd recover-trust",
         );
     }
     let told = format!(
-        "this node's is good for {} days and renewed by itself, the root for {} days",
+        "the node certificate is valid for {} days and renews automatically; the root CA is valid for {} days",
         days(ends_at_ms),
         days(root_ends_at_ms)
     );
@@ -345,34 +355,34 @@ fn volume(
     probe: &Result<VolumeProbe, String>,
 ) -> Finding {
     let name = format!("volume {volume}");
-    let reach = "look at the way from this host to the server: address, firewall, and that the export lets this host in";
+    let reach = "check the server's address, the firewall, and that the export allows this host";
     match probe {
         Err(why) => Finding::failed(name, format!("{url}: {why}"), reach),
         Ok(probe) if !probe.reachable => Finding::failed(
             name,
-            format!("{url} is not reached: {}", probe.error),
+            format!("{url} is unreachable: {}", probe.error),
             reach,
         ),
         Ok(probe) if probe.owner_cluster_id != cluster_id => {
             let whose = match probe.owner_cluster_id.as_str() {
-                "" => "nobody's".to_owned(),
-                other => format!("the cluster {other}'s"),
+                "" => "no cluster".to_owned(),
+                other => format!("cluster {other}"),
             };
             Finding::failed(
                 name,
-                format!("{url}: what this host finds there is {whose} volume"),
+                format!("{url}: the volume that this host sees there belongs to {whose}"),
                 "export the same directory to every node",
             )
         }
         Ok(probe) if !probe.writable => Finding::failed(
             name,
-            format!("{url} cannot be written from here: {}", probe.error),
+            format!("{url} cannot be written from this host: {}", probe.error),
             "export it read-write to this host, without all_squash",
         ),
         Ok(probe) => Finding::ok(
             name,
             format!(
-                "{url} is reached and can be written, {} MiB free",
+                "{url} is reachable and writable, {} MiB free",
                 probe.free_bytes >> 20
             ),
         ),

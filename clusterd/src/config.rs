@@ -103,7 +103,7 @@ pub enum ConfigError {
         source: std::io::Error,
     },
     /// The file is not what it should be.
-    #[error("the configuration file {} is not right: {why}", path.display())]
+    #[error("the configuration file {} is invalid: {why}", path.display())]
     Parse {
         /// Which file.
         path: PathBuf,

@@ -43,6 +43,6 @@ async fn propose(log: &Log, term: u64, state: &ClusterState, controller: &str, c
     match log.propose_in_term(term, &actor, request, command).await {
         Ok((index, _)) => tracing::info!(what, entry = %index, "decided"),
         // Somebody was faster, or the state has moved on: the next look sees it.
-        Err(error) => tracing::info!(what, %error, "not decided"),
+        Err(error) => tracing::info!(what, %error, "the controller's proposal was not applied"),
     }
 }

@@ -86,7 +86,7 @@ fn options<'de, D: serde::Deserializer<'de>>(
 #[derive(Debug, thiserror::Error)]
 pub enum FenceError {
     /// The program cannot be run.
-    #[error("the fence agent {program} cannot be run: {source}")]
+    #[error("cannot run the fence agent {program}: {source}")]
     Run {
         /// Which.
         program: String,
@@ -112,7 +112,7 @@ pub enum FenceError {
         said: String,
     },
     /// It says that the host still has power.
-    #[error("the host was told to go off and is still on")]
+    #[error("the host is still on after the power-off command")]
     StillOn,
 }
 
@@ -193,7 +193,7 @@ impl FenceAgent {
             program: self.name().to_owned(),
             action,
             said: match ended.said.is_empty() {
-                true => format!("it ended with {code}"),
+                true => format!("it exited with {code}"),
                 false => ended.said,
             },
         }
@@ -212,7 +212,7 @@ impl FenceAgent {
             (FenceAgent::Command { .. }, Some(0), "off") => Some(Power::Off),
             _ => None,
         };
-        power.ok_or_else(|| self.failed("tell whether the host has power", ended))
+        power.ok_or_else(|| self.failed("read the host's power state", ended))
     }
 
     /// Switches the host off, and waits until it is read back as off: what was told proves nothing.
@@ -222,7 +222,7 @@ impl FenceAgent {
     pub async fn switch_off(&self) -> Result<(), FenceError> {
         let ended = self.act("off").await?;
         if ended.code != Some(0) {
-            return Err(self.failed("switch the host off", ended));
+            return Err(self.failed("power off the host", ended));
         }
         for _ in 0..LOOKS {
             if self.status().await? == Power::Off {
@@ -273,7 +273,7 @@ esac"#;
         let wrong = agent(path.clone(), "guessed").switch_off().await;
         let wrong = wrong.unwrap_err().to_string();
         assert!(
-            wrong.contains("fence_test could not switch the host off: Login failed"),
+            wrong.contains("fence_test could not power off the host: Login failed"),
             "{wrong}"
         );
         let agent = agent(path, "secret");

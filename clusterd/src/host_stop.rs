@@ -39,8 +39,8 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often is looked meanwhile.
 const LOOK: Duration = Duration::from_millis(500);
 /// Why, for the record.
-const STOPS: &str = "its host stops";
-const BACK: &str = "its host is back";
+const STOPS: &str = "host shutdown";
+const BACK: &str = "host startup";
 
 /// Why it was not done.
 #[derive(Debug, thiserror::Error)]
@@ -123,10 +123,10 @@ pub async fn before(config: &Config, stop: Option<Stop>) -> Result<String, HostS
         None => of_host().await,
     };
     let Some(stop) = stop else {
-        return Ok("this host goes on: its machines are left alone".into());
+        return Ok("this host is not shutting down; its VMs are unaffected".into());
     };
     let Some(moves) = moves(config.on_host_stop, stop) else {
-        return Ok("other nodes start this host's machines when it is gone".into());
+        return Ok("other nodes will restart this host's VMs after it stops".into());
     };
     let mut api = local_client::api(config).await?;
     let node = config.name.to_string();
@@ -308,7 +308,7 @@ async fn serve_to_the_end(api: &mut AdminClient<Channel>, node: &str) -> Result<
 pub async fn after(config: &Config) -> Result<String, HostStopError> {
     let mut record = Record::load(&config.data_dir).map_err(file_error(config))?;
     let summary = match (record.drained, record.stopped.len()) {
-        (false, 0) => return Ok("nothing was left to be done".into()),
+        (false, 0) => return Ok("nothing to do".into()),
         (false, count) => format!("VMs started: {count}"),
         (true, count) => {
             format!("this node is uncordoned and its migrated VMs return; VMs started: {count}")

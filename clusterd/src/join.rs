@@ -29,12 +29,12 @@ pub enum JoinError {
     },
     /// It is not one.
     #[error(
-        "{0}\n  try: clusterctl node add NAME   (on the cluster; it prints the line to paste here)"
+        "{0}\n  try: clusterctl node add NAME   (on a cluster member; it prints the command to paste here)"
     )]
     Token(#[from] proto::token::TokenError),
     /// The check found that it would not work.
     #[error(
-        "{}\nthis host is not fit to join: nothing was changed, and the token is still good\n  try: what stands under what failed, then clusterd join again; --skip-check joins all the same",
+        "{}\nthis host failed the join checks; nothing was changed, and the token is still valid\n  try: fix the failed checks above, then run clusterd join again; --skip-check joins anyway",
         check::table(findings)
     )]
     Unfit {
@@ -128,14 +128,14 @@ pub async fn run(
         .await
         .map_err(|_| {
             refused(format!(
-                "the join did not end within {} s; look: clusterctl node list",
+                "the join did not finish within {} s; see: clusterctl node list",
                 JOIN_TIMEOUT.as_secs()
             ))
         })?
         .map_err(|status| refused(with_restart_hint(status.message())))?
         .into_inner();
     Ok(format!(
-        "this node belongs to the cluster {} now, as {}",
+        "this node has joined the cluster {} as {}",
         reply.cluster_name, config.name
     ))
 }

@@ -11,7 +11,7 @@ use crate::config::Config;
 /// No daemon runs here.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "no clusterd answers at {}: {why}\n  try: systemctl start clusterd, then this again; with another --data-dir give it here too", socket.display()
+    "no clusterd answers at {}: {why}\n  try: systemctl start clusterd, then repeat this command; if the daemon uses another --data-dir, specify it here too", socket.display()
 )]
 pub struct NoDaemon {
     /// Its socket.

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser;
+use cluster_model::counted;
 use clusterd::config::{Action, Cli, Config, DEFAULT_FILE};
 use clusterd::host::watchdog::holder;
 use clusterd::node::{self, Node, NodeError};
@@ -59,7 +60,7 @@ async fn configured(cli: Cli) -> ExitCode {
     })
 }
 
-/// Does something else than running the node.
+/// Runs a subcommand.
 async fn act(config: &Config, file: Option<&Path>, action: Action) -> anyhow::Result<ExitCode> {
     let said = match action {
         Action::Join {
@@ -91,7 +92,7 @@ async fn act(config: &Config, file: Option<&Path>, action: Action) -> anyhow::Re
         Action::BeginAnew => {
             node::begin_anew(config).await?;
             format!(
-                "what this node had of its cluster is put aside in {}; on another node: clusterctl node add {}",
+                "this node's cluster state was set aside in {}; to join again, run on another node: clusterctl node add {}",
                 config.data_dir.display(),
                 config.name
             )
@@ -99,31 +100,37 @@ async fn act(config: &Config, file: Option<&Path>, action: Action) -> anyhow::Re
         Action::AcceptFolder => {
             let _alone = node::claim_folder(&config.data_dir)?;
             node::accept_folder(&config.data_dir)?;
-            "the folder is accepted; start clusterd".to_owned()
+            "the data directory is accepted; start clusterd".to_owned()
         }
         Action::HostStops { by } => host_stop::before(config, by).await?,
         Action::HostStarted => host_stop::after(config).await?,
         Action::HoldWatchdog { .. } => unreachable!("handled in main"),
-        Action::CheckConfig => {
-            match file {
-                Some(file) => eprintln!("read {}", file.display()),
-                None => eprintln!("{DEFAULT_FILE} does not exist; using flags and defaults"),
-            }
-            if let Some(warning) = check::loopback(config) {
-                eprintln!("{}", check::table(&[warning]));
-            }
-            format!(
-                "the configuration is right: {} at {}, {} MiB and {} processors for machines, data in {}",
-                config.name,
-                config.advertise,
-                config.memory_mib,
-                config.cpus,
-                config.data_dir.display()
-            )
-        }
+        Action::CheckConfig => check_config(config, file),
     };
     println!("{said}");
     Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the warnings about a configuration that has loaded, and returns its summary.
+fn check_config(config: &Config, file: Option<&Path>) -> String {
+    match file {
+        Some(file) => eprintln!("read {}", file.display()),
+        None => eprintln!("{DEFAULT_FILE} does not exist; using flags and defaults"),
+    }
+    let findings = Vec::from_iter(check::loopback(config));
+    let mut warnings = String::new();
+    if !findings.is_empty() {
+        eprintln!("{}", check::table(&findings));
+        warnings = format!(", with {}", counted(findings.len(), "warning"));
+    }
+    format!(
+        "the configuration is valid{warnings}: {} at {}, {} MiB and {} CPUs for VMs, data in {}",
+        config.name,
+        config.advertise,
+        config.memory_mib,
+        config.cpus,
+        config.data_dir.display()
+    )
 }
 
 async fn run(config: Config) -> anyhow::Result<ExitCode> {
@@ -138,7 +145,7 @@ async fn run(config: Config) -> anyhow::Result<ExitCode> {
             () = service::keep_told(node.handle()) => {}
             () = node.broken() => {
                 // Guests run on for as long as their lease; whoever started this daemon starts it again.
-                tracing::error!("this node's log has stopped: is its disk full? The daemon ends, to begin again");
+                tracing::error!("this node's Raft log has stopped, possibly because its disk is full; exiting so that the service restarts");
                 node.crash().await;
                 break ExitCode::FAILURE;
             }

@@ -43,7 +43,7 @@ pub enum MetricsError {
         source: std::io::Error,
     },
     /// The recorder cannot be set up.
-    #[error("metrics cannot be recorded: {why}")]
+    #[error("cannot record metrics: {why}")]
     Recorder {
         /// Why.
         why: String,
@@ -93,7 +93,7 @@ pub async fn serve(
     let app = Router::new().route("/metrics", get(page));
     Ok(async move {
         if let Err(error) = axum::serve(listener, app).await {
-            tracing::error!(%error, "metrics are no longer served");
+            tracing::error!(%error, "the metrics server has stopped");
         }
     })
 }

@@ -46,9 +46,9 @@ const WINDOW_BYTES: u32 = 4 << 20;
 /// Addresses that a dialer keeps channels to; a cluster has at most 1,000 nodes.
 const CHANNELS_MAX: usize = 4_096;
 /// Why a connection of a cut link breaks.
-const LINK_CUT: &str = "this link is cut on purpose";
+const LINK_CUT: &str = "this link was cut deliberately";
 /// What breaks a connection that was made while this node had no certificate.
-const NEW_PAPERS: &str = "this node has a certificate now, and shows it";
+const NEW_CERTIFICATE: &str = "reconnecting with this node's new certificate";
 
 /// Connects to other nodes, always from this node's own address. Clones share their channels.
 #[derive(Clone, Debug)]
@@ -190,7 +190,7 @@ fn channel_from(
                     let stream = connect(&uri, local, &links).await?;
                     let with = introduction().map_err(io::Error::other)?;
                     let stream = tls::connect(with.config, stream).await?;
-                    Ok(Breakable::new(stream, with.outdated, NEW_PAPERS))
+                    Ok(Breakable::new(stream, with.outdated, NEW_CERTIFICATE))
                 };
                 match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
                     Ok(connected) => connected.map(TokioIo::new),
@@ -350,7 +350,7 @@ pub async fn serve(
     tokio::select! {
         served = server => served.map_err(|source| ServeError { address, source }),
         () = overdue => {
-            tracing::debug!(%address, "requests of peers still under way at the end");
+            tracing::debug!(%address, "peer requests were still in progress at shutdown");
             Ok(())
         }
     }

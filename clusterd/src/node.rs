@@ -71,13 +71,13 @@ pub enum NodeError {
         source: io::Error,
     },
     /// Another daemon uses the folder.
-    #[error("another clusterd uses {}; stop it first", path.display())]
+    #[error("another clusterd is using {}; stop it first", path.display())]
     Locked {
         /// Which.
         path: PathBuf,
     },
     /// What it keeps of itself is damaged.
-    #[error("{} is damaged: {why}; restore it, or remove this node and let it join anew", path.display())]
+    #[error("{} is damaged: {why}; restore it, or remove this node and join it again", path.display())]
     Identity {
         /// Which file.
         path: PathBuf,
@@ -86,7 +86,7 @@ pub enum NodeError {
     },
     /// The folder is not what the node left there.
     #[error(
-        "{} is no folder to go on with: {why}. What this node acknowledged since would be forgotten, so it does not vote\n  try: clusterctl node remove THIS-NODE on another one, clusterd begin-anew here, then let it join again\n       or, where the whole folder was moved and no clusterd has run since: clusterd accept-folder", path.display()
+        "the data directory {} may be an outdated copy: {why}. This node could have lost entries that it acknowledged, so it must not vote\n  try: run clusterctl node remove THIS-NODE on another node and clusterd begin-anew here, then join again\n       or, if the whole directory was moved and no clusterd has run since: clusterd accept-folder", path.display()
     )]
     PutBack {
         /// Which.
@@ -118,7 +118,7 @@ pub enum NodeError {
 pub enum BeginError {
     /// It belongs to one already.
     #[error(
-        "this node already belongs to a cluster (as {node}); to move it, remove it there and empty its data directory"
+        "this node already belongs to a cluster (as {node}); to move it, remove it from that cluster and empty its data directory"
     )]
     AlreadyMember {
         /// As whom.
@@ -126,7 +126,7 @@ pub enum BeginError {
     },
     /// An earlier try got half-way, as another cluster.
     #[error(
-        "an earlier `cluster init` got half-way here, as cluster {0}: repeat it as it was, with --takes-over if it had that; or stop clusterd, empty its data directory and try again"
+        "an earlier `cluster init` of cluster {0} was interrupted on this node; repeat it with the same options, including any --takes-over, or stop clusterd, empty its data directory and try again"
     )]
     HalfWay(String),
     /// The volume of the cluster whose place is to be taken says nothing of one.
@@ -153,24 +153,24 @@ pub enum BeginError {
     #[error(transparent)]
     Authority(#[from] trust::authority::AuthorityError),
     /// No member lets it in.
-    #[error("this node was not let in: {why}")]
+    #[error("cannot join the cluster: {why}")]
     Refused {
         /// What each of them says.
         why: String,
     },
     /// Nodes of the backup's cluster may run its machines.
     #[error(
-        "something still answers at {}: stop clusterd there first, or the machines run twice. Where these addresses are other hosts' by now, stop those for the time of the restore", .0.join(", ")
+        "a node still answers at {}; stop clusterd there first, or VMs could run twice. If other hosts now use these addresses, stop them during the restore", .0.join(", ")
     )]
     StillThere(Vec<String>),
     /// The backup.
     #[error(transparent)]
     Backup(#[from] crate::backup::BackupError),
     /// It is one of a cluster that was never finished.
-    #[error("{} has no certificate authority in it: its cluster was never finished", .0.display())]
+    #[error("{} contains no certificate authority, because its cluster was never fully initialized", .0.display())]
     Unfinished(PathBuf),
     /// The log did not come.
-    #[error("this node was let in, but the cluster's log did not reach it within {} s; can members reach {address}?", BEGIN_TIMEOUT.as_secs())]
+    #[error("this node was admitted, but did not receive the Raft log within {} s; check that the members can reach {address}", BEGIN_TIMEOUT.as_secs())]
     NoLog {
         /// Where this node says it is.
         address: String,

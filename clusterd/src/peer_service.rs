@@ -47,7 +47,7 @@ pub struct PeerService {
 impl PeerService {
     fn member(&self) -> Result<Arc<Member>, Status> {
         self.node.member().ok_or_else(|| {
-            Status::unavailable("this node belongs to no cluster yet; try: clusterctl node add")
+            Status::unavailable("this node is not in a cluster yet; try: clusterctl node add")
         })
     }
 }
@@ -58,7 +58,7 @@ fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
         .extensions()
         .get::<Caller>()
         .cloned()
-        .ok_or_else(|| Status::unauthenticated("it is not known who calls"))
+        .ok_or_else(|| Status::unauthenticated("cannot identify the caller"))
 }
 
 /// The node that calls, by its certificate, which must be the one that it says it is.
@@ -66,15 +66,15 @@ fn node_of<T>(request: &Request<T>, says: u64) -> Result<NodeId, Status> {
     match caller(request)?.shown {
         Credential::Node(identity) if identity.node.0 == says => Ok(identity.node),
         Credential::Node(identity) => {
-            tracing::warn!(node = %identity.node, says, "a node speaks for another");
+            tracing::warn!(node = %identity.node, says, "a node sent a request on behalf of another node");
             Err(Status::permission_denied(format!(
-                "{} cannot speak for {}",
+                "{} cannot act on behalf of {}",
                 identity.node,
                 NodeId(says)
             )))
         }
         Credential::Local { .. } | Credential::Foreign(_) | Credential::Nothing => Err(
-            Status::unauthenticated("it takes a node's certificate to speak for a node"),
+            Status::unauthenticated("a node certificate is required to act as a node"),
         ),
     }
 }
@@ -224,7 +224,9 @@ impl Peer for PeerService {
     ) -> Result<Response<LetThroughReply>, Status> {
         let member = self.member()?;
         if !matches!(caller(&request)?.shown, Credential::Node(_)) {
-            return Err(Status::unauthenticated("only nodes go through a node"));
+            return Err(Status::unauthenticated(
+                "only cluster nodes may redirect storage I/O through a node",
+            ));
         }
         let (me, config) = (member.me.node, &member.me.config);
         let offer = storage_paths::let_through(me, config, &member.state(), &member.host).await;
@@ -276,7 +278,7 @@ impl Peer for PeerService {
             }
         } else {
             ObservedReply {
-                not_leader: format!("{} does not lead", member.me.node),
+                not_leader: format!("{} is not the leader", member.me.node),
                 ..ObservedReply::default()
             }
         };
@@ -305,7 +307,7 @@ fn may_propose(
     state
         .may_propose(from, who.as_ref(), &envelope)
         .map_err(|refusal| {
-            tracing::warn!(node = %from, %refusal, "a node asks for what it may not");
+            tracing::warn!(node = %from, %refusal, "refused an unauthorized proposal from a node");
             // `InvalidArgument` says that nothing was written: asking again does not help.
             Status::invalid_argument(refusal.to_string())
         })
@@ -350,7 +352,7 @@ async fn incoming(
         Err(error) if is_final(&error) => return refused(error.to_string()),
         Err(error) => {
             // Busy, or on its way out: the source asks again.
-            tracing::debug!(%error, migration = %id, "the incoming monitor was not told of its source");
+            tracing::debug!(%error, migration = %id, "cannot pass the migration source to the incoming monitor");
             return PrepareIncomingReply::default();
         }
     }

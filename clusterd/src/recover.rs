@@ -61,7 +61,7 @@ pub async fn trust(config: &Config, key_file: &Path) -> Result<String, RecoverEr
     let made = local_client::api(config).await?.ca_rotate(request).await;
     let made = made.map_err(|status| RecoverError::Refused(status.message().to_owned()))?;
     Ok(format!(
-        "this node signs certificates again (generation {}), and the others ask it for theirs within a minute\n  then replace the root, which has ended or soon does: clusterctl cluster ca rotate --root",
+        "this node can sign certificates again (generation {}); the other nodes will renew theirs within a minute\n  then replace the root CA, which has expired or expires soon: clusterctl cluster ca rotate --root",
         made.into_inner().generation
     ))
 }

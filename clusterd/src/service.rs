@@ -16,7 +16,7 @@ const LOOK: Duration = Duration::from_secs(2);
 
 fn tell(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::debug!(%error, "the service manager was not told");
+        tracing::debug!(%error, "cannot notify the service manager");
     }
 }
 
@@ -52,16 +52,16 @@ pub async fn keep_told(node: NodeHandle) {
 
 fn words(member: Option<&Member>) -> String {
     let Some(member) = member else {
-        return "belongs to no cluster yet: clusterctl cluster init, or clusterd join".into();
+        return "not in a cluster yet; run clusterctl cluster init, or clusterd join".into();
     };
     let leadership = member.log.raft.leadership().borrow().clone();
     let machines = member.state().owned_by(member.me.node).count();
     let stands = match (member.lease_is_valid(), leadership.is_me) {
-        (false, _) => "waits for a majority of the cluster",
-        (true, true) => "leads",
-        (true, false) => "follows",
+        (false, _) => "waiting for a quorum",
+        (true, true) => "leader",
+        (true, false) => "follower",
     };
-    format!("{stands}, term {}, {machines} machines", leadership.term)
+    format!("{stands}, term {}, {machines} VMs", leadership.term)
 }
 
 /// Tells that the daemon stops.

@@ -64,7 +64,7 @@ pub fn init() {
                 .build();
             let _ = TRACES.set(provider);
         }
-        Err(error) => tracing::warn!(%error, "no traces"),
+        Err(error) => tracing::warn!(%error, "cannot set up trace export"),
     }
 }
 
@@ -73,7 +73,7 @@ pub fn stop() {
     if let Some(traces) = TRACES.get()
         && let Err(error) = traces.shutdown_with_timeout(GOODBYE_MAX)
     {
-        tracing::debug!(%error, "the last traces are lost");
+        tracing::debug!(%error, "cannot export the last traces");
     }
 }
 

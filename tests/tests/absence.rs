@@ -90,7 +90,7 @@ async fn a_node_that_is_gone_again_after_a_planned_restart_never_runs_a_second_c
     kill(Pid::from_raw(pid), Signal::SIGTERM)?;
     wait_for_end(pid).await?;
     let note = node_by(&cluster, &leader, &away).await?.note;
-    ensure!(note.contains("announced to be away"), "{note:?}");
+    ensure!(note.contains("planned absence"), "{note:?}");
     ensure!(
         runs(&folders[at], "vm-a").await,
         "a planned stop touches no guest"

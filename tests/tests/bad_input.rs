@@ -118,16 +118,16 @@ async fn flags_and_files_that_cannot_be_are_refused_at_once() -> anyhow::Result<
         (&["--listen", "here"], &["--listen", "here"]),
         (
             &["--listen", "0.0.0.0:7440"],
-            &["--advertise", "every address"],
+            &["--advertise", "wildcard address"],
         ),
         (&["--migration-ports", "9-3"], &["`9-3`", "7450-7481"]),
-        (&["--memory-mib", "0"], &["--memory-mib", "at least 1 MiB"]),
+        (&["--memory-mib", "0"], &["--memory-mib", "at least 1"]),
         (&["--cpus", "0"], &["--cpus", "at least 1"]),
         (&["--data-dir", &long], &["--data-dir", "shorter path"]),
         (&["--name", "No Name"], &["--name", "a-z"]),
         (
             &["--vmm", "/nowhere/vmm"],
-            &["--vmm", "no program /nowhere/vmm"],
+            &["--vmm", "/nowhere/vmm does not exist"],
         ),
     ];
     for (arguments, words) in cases {
@@ -187,7 +187,7 @@ async fn machines_that_cannot_be(cluster: &TestCluster) -> anyhow::Result<()> {
         ),
         (
             &["x", "--memory", "1000000T"],
-            &["E-ROOM", "fit on no node", "offers 512 MiB"],
+            &["E-ROOM", "no node has capacity", "offers 512 MiB"],
         ),
         (&["x", "--cpu", "0"], &["E-SPEC", "use 1 to 32"]),
         (&["x", "--cpu", "64"], &["E-SPEC", "use 1 to 32"]),
@@ -199,7 +199,7 @@ async fn machines_that_cannot_be(cluster: &TestCluster) -> anyhow::Result<()> {
         ),
         (
             &["x", "--disk", "vol-a:0"],
-            &["E-INVALID", "has no size", "vol-a:40GiB"],
+            &["E-INVALID", "needs a size", "vol-a:40GiB"],
         ),
         (
             &["x", "--disk", "vol-a:1"],
@@ -244,7 +244,7 @@ async fn machines_that_cannot_be(cluster: &TestCluster) -> anyhow::Result<()> {
                 ..good.clone()
             }),
             change(),
-            &["boots nothing"],
+            &["nothing to boot"],
         ),
         (
             "a disk that is there and is to be filled",
@@ -259,7 +259,7 @@ async fn machines_that_cannot_be(cluster: &TestCluster) -> anyhow::Result<()> {
                 ..good.clone()
             }),
             change(),
-            &["there already"],
+            &["already exists"],
         ),
         (
             "a huge spec",

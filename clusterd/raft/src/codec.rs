@@ -60,7 +60,10 @@ impl<'a> Reader<'a> {
             }
             None => Err(DecodeError::new(
                 self.what,
-                format!("{count} bytes wanted, {} left", self.rest.len()),
+                format!(
+                    "expected {count} bytes, but only {} remain",
+                    self.rest.len()
+                ),
             )),
         }
     }
@@ -98,7 +101,7 @@ impl<'a> Reader<'a> {
         } else {
             Err(DecodeError::new(
                 self.what,
-                format!("{} bytes too many", self.rest.len()),
+                format!("{} trailing bytes", self.rest.len()),
             ))
         }
     }
@@ -191,7 +194,7 @@ pub(super) fn take_entry(reader: &mut Reader<'_>) -> Result<Entry, DecodeError> 
     if reader.u64()? != xxh3_64(covered) {
         return Err(DecodeError::new(
             "entry",
-            format!("checksum of entry {index} is wrong"),
+            format!("checksum mismatch in entry {index}"),
         ));
     }
     let payload = match kind {
@@ -225,7 +228,7 @@ pub(super) fn unseal<'a>(what: &'static str, sealed: &'a [u8]) -> Result<&'a [u8
     if u64::from_le_bytes(*checksum) == xxh3_64(value) {
         Ok(value)
     } else {
-        Err(DecodeError::new(what, "its checksum is wrong"))
+        Err(DecodeError::new(what, "checksum mismatch"))
     }
 }
 

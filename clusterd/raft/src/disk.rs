@@ -61,7 +61,7 @@ pub(super) trait LogDisk: Send + 'static {
 pub enum StoreError {
     /// The node's log is gone although the node had one.
     #[error(
-        "the log in {dir} is gone, so this node may not vote: remove it from the cluster and let it join again under a new number"
+        "the Raft log in {dir} is missing, so this node must not vote; remove the node from the cluster and join it again"
     )]
     Lost {
         /// Where it was.
@@ -69,14 +69,14 @@ pub enum StoreError {
     },
     /// There is no log, and none was to be made.
     #[error(
-        "there is no log in {dir} and this node was not asked to make one: restore the directory, or remove the node from the cluster and let it join again"
+        "there is no Raft log in {dir}; restore the directory, or remove the node from the cluster and join it again"
     )]
     Missing {
         /// Where it should be.
         dir: PathBuf,
     },
     /// The directory cannot be used.
-    #[error("the log in {dir} cannot be opened: {source}")]
+    #[error("cannot open the Raft log in {dir}: {source}")]
     Open {
         /// Where.
         dir: PathBuf,
@@ -86,7 +86,7 @@ pub enum StoreError {
     },
     /// What was read is not what was written.
     #[error(
-        "the log in {dir} is damaged ({what}), so this node may not vote: remove it from the cluster and let it join again under a new number"
+        "the Raft log in {dir} is damaged ({what}), so this node must not vote; remove the node from the cluster and join it again"
     )]
     Damaged {
         /// Where.
@@ -95,7 +95,9 @@ pub enum StoreError {
         what: String,
     },
     /// The log belongs to another node.
-    #[error("the log in {dir} belongs to {found}, this is {expected}: check the data directory")]
+    #[error(
+        "the Raft log in {dir} belongs to {found}, but this is {expected}; check the data directory"
+    )]
     OtherNode {
         /// Where.
         dir: PathBuf,
@@ -310,7 +312,7 @@ impl<F: Files, T: Table> LogDisk for JournaledDisk<F, T> {
             let key = key.ok_or_else(|| {
                 io::Error::new(
                     io::ErrorKind::InvalidData,
-                    format!("unknown small value {:?}", String::from_utf8_lossy(&name)),
+                    format!("unknown metadata key {:?}", String::from_utf8_lossy(&name)),
                 )
             })?;
             meta.push((key, value));

@@ -78,19 +78,21 @@ pub struct Applied<R> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This node does not lead; nothing was written.
-    #[error("this node does not lead ({})", leader.map_or_else(|| "nobody is known to".to_owned(), |leader| format!("{leader} does")))]
+    #[error("this node is not the leader ({})", leader.map_or_else(|| "no leader is known".to_owned(), |leader| format!("{leader} is")))]
     NotLeader {
         /// Who does, if known.
         leader: Option<NodeId>,
     },
     /// The command may or may not come to be applied: ask again under the same request id.
-    #[error("whether the command was applied is not known: {why}")]
+    #[error("the outcome of the command is unknown: {why}")]
     Unknown {
         /// What happened.
         why: String,
     },
     /// The command can never be written.
-    #[error("the command has {bytes} bytes, over {COMMAND_BYTES_MAX}: make it smaller or part it")]
+    #[error(
+        "the command has {bytes} bytes, over the limit of {COMMAND_BYTES_MAX}; make it smaller or split it"
+    )]
     TooLarge {
         /// Its size.
         bytes: usize,
@@ -102,13 +104,13 @@ pub enum ProposeError {
         why: String,
     },
     /// What came back or was to be sent cannot be encoded or decoded.
-    #[error("the command or its answer is malformed: {why}")]
+    #[error("the command or its reply is malformed: {why}")]
     Malformed {
         /// How.
         why: String,
     },
     /// This node's log has stopped: its disk failed, or it was shut down.
-    #[error("this node's log has stopped: {why}")]
+    #[error("this node's Raft log has stopped: {why}")]
     Stopped {
         /// Why.
         why: String,
@@ -323,7 +325,7 @@ impl<M: Machine> RaftHandle<M> {
             // Without an answer its fate is unknown: it may have been on its way.
             written.await.unwrap_or_else(|_| {
                 Err(ProposeError::Unknown {
-                    why: "its round ended without an answer".to_owned(),
+                    why: "the proposal batch ended without a reply".to_owned(),
                 })
             })
         };
@@ -392,7 +394,7 @@ impl<M: Machine> RaftHandle<M> {
     /// Leaves the group's work: stops openraft and closes the store, which can then be opened again.
     pub async fn shutdown(&self) {
         if let Err(error) = self.inner.raft.shutdown().await {
-            tracing::warn!(%error, "the replicated log did not stop cleanly");
+            tracing::warn!(%error, "the Raft log did not stop cleanly");
         }
         self.inner.log.close().await;
     }
@@ -402,7 +404,7 @@ impl<M: Machine> RaftHandle<M> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WaitError {
     /// Time is up.
-    #[error("entry {index} is not applied here yet (the last one is {applied:?})")]
+    #[error("this node has not applied entry {index} yet (last applied: {applied:?})")]
     Late {
         /// What was waited for.
         index: u64,
@@ -410,7 +412,7 @@ pub enum WaitError {
         applied: Option<u64>,
     },
     /// Nothing will be applied any more.
-    #[error("this node's log has stopped")]
+    #[error("this node's Raft log has stopped")]
     Stopped,
 }
 

@@ -81,7 +81,10 @@ impl<F: FileAt> Journal<F> {
         if size < BLOCK as u64 || size > FILE_BYTES_MAX {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                DecodeError::new("journal", format!("it has {size} bytes")),
+                DecodeError::new(
+                    "journal",
+                    format!("the journal has an unexpected size of {size} bytes"),
+                ),
             ));
         }
         let mut content = vec![0; (size - size % BLOCK as u64) as usize];
@@ -104,14 +107,14 @@ impl<F: FileAt> Journal<F> {
             };
             if record.generation > generation {
                 return Err(refused(format!(
-                    "it is of generation {}, and the table has gone back to {generation}",
+                    "the journal has generation {}, but the table was rolled back to {generation}",
                     record.generation
                 )));
             }
             let durable = record.sequence.saturating_sub(record.place);
             if record.generation == generation && durable > end {
                 return Err(refused(format!(
-                    "record {end} is damaged and one of a later sync is not"
+                    "record {end} is damaged, but a later record is intact"
                 )));
             }
         }
@@ -153,7 +156,7 @@ impl<F: FileAt> Journal<F> {
             .ok_or_else(|| {
                 io::Error::new(
                     io::ErrorKind::InvalidInput,
-                    "the journal's record is too large",
+                    "the journal record is too large",
                 )
             })?;
         let record = aligned(&mut self.buffer, blocks(payload.len()));

@@ -188,13 +188,13 @@ pub enum StartError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The settings contradict each other.
-    #[error("the Raft settings make no sense: {why}")]
+    #[error("invalid Raft settings: {why}")]
     Settings {
         /// Which and how.
         why: String,
     },
     /// openraft did not start.
-    #[error("the replicated log does not start: {why}")]
+    #[error("cannot start the Raft log: {why}")]
     Stopped {
         /// What it says.
         why: String,

@@ -93,7 +93,7 @@ impl LogStore {
                 });
             }
             None if !new => {
-                let what = "it does not say whose it is".to_owned();
+                let what = "the owner record is missing".to_owned();
                 return Err(StoreError::Damaged {
                     dir: dir.to_owned(),
                     what,
@@ -206,7 +206,7 @@ impl LogStore {
         if values.len() as u64 != range.end - range.start {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("{} of the entries {range:?} are on the disk", values.len()),
+                format!("only {} of the entries {range:?} are on disk", values.len()),
             ));
         }
         values

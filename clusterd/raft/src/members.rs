@@ -22,32 +22,32 @@ const LAG_MAX: u64 = 1_000;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// Only the leader changes it.
-    #[error("this node does not lead ({})", leader.map_or_else(|| "nobody is known to".to_owned(), |leader| format!("{leader} does")))]
+    #[error("this node is not the leader ({})", leader.map_or_else(|| "no leader is known".to_owned(), |leader| format!("{leader} is")))]
     NotLeader {
         /// Who does, if known.
         leader: Option<NodeId>,
     },
     /// It may or may not have been changed; look at the membership and ask again.
-    #[error("whether the membership changed is not known: {why}")]
+    #[error("the outcome of the membership change is unknown: {why}")]
     Unknown {
         /// What happened.
         why: String,
     },
     /// The change is not allowed.
-    #[error("the membership cannot be changed so: {why}")]
+    #[error("cannot change the membership: {why}")]
     Refused {
         /// Why.
         why: String,
     },
     /// The lead went to somebody else than was asked for: a transfer is one try, and where its message comes late the others
     /// elect whom they like.
-    #[error("{leader} leads now, not the node that was asked for")]
+    #[error("{leader} became the leader instead of the requested node")]
     LedByAnother {
         /// Who leads.
         leader: NodeId,
     },
     /// The new voter has not caught up.
-    #[error("{node} is still {lag} entries behind: it gets its vote once it has caught up")]
+    #[error("{node} is still {lag} entries behind; it becomes a voter when it has caught up")]
     Behind {
         /// Who.
         node: NodeId,
@@ -55,7 +55,7 @@ pub enum MembershipError {
         lag: u64,
     },
     /// The log has stopped.
-    #[error("this node's log has stopped")]
+    #[error("this node's Raft log has stopped")]
     Stopped,
 }
 
@@ -86,7 +86,7 @@ impl<M: Machine> RaftHandle<M> {
         match known {
             Some(known) if known == address => Ok(()),
             Some(known) => Err(MembershipError::Refused {
-                why: format!("{node} is a member at {known}: remove it first"),
+                why: format!("{node} is already a member at {known}; remove it first"),
             }),
             None => {
                 self.change(ChangeMembers::AddNodes(BTreeMap::from([(node.0, member)])))
@@ -112,7 +112,7 @@ impl<M: Machine> RaftHandle<M> {
         let _one = self.begin_change().await?;
         if !self.metrics().members.contains_key(&node) {
             return Err(MembershipError::Refused {
-                why: format!("{node} is no member"),
+                why: format!("{node} is not a member"),
             });
         }
         self.change_keeping(
@@ -203,7 +203,7 @@ impl<M: Machine> RaftHandle<M> {
             .is_some_and(|member| member.voter)
         {
             return Err(MembershipError::Refused {
-                why: format!("{to} has no vote"),
+                why: format!("{to} is not a voter"),
             });
         }
         self.inner
@@ -231,7 +231,7 @@ impl<M: Machine> RaftHandle<M> {
         let one = tokio::time::timeout(CHANGE_PATIENCE, self.inner.membership.lock())
             .await
             .map_err(|_| MembershipError::Refused {
-                why: "another change of the membership is under way".into(),
+                why: "another membership change is in progress".into(),
             })?;
         // A leader that has just been elected first commits what its predecessors left.
         self.read_index().await.map_err(|error| match error {
@@ -248,10 +248,7 @@ impl<M: Machine> RaftHandle<M> {
             (configs.len() > 1).then(|| configs.last().cloned().unwrap_or_default())
         };
         if let Some(voters) = wanted {
-            tracing::warn!(
-                ?voters,
-                "finishing a change of the membership that was left half way"
-            );
+            tracing::warn!(?voters, "finishing an interrupted membership change");
             self.change_keeping(ChangeMembers::ReplaceAllVoters(voters), true)
                 .await?;
         }
@@ -284,7 +281,7 @@ impl<M: Machine> RaftHandle<M> {
             > 1;
         if half_way {
             return Err(MembershipError::Unknown {
-                why: "it is half way; ask again to finish it".into(),
+                why: "the change is incomplete; repeat it to finish".into(),
             });
         }
         Ok(())

@@ -221,7 +221,9 @@ impl NetStreamAppend<TypeConfig> for Client {
             let requests = tokio_stream::StreamExt::map_while(input, move |request| {
                 counter.fetch_add(1, Ordering::Relaxed);
                 wire::append_request(target, &request)
-                    .inspect_err(|error| tracing::error!(%error, "an entry cannot be sent"))
+                    .inspect_err(
+                        |error| tracing::error!(%error, "cannot encode a Raft entry for sending"),
+                    )
                     .ok()
             });
             // The setup is bounded by the connect timeout and by this one.

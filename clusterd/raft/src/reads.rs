@@ -32,7 +32,7 @@ pub struct Confirmed {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// This node does not lead.
-    #[error("this node does not lead ({})", leader.map_or_else(|| "nobody is known to".to_owned(), |leader| format!("{leader} does")))]
+    #[error("this node is not the leader ({})", leader.map_or_else(|| "no leader is known".to_owned(), |leader| format!("{leader} is")))]
     NotLeader {
         /// Who does, if known.
         leader: Option<NodeId>,
@@ -50,7 +50,7 @@ pub enum ReadError {
         after: Duration,
     },
     /// This node's log has stopped.
-    #[error("this node's log has stopped")]
+    #[error("this node's Raft log has stopped")]
     Stopped,
 }
 

@@ -101,9 +101,7 @@ impl<M: Machine> RaftRpc for RaftService<M> {
             0 => self.raft.vote(rpc).await,
             1 => self.raft.pre_vote(rpc).await,
             other => {
-                return Err(Status::unimplemented(format!(
-                    "unknown kind {other} of vote"
-                )));
+                return Err(Status::unimplemented(format!("unknown vote kind {other}")));
             }
         };
         answer(&vote.map_err(stopped)?)
@@ -117,7 +115,7 @@ impl<M: Machine> RaftRpc for RaftService<M> {
         let first = messages
             .message()
             .await?
-            .ok_or_else(|| Status::invalid_argument("no snapshot came"))?;
+            .ok_or_else(|| Status::invalid_argument("no snapshot was received"))?;
         let (_, head): (u8, SnapshotHead) =
             wire::parse_json(self.mine(&first.payload)?).map_err(malformed)?;
         if head.bytes > SNAPSHOT_BYTES_MAX {
@@ -137,7 +135,7 @@ impl<M: Machine> RaftRpc for RaftService<M> {
         }
         if content.len() as u64 != head.bytes {
             return Err(Status::invalid_argument(format!(
-                "{} of the snapshot's {} bytes came",
+                "received only {} of the snapshot's {} bytes",
                 content.len(),
                 head.bytes
             )));
@@ -152,7 +150,7 @@ impl<M: Machine> RaftRpc for RaftService<M> {
         .map_err(malformed)?;
         if meta != head.meta {
             return Err(Status::invalid_argument(
-                "the snapshot is not the one announced",
+                "the snapshot does not match its announcement",
             ));
         }
         let installed = self

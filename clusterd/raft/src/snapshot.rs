@@ -50,7 +50,7 @@ pub(super) fn encode(
     };
     let header = serde_json::to_vec(&header).map_err(json)?;
     let length = u32::try_from(header.len())
-        .map_err(|_| DecodeError::new("snapshot", "its header is over 4 GiB"))?;
+        .map_err(|_| DecodeError::new("snapshot", "the snapshot header exceeds 4 GiB"))?;
     let mut out = Vec::new();
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&length.to_le_bytes());
@@ -64,7 +64,7 @@ pub(super) fn encode(
     if out.len() as u64 > SNAPSHOT_BYTES_MAX {
         // Nobody would read it again.
         let why = format!(
-            "it would have {} bytes, over {SNAPSHOT_BYTES_MAX}",
+            "the snapshot would have {} bytes, over {SNAPSHOT_BYTES_MAX}",
             out.len()
         );
         return Err(DecodeError::new("snapshot", why));
@@ -79,11 +79,11 @@ fn open(data: &SnapshotData) -> Result<(Header, &[u8]), DecodeError> {
         return Err(bad("too short"));
     };
     if u64::from_le_bytes(*checksum) != xxh3_64(covered) {
-        return Err(bad("its checksum is wrong"));
+        return Err(bad("checksum mismatch"));
     }
     let mut reader = Reader::new("snapshot", covered);
     if reader.bytes(MAGIC.len())? != MAGIC {
-        return Err(bad("it is not a snapshot"));
+        return Err(bad("not a snapshot file"));
     }
     let length = reader.u32()? as usize;
     let header =
@@ -108,7 +108,7 @@ pub(super) fn decode<M: Machine>(data: &SnapshotData) -> Result<(SnapshotMeta, M
     if digest != header.digest {
         return Err(DecodeError::new(
             "snapshot",
-            "the state read is not the state written",
+            "the decoded state differs from the state that was written",
         ));
     }
     Ok((header.meta, state))

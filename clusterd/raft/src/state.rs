@@ -245,7 +245,7 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
             if found != wanted {
                 return Err(invalid(DecodeError::new(
                     "snapshot",
-                    "it is not the one that was announced",
+                    "the snapshot does not match its announcement",
                 )));
             }
             snapshots.write(&found, &data)?;

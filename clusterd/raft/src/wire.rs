@@ -133,8 +133,9 @@ pub(super) fn parse_append_answer(payload: &[u8]) -> Result<AppendAnswer, Decode
     let answer = match reader.u8()? {
         0 => Ok(codec::take_log_id(&mut reader)?),
         1 => Err(StreamAppendError::Conflict(
-            codec::take_log_id(&mut reader)?
-                .ok_or_else(|| DecodeError::new("append answer", "a conflict nowhere"))?,
+            codec::take_log_id(&mut reader)?.ok_or_else(|| {
+                DecodeError::new("append answer", "a conflict without a log position")
+            })?,
         )),
         2 => Err(StreamAppendError::HigherVote(codec::take_vote(
             &mut reader,

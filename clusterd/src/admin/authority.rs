@@ -78,7 +78,7 @@ impl AdminService {
             return Err(status(
                 Code::FailedPrecondition,
                 "E-ROTATION",
-                "a rotation of the root is under way; look: clusterctl cluster ca show",
+                "a root CA rotation is in progress; see: clusterctl cluster ca show",
             ));
         }
         let prepared = self
@@ -119,7 +119,7 @@ impl AdminService {
             .map_err(|error| invalid(format!("--ca: {error}")))?;
         let [root] = certificates.as_slice() else {
             return Err(invalid(
-                "--ca: one certificate, the other cluster's root; it is shown by: clusterctl cluster ca show -o json",
+                "--ca: expected exactly one certificate, the other cluster's root; get it there with: clusterctl cluster ca show -o json",
             ));
         };
         proto::tls::root_store([request.root_pem.as_str()])

@@ -89,7 +89,7 @@ impl AdminService {
             .await;
         let Some(described) = described.filter(|bridges| !bridges.is_empty()) else {
             return vec![format!(
-                "{label}: its bridges could not be checked; try: clusterctl node check {label}"
+                "{label}: cannot check its bridges; try: clusterctl node check {label}"
             )];
         };
         bridges::findings(&required, &described)

@@ -52,7 +52,7 @@ impl AdminService {
                 Code::FailedPrecondition,
                 "E-LOOPBACK",
                 format!(
-                    "this node says that it is reached at {address}, which is no address for other hosts: no node could join\n  try: listen = \"ADDRESS:7440\" in clusterd.toml with an address of this host's network, then restart clusterd;\n       for a cluster of this host alone: clusterctl cluster init --loopback"
+                    "this node advertises {address}, which other hosts cannot reach, so no node could join\n  try: set listen = \"ADDRESS:7440\" in clusterd.toml to this host's network address, then restart clusterd;\n       for a single-host cluster: clusterctl cluster init --loopback"
                 ),
             ));
         }
@@ -139,16 +139,16 @@ impl AdminService {
         };
         if let Some(why) = &soft.unknown {
             // First: what is shown of nodes and machines is only the log's half.
-            let text = format!("what nodes report is not known: {why}");
+            let text = format!("node reports are unavailable: {why}");
             alerts.push(say("reports-unknown", text));
         }
         let is_up = |node: &&cluster_model::Node| node.liveness == Liveness::Up;
         for node in state.nodes.values().filter(is_up) {
             if suspect(&node.id) {
                 let text = format!(
-                    "node {} is suspect: it misses heartbeats; its {} will be started elsewhere if it stays silent",
+                    "node {} is suspect: it is missing heartbeats; its {} will restart elsewhere if it stays silent",
                     node.name,
-                    counted(state.owned_by(node.id).count(), "machine"),
+                    counted(state.owned_by(node.id).count(), "VM"),
                 );
                 alerts.push(say("node-suspect", text));
             }
@@ -165,10 +165,7 @@ impl AdminService {
                 0 => first.to_owned(),
                 _ => format!("{first} and {more} more"),
             };
-            alerts.push(say(
-                "storage-refuses",
-                format!("{says}; until then {who} waits"),
-            ));
+            alerts.push(say("storage-refuses", format!("{says}; waiting: {who}")));
         }
         alerts.extend(alert::of_state(&state).into_iter().map(|shown| Alert {
             kind: shown.kind.into(),
@@ -251,12 +248,12 @@ fn votes_tolerate_one_loss(voters: &[String], state: &ClusterState) -> Result<()
     }
     Err(if lost.is_empty() {
         format!(
-            "{} cannot lose one and keep a majority; add nodes: clusterctl node add",
+            "with {}, a single failure loses the quorum; add nodes: clusterctl node add",
             counted(voters.len(), "voter")
         )
     } else {
         format!(
-            "{} is lost already, and one more would leave no majority of {}",
+            "{} is already lost, and one more failure would leave no majority of {}",
             lost.join(", "),
             voters.join(" ")
         )

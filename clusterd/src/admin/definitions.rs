@@ -33,7 +33,9 @@ impl AdminService {
             return self.vm_reply(vm.id).await;
         }
         if change.accept_disks {
-            return Err(invalid("--accept-disks goes alone"));
+            return Err(invalid(
+                "--accept-disks cannot be combined with other changes",
+            ));
         }
         let expects = request
             .spec
@@ -123,7 +125,9 @@ impl AdminService {
             wire::Wish::Shutdown => Wish::Shutdown,
             wire::Wish::Reboot => Wish::Reboot,
             wire::Wish::Unknown => {
-                return Err(invalid("`wish`: pause, resume, reset, shutdown or reboot"));
+                return Err(invalid(
+                    "`wish`: expected pause, resume, reset, shutdown or reboot",
+                ));
             }
         };
         let change = asked(principal, request.change)?;
@@ -136,7 +140,7 @@ impl AdminService {
             .and_then(|owner| soft.monitor(owner, vm.id));
         if monitor.is_some_and(|monitor| monitor.wishes.is_none()) {
             return Err(invalid(format!(
-                "the monitor of {0} is of an older release; it gets a new one when it moves: clusterctl migrate {0}",
+                "the monitor of {0} is from an older release; migrate the VM to replace it: clusterctl migrate {0}",
                 vm.name
             )));
         }

@@ -25,9 +25,8 @@ pub(super) async fn disk_parts(
     let (state, me) = (member.state(), member.me.node);
     let vm = state.vms.get(&wanted.vm);
     let reader = vm.and_then(|vm| snapshot_reader::reader(&state, vm, me));
-    let reader = reader.ok_or_else(|| {
-        BackendError::Failed("no node that is up reaches the machine's disks".into())
-    })?;
+    let reader = reader
+        .ok_or_else(|| BackendError::Failed("no online node can reach the VM's disks".into()))?;
     let (send, parts) = mpsc::channel(PARTS_MAX);
     if reader == me {
         let node = node.clone();

@@ -148,7 +148,7 @@ pub fn rejected(state: &ClusterState, rejection: &Rejection) -> Status {
     };
     let mut words = rejection.in_words(state);
     if matches!(rejection, Rejection::NoRoom { .. }) {
-        words.push_str("; choose another node, or make room: clusterctl node list");
+        words.push_str("; choose another node, or free some capacity: clusterctl node list");
     }
     status(code, stable, words)
 }

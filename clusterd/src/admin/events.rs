@@ -67,7 +67,7 @@ fn gap(state: &ClusterState, seen: (u64, u32)) -> Option<EventView> {
         severity: "warn".into(),
         kind: "events.gap".into(),
         detail: format!(
-            "what happened between #{} and {} is not kept any more; it is in the log of whoever led then: journalctl -u clusterd",
+            "the events between #{} and {} are no longer retained; see the daemon log of the node that was the leader: journalctl -u clusterd",
             seen.0, oldest.index
         ),
         actor: "clusterd".into(),
@@ -188,14 +188,14 @@ impl AdminService {
                 let vm = state
                     .vms
                     .get(&id)
-                    .ok_or_else(|| invalid("the machine is gone"))?;
+                    .ok_or_else(|| invalid("the VM no longer exists"))?;
                 reply.summary = vm_summary(&state, vm);
                 let soft = self.backend.soft().await;
                 if let Some(error) = soft.retrying(vm) {
                     reply.summary += &format!("; its node is retrying after an error: {error}");
                 }
                 if let Some(says) = soft.storage_says(&state, vm) {
-                    reply.summary += &format!("; its guest waits for its storage: {says}");
+                    reply.summary += &format!("; its guest is waiting for storage: {says}");
                 }
                 let nodes: Vec<_> = match request.not_on.as_str() {
                     "" => state.nodes.values().collect(),
@@ -212,8 +212,8 @@ impl AdminService {
                         name: node.name.to_string(),
                         passed: verdict.is_ok(),
                         detail: match verdict {
-                            Ok(()) if here => "it is here".into(),
-                            Ok(()) => "it could be here".into(),
+                            Ok(()) if here => "current node".into(),
+                            Ok(()) => "eligible".into(),
                             Err(rejection) => rejection.in_words(&state),
                         },
                     });
@@ -224,12 +224,12 @@ impl AdminService {
                 let node = state
                     .nodes
                     .get(&id)
-                    .ok_or_else(|| invalid("the node is gone"))?;
+                    .ok_or_else(|| invalid("the node no longer exists"))?;
                 reply.summary = format!(
                     "{} is {} with {}",
                     node.name,
                     views::node_state(node, false),
-                    counted(state.owned_by(id).count(), "machine")
+                    counted(state.owned_by(id).count(), "VM")
                 );
                 if let Some(drain) = state.drains.get(&id) {
                     let reason = if drain.reason.is_empty() {
@@ -238,7 +238,7 @@ impl AdminService {
                         format!(" ({})", drain.reason)
                     };
                     reply.next = format!(
-                        "{} by {}{reason}; take it back: clusterctl uncordon {}",
+                        "{} by {}{reason}; to undo: clusterctl uncordon {}",
                         if drain.ended_at_ms == 0 {
                             "being drained"
                         } else {
@@ -276,8 +276,8 @@ fn returns(state: &ClusterState, failback: &Failback) -> String {
         .map(|vm| vm.name.as_str())
         .collect();
     format!(
-        "{} to come back to it, as {} asked: {}",
-        counted(left.len(), "machine"),
+        "{} to fail back to this node, as requested by {}: {}",
+        counted(left.len(), "VM"),
         failback.actor,
         names.join(", ")
     )
@@ -285,18 +285,18 @@ fn returns(state: &ClusterState, failback: &Failback) -> String {
 
 fn migration_summary(view: &MigrationView) -> String {
     let what = format!("{} {} → {}", view.vm, view.from, view.to);
-    let asked = format!("asked by {} ({})", view.actor, view.cause);
+    let asked = format!("requested by {} ({})", view.actor, view.cause);
     match view.state() {
         MigrationState::CutOver if view.total_us > 0 => format!(
-            "{what} went through in {:.1} s with a blackout of {:.1} ms, {asked}",
+            "{what} completed in {:.1} s with a downtime of {:.1} ms, {asked}",
             view.total_us as f64 / 1e6,
             view.blackout_us as f64 / 1e3
         ),
-        MigrationState::CutOver => format!("{what} went through, {asked}"),
+        MigrationState::CutOver => format!("{what} completed, {asked}"),
         MigrationState::Aborted => format!("{what} was aborted: {}; {asked}", view.reason),
-        MigrationState::Active => format!("{what} is under way ({}), {asked}", view.stage),
+        MigrationState::Active => format!("{what} is in progress ({}), {asked}", view.stage),
         MigrationState::Queued | MigrationState::Unknown => {
-            format!("{what} waits in the queue, {asked}")
+            format!("{what} is queued, {asked}")
         }
     }
 }
@@ -314,7 +314,7 @@ fn vm_summary(state: &ClusterState, vm: &cluster_model::Vm) -> String {
             if ownership.activated {
                 ""
             } else {
-                "; it is being started"
+                "; it is starting"
             }
         ),
         None => format!(
@@ -329,14 +329,14 @@ fn vm_summary(state: &ClusterState, vm: &cluster_model::Vm) -> String {
 fn next_of(state: &ClusterState, vm: &cluster_model::Vm) -> String {
     if let Some(migration) = state.open_migration(vm.id) {
         return format!(
-            "it moves to {} ({})",
+            "it is migrating to {} ({})",
             state.node_label(migration.to),
             migration.id
         );
     }
     if vm.held.is_some() {
         return format!(
-            "nothing until somebody says: clusterctl vm start {}",
+            "nothing until an administrator starts it: clusterctl vm start {}",
             vm.name
         );
     }
@@ -347,7 +347,7 @@ fn next_of(state: &ClusterState, vm: &cluster_model::Vm) -> String {
                 .get(&owner)
                 .is_some_and(|drain| drain.ended_at_ms == 0) =>
         {
-            "its node is being drained: it will be moved".into()
+            "its node is being drained, so it will be migrated".into()
         }
         _ => String::new(),
     }

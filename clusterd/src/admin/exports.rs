@@ -49,7 +49,7 @@ impl AdminService {
         mut input: Streaming<VmDisksInput>,
     ) -> Result<Answers<VmDisksOutput>, Status> {
         let first = input.message().await?;
-        let first = first.ok_or_else(|| invalid("the first message names the machine"))?;
+        let first = first.ok_or_else(|| invalid("the first message must name the VM"))?;
         let state = self.cluster_state()?;
         let vm = vm_named(principal, &state, &first.name)?;
         if vm.ownership.owner.is_none() {

@@ -62,7 +62,7 @@ fn by(state: &ClusterState, volume: &Volume, me: NodeId) -> Result<NodeId, Statu
         status(
             Code::Unavailable,
             "E-STORAGE",
-            format!("no node that is up reaches {}", volume.name),
+            format!("no online node can reach {}", volume.name),
         )
     })
 }
@@ -110,7 +110,7 @@ impl AdminService {
     ) -> Result<Answers<ImageProgress>, Status> {
         let first = input.message().await?;
         let begins = first.as_ref().and_then(|first| first.begins.clone());
-        let begins = begins.ok_or_else(|| invalid("the first message says what comes"))?;
+        let begins = begins.ok_or_else(|| invalid("the first message must describe the upload"))?;
         let state = self.cluster_state()?;
         let (node, me) = self.here()?;
         let by = by(&state, volume_named(&state, &begins.volume)?, me)?;
@@ -154,7 +154,7 @@ impl AdminService {
         let (node, me) = self.here()?;
         let member = node.member().ok_or(BackendError::NoCluster)?;
         let _carrying = member.host.images.carry(&name).ok_or_else(|| {
-            let why = format!("an image {name} is being brought in already");
+            let why = format!("image {name} is already being imported");
             status(Code::AlreadyExists, "E-EXISTS", why)
         })?;
         let changes = |change| Command::Image {
@@ -182,7 +182,7 @@ impl AdminService {
         }
         if is_again || image.through != me {
             // What came of it before may lie where this one has zeroes.
-            let why = format!("an image {name} was begun before, and is being given up");
+            let why = format!("an earlier import of image {name} is still being cleaned up");
             return Err(status(Code::AlreadyExists, "E-EXISTS", why));
         }
         let (send, parts) = mpsc::channel(PARTS_MAX);
@@ -233,7 +233,7 @@ impl AdminService {
             data,
         };
         let Some(from) = &begins.from else {
-            let broken = || invalid("it broke off before its end");
+            let broken = || invalid("the upload ended early");
             loop {
                 let part = input.message().await?.ok_or_else(broken)?;
                 if part.end {
@@ -270,7 +270,7 @@ impl AdminService {
         Err(status(
             Code::Unavailable,
             "E-STORAGE",
-            format!("the disk of {} is read no further", from.name),
+            format!("reading the disk of {} stopped early", from.name),
         ))
     }
 
@@ -285,7 +285,7 @@ impl AdminService {
         let image = image.ok_or_else(|| not_found(&state, "image", name.as_str()))?;
         let brought = image
             .content
-            .ok_or_else(|| invalid(format!("{name} is still being brought in")))?;
+            .ok_or_else(|| invalid(format!("{name} is still being imported")))?;
         let volume = state.volumes.get(&image.volume);
         let volume = volume.ok_or_else(|| not_found(&state, "volume", &request.name))?;
         let (node, me) = self.here()?;
@@ -314,7 +314,7 @@ impl AdminService {
                 Ok(_) => Err(status(
                     Code::DataLoss,
                     "E-DAMAGED",
-                    format!("{name} is not what was brought in: delete it, and import it again"),
+                    format!("{name} no longer matches its checksum; delete it and import it again"),
                 )),
                 Err(error) => Err(status(Code::Unavailable, "E-STORAGE", error.to_string())),
             };

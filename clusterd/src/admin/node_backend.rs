@@ -262,7 +262,7 @@ impl Backend for NodeBackend {
                 .map(|(node, report)| (*node, report.trust.generation))
                 .collect(),
             Err(why) => {
-                tracing::info!(why, "the nodes' certificates are not known");
+                tracing::info!(why, "the nodes' certificates are unavailable");
                 Vec::new()
             }
         }
@@ -370,7 +370,7 @@ impl Backend for NodeBackend {
         }
         let silent = |why: String| {
             BackendError::Failed(format!(
-                "{label} cannot be asked: {why}; on it: systemctl status clusterd"
+                "cannot contact {label}: {why}; on that host, run: systemctl status clusterd"
             ))
         };
         let channel = self
@@ -410,10 +410,7 @@ impl Backend for NodeBackend {
         typed: mpsc::Receiver<Vec<u8>>,
     ) -> Result<ConsoleChunks, BackendError> {
         let failed = |status: Status| {
-            BackendError::Failed(format!(
-                "the console cannot be reached: {}",
-                status.message()
-            ))
+            BackendError::Failed(format!("cannot reach the console: {}", status.message()))
         };
         if let Some(monitor) = self.node.monitor_of(vm) {
             let input = ReceiverStream::new(typed).map(|data| ConsoleInput { data });

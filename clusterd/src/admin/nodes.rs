@@ -77,7 +77,7 @@ impl AdminService {
         let command = Command::HostOff {
             node: known.id,
             incarnation: known.incarnation,
-            says: format!("{} says so", change.actor),
+            says: format!("confirmed by {}", change.actor),
         };
         let (index, _) = self.propose(&change, command).await?;
         Ok(proto::admin::Done { log_index: index.0 })
@@ -114,7 +114,7 @@ impl AdminService {
                 Code::DeadlineExceeded,
                 "E-LEAVING",
                 format!(
-                    "{} is still leaving: its vote has not gone yet; look: clusterctl node list; call it off: clusterctl uncordon {}",
+                    "{} is still leaving and has not given up its vote yet; see: clusterctl node list; to cancel: clusterctl uncordon {}",
                     known.name, known.name
                 ),
             )),
@@ -235,7 +235,7 @@ pub(super) fn choose(
     match placement::best_node_along(&fleet, vm, &BTreeSet::from([from]), storage) {
         Ok(choice) => Ok((
             choice.node,
-            choice.why("the best other node with room", &fleet),
+            choice.why("the best other node with enough capacity", &fleet),
         )),
         Err(nowhere) if nowhere.considered.is_empty() => {
             Err("there is no other node; add one: clusterctl node add NAME".into())

@@ -29,7 +29,7 @@ where
         "" => None,
         text => Some(text.parse().map_err(|_| {
             invalid(format!(
-                "`{}` is no page's token; begin without one, and go on with `next_page` of each answer",
+                "invalid page token `{}`; start without one, then pass the `next_page` of each reply",
                 text.escape_debug().take(64).collect::<String>()
             ))
         })?),

@@ -139,7 +139,7 @@ pub(super) fn planned(state: &ClusterState, vm: VmId, step: &Step) -> Option<Dra
             to: state.node_label(*to),
             predicted_ms: Basis::of(state, None).predicted_ms(vm.spec.memory_mib),
             predicted_blackout_ms: blackout,
-            why: "on its way already".into(),
+            why: "already migrating".into(),
             ..base
         },
         Step::Later { reason } => DrainMove {
@@ -237,9 +237,12 @@ fn verdict(state: &ClusterState, plan: &balance::BalancePlan) -> String {
         .collect();
     match over.as_slice() {
         [] => format!("no node is over {} %", threshold / 10),
-        [one] => format!("{one} is over {} %, and no move would help", threshold / 10),
+        [one] => format!(
+            "{one} is over {} %, and no migration would help",
+            threshold / 10
+        ),
         many => format!(
-            "{} are over {} %, and no move would help",
+            "{} are over {} %, and no migration would help",
             many.join(", "),
             threshold / 10
         ),

@@ -92,13 +92,13 @@ impl Basis {
     pub fn words(&self) -> String {
         let whose = if self.own { "its" } else { "the" };
         match self.moves {
-            0 => "an estimate: no move was measured yet".into(),
+            0 => "an estimate: no migration has been measured yet".into(),
             1 => format!(
-                "as {whose} last move went, with a blackout of {:.1} ms",
+                "based on {whose} last migration, with a downtime of {:.1} ms",
                 self.blackout_us as f64 / 1e3
             ),
             moves => format!(
-                "as {whose} last {moves} moves went, longest blackout {:.1} ms",
+                "based on {whose} last {moves} migrations, with a longest downtime of {:.1} ms",
                 self.blackout_us as f64 / 1e3
             ),
         }
@@ -162,12 +162,12 @@ mod tests {
         assert_eq!(own.predicted_ms(256), 1_000);
         assert_eq!(
             own.words(),
-            "as its last move went, with a blackout of 9.0 ms"
+            "based on its last migration, with a downtime of 9.0 ms"
         );
         let other = Basis::of(&state, Some(VmId(2)));
         assert_eq!(
             other.words(),
-            "as the last move went, with a blackout of 9.0 ms"
+            "based on the last migration, with a downtime of 9.0 ms"
         );
         assert_eq!(other.capped(64 << 20).predicted_ms(256), 4_000);
     }
@@ -183,7 +183,7 @@ mod tests {
         assert_eq!(basis.predicted_ms(100), 1_000);
         assert_eq!(
             basis.words(),
-            "as the last 8 moves went, longest blackout 1.0 ms"
+            "based on the last 8 migrations, with a longest downtime of 1.0 ms"
         );
     }
 }

@@ -43,12 +43,12 @@ impl Principal {
         now_ms: u64,
     ) -> Result<Principal, Status> {
         let call = Call::parse(name)
-            .ok_or_else(|| Status::internal(format!("{name} is in no table of calls")))?;
+            .ok_or_else(|| Status::internal(format!("no access rule is defined for {name}")))?;
         let caller = request
             .extensions()
             .get::<Caller>()
             .cloned()
-            .ok_or_else(|| Status::unauthenticated("it is not known who calls"))?;
+            .ok_or_else(|| Status::unauthenticated("cannot identify the caller"))?;
         let (who, credential) = who(&caller, request.metadata(), state, now_ms)?;
         let principal = Principal {
             who,
@@ -160,7 +160,7 @@ impl Principal {
                 Code::PermissionDenied,
                 "E-DENIED",
                 format!(
-                    "{} may not call {} on that machine: the token is for machines with certain tags only",
+                    "{} may not call {} on that VM: the access token is limited to VMs with certain tags",
                     self.who, self.call
                 ),
             )),
@@ -199,7 +199,7 @@ impl Principal {
             return Err(status(
                 Code::PermissionDenied,
                 "E-DENIED",
-                "a witness is a file on the hosts; only an admin may name one",
+                "only an admin may specify a witness file, because it is written on the hosts",
             ));
         }
         for path in files {
@@ -210,7 +210,7 @@ impl Principal {
                     Code::PermissionDenied,
                     "E-DENIED",
                     format!(
-                        "{path}: images and kernels lie in {IMAGE_FOLDER}; only an admin may name others"
+                        "{path}: only an admin may use images and kernels outside {IMAGE_FOLDER}"
                     ),
                 ));
             }
@@ -247,8 +247,9 @@ fn who(
 
 fn bearer(header: &str, state: &ClusterState, now_ms: u64) -> Result<Who, Status> {
     let refused = |why: String| status(Code::Unauthenticated, "E-TOKEN", why);
-    let (id, secret) =
-        parse_bearer(header).ok_or_else(|| refused("what came along is no access token".into()))?;
+    let (id, secret) = parse_bearer(header).ok_or_else(|| {
+        refused("invalid authorization header: expected `Bearer <id>.<secret>`".into())
+    })?;
     state
         .bearer(id, &Sha256(secret.hash()), now_ms)
         .map_err(|refusal| refused(refusal.to_string()))
@@ -266,7 +267,7 @@ fn refuse(principal: &Principal, denied: &trust::Denied) -> Status {
         Who::Nobody => status(
             Code::Unauthenticated,
             "E-TOKEN",
-            "it takes an access token; ask an admin for one (clusterctl token create), then: clusterctl context add NAME HOST:PORT",
+            "an access token is required; ask an admin for one (clusterctl token create), then run: clusterctl context add NAME HOST:PORT",
         ),
         Who::Local { .. } | Who::Node(_) | Who::Bearer(_) | Who::Foreign(_) => {
             status(Code::PermissionDenied, "E-DENIED", denied.to_string())

@@ -71,7 +71,9 @@ impl AdminService {
 /// A rule as people write it, with names, into the log's, with numbers.
 fn parse(principal: &Principal, state: &ClusterState, rule: &wire::Rule) -> Result<Rule, Status> {
     if rule.vms.len() + rule.nodes.len() > NAMED_MAX {
-        return Err(invalid(format!("a rule names {NAMED_MAX} at most")));
+        return Err(invalid(format!(
+            "a rule can name at most {NAMED_MAX} VMs and nodes"
+        )));
     }
     let vms: Result<BTreeSet<VmId>, Status> = rule
         .vms
@@ -85,14 +87,12 @@ fn parse(principal: &Principal, state: &ClusterState, rule: &wire::Rule) -> Resu
         .collect();
     let (vms, nodes) = (vms?, nodes?);
     let several = |vms: BTreeSet<VmId>| match vms.len() {
-        ..2 => Err(invalid(
-            "an affinity rule is about two machines or more: --vm a,b",
-        )),
+        ..2 => Err(invalid("an affinity rule needs at least two VMs: --vm a,b")),
         _ => Ok(vms),
     };
     let owned = || match (vms.first(), nodes.is_empty()) {
-        (None, _) => Err(invalid("the rule names no machine: --vm NAME")),
-        (_, true) => Err(invalid("the rule names no node: --node NAME")),
+        (None, _) => Err(invalid("the rule needs a VM: --vm NAME")),
+        (_, true) => Err(invalid("the rule needs a node: --node NAME")),
         (Some(vm), false) => Ok((*vm, nodes.clone())),
     };
     match rule.kind() {
@@ -101,7 +101,7 @@ fn parse(principal: &Principal, state: &ClusterState, rule: &wire::Rule) -> Resu
         RuleKind::PossibleOwners => owned().map(|(vm, nodes)| Rule::PossibleOwners { vm, nodes }),
         RuleKind::PreferredOwners => owned().map(|(vm, nodes)| Rule::PreferredOwners { vm, nodes }),
         RuleKind::Unknown => Err(invalid(
-            "kind: affinity, anti-affinity, possible-owners or preferred-owners",
+            "kind: expected affinity, anti-affinity, possible-owners or preferred-owners",
         )),
     }
 }

@@ -206,17 +206,17 @@ pub(super) fn asked(
     change: Option<Change>,
 ) -> Result<ChangeRequest<'_>, Status> {
     let change = change.ok_or_else(|| {
-        invalid("the request carries no `change`; use a clusterctl of this version")
+        invalid("the request has no `change` field; use a clusterctl of this version")
     })?;
     let fits = |text: &str, max: usize| text.len() <= max && !text.chars().any(char::is_control);
     if change.request_id.is_empty() || !fits(&change.request_id, REQUEST_ID_BYTES_MAX) {
         return Err(invalid(format!(
-            "--request-id: 1 to {REQUEST_ID_BYTES_MAX} printable characters"
+            "--request-id: expected 1 to {REQUEST_ID_BYTES_MAX} printable characters"
         )));
     }
     if !fits(&change.actor, ACTOR_BYTES_MAX) || !fits(&change.reason, 1_024) {
         return Err(invalid(
-            "actor and reason: printable characters, 128 and 1,024 bytes at most",
+            "actor and reason must be printable, and at most 128 and 1,024 bytes long",
         ));
     }
     Ok(ChangeRequest {

@@ -26,7 +26,7 @@ impl AdminService {
         let change = asked(principal, request.change)?;
         let asked_for = request
             .settings
-            .ok_or_else(|| invalid("no setting is named"))?;
+            .ok_or_else(|| invalid("no setting was specified"))?;
         let settings = with(&self.cluster_state()?.settings, &asked_for)?;
         self.propose(&change, Command::SetSettings { settings })
             .await?;
@@ -38,7 +38,9 @@ impl AdminService {
 fn with(settings: &Settings, asked_for: &wire::Settings) -> Result<Settings, Status> {
     let object = |value: serde_json::Result<Value>| match value {
         Ok(Value::Object(fields)) => Ok(fields),
-        other => Err(Status::internal(format!("settings are {other:?}"))),
+        other => Err(Status::internal(format!(
+            "the settings are not an object: {other:?}"
+        ))),
     };
     let mut settings = object(serde_json::to_value(settings))?;
     for (name, value) in object(serde_json::to_value(asked_for))? {
@@ -58,10 +60,10 @@ fn with(settings: &Settings, asked_for: &wire::Settings) -> Result<Settings, Sta
 fn wrong(setting: &str, value: &Value, error: &serde_json::Error) -> String {
     let why = error.to_string();
     let right = match why.contains("expected u8") {
-        true => format!("write 0 to {}", u8::MAX),
+        true => format!("expected 0 to {}", u8::MAX),
         false => why,
     };
-    format!("{setting} = {value} cannot be: {right}")
+    format!("{setting} = {value} is invalid: {right}")
 }
 
 fn reply(settings: &Settings) -> Result<SettingsReply, Status> {

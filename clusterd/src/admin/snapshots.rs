@@ -29,7 +29,7 @@ fn snapshot_named<'s>(vm: &'s Vm, text: &str) -> Result<&'s Snapshot, Status> {
             Code::NotFound,
             "E-NOTFOUND",
             format!(
-                "{0} has no snapshot {text}; look: clusterctl vm snapshot list {0}",
+                "{0} has no snapshot {text}; see: clusterctl vm snapshot list {0}",
                 vm.name
             ),
         )
@@ -88,7 +88,7 @@ impl AdminService {
                 },
                 SnapshotAction::Stay => SnapshotChange::Stay,
                 SnapshotAction::Unknown | SnapshotAction::Measure => {
-                    return Err(invalid("`action`: take, delete or revert a snapshot"));
+                    return Err(invalid("`action`: expected take, delete or revert"));
                 }
             };
             let command = Command::Snapshot {
@@ -201,7 +201,7 @@ impl AdminService {
         let snapshot = snapshot_named(vm, &request.snapshot)?;
         if snapshot.keeps == Keeps::Changes || !snapshot.taken {
             return Err(invalid(format!(
-                "{} keeps no contents, or is yet to be taken",
+                "{} only tracks changes, or has not been taken yet",
                 snapshot.name
             )));
         }
@@ -212,7 +212,7 @@ impl AdminService {
                 // One with contents stops noting when the next takes over.
                 if since.keeps != Keeps::Changes || !since.taken || since.id >= snapshot.id {
                     return Err(invalid(format!(
-                        "{text} does not note what was written until {}",
+                        "{text} does not track the changes up to {}",
                         snapshot.name
                     )));
                 }

@@ -37,7 +37,7 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         Some(wire::vm_spec::Boot::Disk(disk)) => Boot::Disk(Box::new(pc(disk)?)),
         None => {
             return Err(invalid(
-                "the machine boots nothing: give `boot` a disk, a Linux kernel, or the self-checking guest",
+                "the VM has nothing to boot: set `boot` to a disk, a Linux kernel or the self-checking guest",
             ));
         }
     };
@@ -282,7 +282,7 @@ fn disk(disk: wire::DiskSpec) -> Result<DiskSpec, Status> {
         (_, false) => DiskSource::Image(disk.image),
         (_, true) => {
             return Err(invalid(format!(
-                "{}:{} is there already; it is not filled from an image",
+                "{}:{} already exists and cannot be filled from an image",
                 disk.volume, disk.path
             )));
         }
@@ -477,11 +477,11 @@ mod tests {
     fn what_cannot_be_is_named() {
         let boot = json!({"self-check": {}});
         let cases = [
-            (json!({"vcpus": 1}), "boots nothing"),
+            (json!({"vcpus": 1}), "nothing to boot"),
             (json!({"boot": boot, "tags": ["A B"]}), "A B"),
             (
                 json!({"boot": boot, "disks": [{"volume": "v", "image": "/i", "existing": true}]}),
-                "there already",
+                "already exists",
             ),
         ];
         for (spec, word) in cases {

@@ -322,7 +322,7 @@ fn api(state: ClusterState, observed: Result<Observed, String>) -> AdminService 
 }
 
 fn unknown() -> Result<Observed, String> {
-    Err("nobody is known to lead".into())
+    Err("no leader is known".into())
 }
 
 fn change() -> Option<Change> {
@@ -392,7 +392,7 @@ async fn a_plan_that_would_not_be_the_leaders_is_not_made() {
     let refused = Admin::node_drain(&service, drain(true)).await.unwrap_err();
     assert_eq!(code(&refused), expected);
     assert!(
-        refused.message().contains("nobody is known to lead"),
+        refused.message().contains("no leader is known"),
         "{refused}"
     );
     let refused = Admin::node_drain(&service, drain(false)).await.unwrap_err();
@@ -420,10 +420,7 @@ async fn a_node_of_which_nothing_is_known_says_so() {
         nodes.into_iter().map(|node| node.note).collect::<Vec<_>>()
     };
     for note in list(unknown()).await {
-        assert_eq!(
-            note,
-            "what it reports is not known: nobody is known to lead"
-        );
+        assert_eq!(note, "its report is unavailable: no leader is known");
     }
     assert_eq!(list(Ok(Observed::default())).await, ["", "", ""]);
 }

@@ -44,7 +44,7 @@ fn shown_before(revoke: &str) -> Status {
         Code::AlreadyExists,
         "E-SHOWN",
         format!(
-            "this request was answered before, and its secret is shown once only; if it is lost: {revoke} ID, and ask again"
+            "this request was already completed, and its secret is shown only once; if the secret is lost, run `{revoke} ID` and create a new token"
         ),
     )
 }
@@ -54,7 +54,7 @@ fn two_nodes(state: &ClusterState, role: NodeRole) -> String {
     let voting = state.nodes.values().filter(|node| node.role.may_lead());
     match voting.collect::<Vec<_>>().as_slice() {
         [only] if role != NodeRole::Witness => format!(
-            "with two nodes one vote decides, that of {}: if it is lost, the cluster stands still; a third one, or a small host that only votes, mends that: clusterctl node add NAME --role witness",
+            "a two-node cluster has only one voter, {}, and is unavailable if that node fails; add a third node or a witness: clusterctl node add NAME --role witness",
             only.name
         ),
         _ => String::new(),

@@ -53,7 +53,7 @@ impl AdminService {
                 Code::FailedPrecondition,
                 "E-LEVEL",
                 format!(
-                    "there is nothing to finalize: {} can do no more than level {}, at which the cluster works",
+                    "there is nothing to finalize: the highest level supported by {} is {}, which the cluster already uses",
                     behind.join(", "),
                     state.level
                 ),

@@ -82,9 +82,9 @@ pub fn node(
 fn note(soft: &SoftState, known: Option<&NodeSoftState>, node: &Node) -> String {
     let absent = node
         .absence
-        .map(|absence| format!("announced to be away for up to {} ms", absence.duration_ms));
+        .map(|absence| format!("planned absence of up to {} ms", absence.duration_ms));
     let unknown = match (known, &soft.unknown) {
-        (None, Some(why)) => Some(format!("what it reports is not known: {why}")),
+        (None, Some(why)) => Some(format!("its report is unavailable: {why}")),
         _ => None,
     };
     let parts: Vec<String> = [absent, unknown].into_iter().flatten().collect();
@@ -576,7 +576,7 @@ pub fn parse_object(state: &ClusterState, text: &str) -> Result<Object, Status> 
         "migration" => migration(name),
         other => {
             return Err(invalid(format!(
-                "`{other}` is no kind of object; use vm, node, volume, migration or cluster"
+                "unknown object kind `{other}`; use vm, node, volume, migration or cluster"
             )));
         }
     };

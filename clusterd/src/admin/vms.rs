@@ -50,9 +50,7 @@ impl AdminService {
             return self.vm_reply(id).await;
         }
         let vm_name = name(&request.name)?;
-        let spec = request
-            .spec
-            .ok_or_else(|| invalid("`spec` is missing: what the machine is"))?;
+        let spec = request.spec.ok_or_else(|| invalid("`spec` is missing"))?;
         let (spec, disks) = self.new_vm(principal, &vm_name, spec, request.start)?;
         let desired = if request.start {
             Desired::Running
@@ -71,7 +69,7 @@ impl AdminService {
             other => Err(status(
                 Code::Internal,
                 "E-INTERNAL",
-                format!("creating a machine gave {other:?}"),
+                format!("creating a VM returned {other:?}"),
             )),
         }
     }
@@ -148,7 +146,7 @@ impl AdminService {
                 Code::NotFound,
                 "E-IMAGE",
                 format!(
-                    "there is no image {path} on this node ({}); give the path of an image (raw or qcow2) that every node has, or bring it in: clusterctl image import",
+                    "there is no image {path} on this node ({}); specify a raw or qcow2 file that exists on every node, or import one: clusterctl image import",
                     self.backend.name()
                 ),
             )),
@@ -170,7 +168,7 @@ impl AdminService {
             Some((node, Err(why))) => Err(status(
                 Code::FailedPrecondition,
                 "E-QEMU",
-                format!("no node can run this machine; of {}: {why}", node.name),
+                format!("no node can run this VM; on {}: {why}", node.name),
             )),
             Some((_, Ok(_))) | None => Ok(()),
         }
@@ -184,7 +182,7 @@ impl AdminService {
             return match volume.filter(|volume| disk.size_bytes == 0 && !volume.is_device()) {
                 None => Ok(()),
                 Some(volume) => Err(invalid(format!(
-                    "the disk on {0} has no size; write --disk {0}:40GiB (only a volume that is a device has one of its own)",
+                    "the disk on {0} needs a size, such as --disk {0}:40GiB (only device volumes have a size of their own)",
                     volume.name
                 ))),
             };
@@ -208,7 +206,7 @@ impl AdminService {
             .find(|path| !std::path::Path::new(path).is_file())
         {
             let what = format!(
-                "there is no {path} on this node ({here}); kernel and initramfs lie at the same path on every node. With --no-start the machine is only recorded"
+                "there is no {path} on this node ({here}); the kernel and initramfs must have the same path on every node. Use --no-start to create the VM anyway"
             );
             return Err(status(Code::NotFound, "E-KERNEL", what));
         }
@@ -228,7 +226,7 @@ impl AdminService {
             let (bridge, _) = state.port_of(nic, me);
             if !self.backend.has_bridge(bridge) {
                 let what = format!(
-                    "there is no bridge {bridge} on this node ({here}); make it on every node, or say what it is called there: clusterctl network add. With --no-start a new machine is only recorded"
+                    "there is no bridge {bridge} on this node ({here}); create it on every node, or define a network for it: clusterctl network add. Use --no-start to create a new VM anyway"
                 );
                 return Err(status(Code::NotFound, "E-BRIDGE", what));
             }
@@ -246,7 +244,7 @@ impl AdminService {
                 Code::ResourceExhausted,
                 "E-ROOM",
                 format!(
-                    "{} MiB of memory fit on no node: the largest, {}, offers {} MiB (a QEMU VM counts with its overhead); give it less, or add a node: clusterctl node add",
+                    "no node has capacity for {} MiB of memory: the largest, {}, offers {} MiB (QEMU overhead counts too); reduce the memory, or add a node: clusterctl node add",
                     memory_mib, node.name, node.facts.memory_mib
                 ),
             )),
@@ -416,7 +414,7 @@ impl AdminService {
                 self.best_destination(&state, &vm, from, storage.as_ref())
                     .await?
             }
-            text => (node_named(&state, text)?.id, Why::rule("asked for by name")),
+            text => (node_named(&state, text)?.id, Why::rule("requested by name")),
         };
         let preflight = state
             .may_migrate(vm.id, from, to, storage.as_ref())
@@ -506,7 +504,7 @@ impl AdminService {
         let first = input
             .message()
             .await?
-            .ok_or_else(|| invalid("the console's first message names the machine"))?;
+            .ok_or_else(|| invalid("the first console message must name the VM"))?;
         let state = self.cluster_state()?;
         let vm = vm_named(principal, &state, &first.name)?;
         if vm.ownership.owner.is_none() {
@@ -548,7 +546,7 @@ impl AdminService {
             status(
                 Code::FailedPrecondition,
                 "E-NOPLACE",
-                format!("{} can go nowhere else: {reasons}", vm.name),
+                format!("no other node can run {}: {reasons}", vm.name),
             )
         })
     }

@@ -64,23 +64,23 @@ impl Security {
         }
         if self.authority.is_some() {
             return vec![
-                "TLS 1.3 is required: the server proved its name, and a connection without TLS is never used",
+                "TLS 1.3 is required: the server's certificate was verified, and unencrypted connections are never used",
             ];
         }
         let mut notices = vec![
-            "WARNING: AUTH_SYS over plain TCP stops stale nodes, not hostile ones: whoever reaches the server can claim to be any node, and whoever is on the path can read and change the disks",
-            "         keep the storage network apart and restrict the export to the nodes (docs/nfs-security.md)",
+            "WARNING: AUTH_SYS over plain TCP stops stale nodes, but not attackers: any host that reaches the server can impersonate a node, and any host on the path can read and modify the disks",
+            "         isolate the storage network and restrict the export to the nodes (docs/nfs-security.md)",
         ];
         match (self.off, offers_tls) {
             (true, true) => notices.push(
-                "WARNING: the server offers TLS and the volume's address forbids it (tls=off): everything travels in clear",
+                "WARNING: the server offers TLS, but the volume's URL disables it (tls=off): all traffic is unencrypted",
             ),
             (true, false) => notices.push(
-                "WARNING: the volume's address forbids TLS (tls=off): everything travels in clear, also once the server offers it",
+                "WARNING: the volume's URL disables TLS (tls=off): all traffic is unencrypted, even if the server offers TLS later",
             ),
             (false, true) => notices.extend([
-                "WARNING: the server offers TLS and this volume does not use it, since nobody vouches for the server",
-                "         to use it: clusterctl volume remove, then volume add with --tls-ca FILE, the authority that signed the server's certificate (PEM)",
+                "WARNING: the server offers TLS, but this volume does not use it, because no CA is configured to verify the server",
+                "         to use TLS: clusterctl volume remove, then volume add with --tls-ca FILE, the CA that signed the server's certificate (PEM)",
             ]),
             (false, false) => {}
         }
@@ -114,7 +114,7 @@ mod tests {
             ("nfs://10.0.0.9/e", true)
         );
         assert_eq!(settled.authority, None);
-        assert!(settled.notices(false).concat().contains("not hostile ones"));
+        assert!(settled.notices(false).concat().contains("not attackers"));
         assert!(settled.notices(true).concat().contains("--tls-ca FILE"));
         let off = Security::settle("nfs://10.0.0.9/e?tls=off".into(), "").unwrap();
         for offers in [false, true] {

@@ -63,7 +63,7 @@ impl AdminService {
                 Code::AlreadyExists,
                 "E-EXISTS",
                 format!(
-                    "there is a volume named `{volume_name}` already ({}); choose another name",
+                    "a volume named `{volume_name}` already exists ({}); choose another name",
                     known.url
                 ),
             ));
@@ -72,7 +72,7 @@ impl AdminService {
             .map_err(|error| invalid(error.to_string()))?;
         if request.mount_in_clear && security.authority.is_none() {
             return Err(invalid(
-                "mount-in-clear goes with TLS (`--tls-ca`): without it everything is in clear",
+                "mount-in-clear requires TLS (`--tls-ca`); without TLS, all traffic is already unencrypted",
             ));
         }
         let tls_ca = security.authority.clone().unwrap_or_default();
@@ -128,7 +128,7 @@ impl AdminService {
                 Code::Internal,
                 "E-FAILED",
                 format!(
-                    "the broker certified an unknown fence class `{}`",
+                    "the storage broker reported an unknown fence class `{}`",
                     adopted.fence_class
                 ),
             )
@@ -344,7 +344,7 @@ impl AdminService {
                 Code::NotFound,
                 "E-NOTFOUND",
                 format!(
-                    "there is no disk file {} on {}; look: clusterctl volume files {}",
+                    "there is no disk file {} on {}; see: clusterctl volume files {}",
                     request.path, volume.name, volume.name
                 ),
             ));
@@ -423,7 +423,7 @@ fn check_probe(url: &str, cluster_id: &str, uid: u32, probe: &VolumeProbe) -> Re
             Code::FailedPrecondition,
             "E-FOREIGN",
             format!(
-                "{url} is a volume of another cluster ({}); if that cluster is gone for good, remove its .baton-volume.json there",
+                "{url} is a volume of another cluster ({}); if that cluster is permanently gone, remove .baton-volume.json from the volume",
                 probe.owner_cluster_id
             ),
         ));
@@ -436,12 +436,12 @@ fn check_probe(url: &str, cluster_id: &str, uid: u32, probe: &VolumeProbe) -> Re
             )));
         }
         let why = if probe.error.is_empty() {
-            "it is read-only, or its root belongs to somebody else"
+            "it is read-only, or another user owns its root directory"
         } else {
             &probe.error
         };
         return Err(invalid(format!(
-            "{url} cannot be written: {why}; export it read-write to every node, its root writable"
+            "{url} cannot be written: {why}; export it read-write to every node, with a writable root directory"
         )));
     }
     Ok(())

@@ -36,28 +36,28 @@ const DRAWN_MAX: u32 = 1 << 20;
 /// Why a step was not carried out.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StepError {
-    #[error("its command was not applied: {0}")]
+    #[error("the command was not applied: {0}")]
     Command(#[from] CommandError),
     #[error("{0}")]
     Monitor(#[from] MonitorError),
     #[error("{0}")]
     Broker(#[from] BrokerError),
-    #[error("the log was not confirmed: {0}")]
+    #[error("cannot confirm the state with a quorum: {0}")]
     Read(#[from] ReadError),
     #[error("{0}")]
     Tripped(#[from] Tripped),
-    #[error("{vm} is not in the log any more")]
+    #[error("{vm} no longer exists")]
     NoMachine { vm: VmId },
-    #[error("no monitor was being built")]
+    #[error("no monitor was being started")]
     NotBuilding,
-    #[error("the making of its monitor was broken off")]
+    #[error("the start of its monitor was interrupted")]
     BuildEnded,
-    #[error("no port for a memory stream is free between {first} and {last}")]
+    #[error("no migration port is free between {first} and {last}")]
     NoPort { first: u16, last: u16 },
     #[error("this node has no address on the migration networks ({networks})")]
     OffNetworks { networks: String },
     #[error(
-        "the destination listens on none of the migration networks ({networks}) to which this node has a way: give both an address of one kind, IPv4 or IPv6"
+        "this node has no route to the destination on the migration networks ({networks}); give both nodes an address of the same family, IPv4 or IPv6"
     )]
     NoWay { networks: String },
     #[error(
@@ -116,11 +116,11 @@ pub(super) async fn run(context: AgentContext, mut flow: Flow) -> Ended {
         for (act, failure) in flow.take_failures() {
             retries.failed(subject.clone(), &failure.why, Instant::now());
             let (vm, act, why) = (act.vm(), name(&act), failure.why);
-            tracing::warn!(%vm, act, error = why, "an act of the agent failed");
+            tracing::warn!(%vm, act, error = why, "an agent action failed");
         }
         for Remark::DidNotStop { vm, waited_ns } in flow.take_remarks() {
             let waited_s = waited_ns / 1_000_000_000;
-            tracing::warn!(%vm, waited_s, "its guest did not stop when asked, and is stopped");
+            tracing::warn!(%vm, waited_s, "the guest did not shut down in time; forcing it off");
         }
         executor.note_asked(&next);
         let step = match next {
@@ -205,7 +205,7 @@ impl Executor {
                         tracing::warn!(
                             measured_ms,
                             settle_ms,
-                            "its writes were so slow that what was measured is not waited in full"
+                            "the measured write latency exceeds the maximum settle time; waiting only for the maximum"
                         );
                     }
                 }
@@ -328,7 +328,7 @@ impl Executor {
         let state = self.context.log.state();
         let machine = state.vms.get(&vm).ok_or(StepError::NoMachine { vm })?;
         if from == DiskPosition::default() {
-            tracing::info!(%vm, %token, "putting its disks back to a snapshot");
+            tracing::info!(%vm, %token, "reverting the disks to a snapshot");
         }
         let (_watched, writer) = self.begin_writing(machine, deadline_ns).await?;
         let broker = &self.context.host.broker;
@@ -458,7 +458,7 @@ impl Executor {
         let begun_ns = context.host.clock.monotonic_ns();
         let claimed = context.host.broker.claim(&self.state, vm, token).await;
         if let Err(error @ BrokerError::Burnt { .. }) = &claimed {
-            tracing::warn!(vm = %vm.id, %error, "the token is burnt");
+            tracing::warn!(vm = %vm.id, %error, "the claim failed; this fencing token cannot be used again");
         }
         claimed?;
         let claimed_ns = context.host.clock.monotonic_ns();
@@ -539,7 +539,7 @@ impl Executor {
                 });
             }
             Some(Act::Thaw { .. }) => {
-                tracing::info!(%vm, "thawed: the lease is back and the token has not moved");
+                tracing::info!(%vm, "thawed: the lease was renewed and the fencing token is unchanged");
                 metrics::counter!("clusterd_lease_thaws_total").increment(1);
             }
             _ => {}
@@ -551,7 +551,7 @@ impl Executor {
         let Ok(monitor) = self.context.host.monitors.get(nonce) else {
             return Ok(());
         };
-        tracing::info!(vm = %monitor.vm(), pid = monitor.pid, why, "ending a monitor");
+        tracing::info!(vm = %monitor.vm(), pid = monitor.pid, why, "stopping a monitor");
         self.keep_measurements(&monitor).await;
         Ok(self.context.host.monitors.end(nonce, why).await?)
     }

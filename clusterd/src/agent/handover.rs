@@ -128,7 +128,7 @@ impl Executor {
                     why: reply.refused,
                     for_good: true,
                 },
-                Ok(Ok(_)) => not_yet("it is still being built".to_owned()),
+                Ok(Ok(_)) => not_yet("its monitor is still starting".to_owned()),
                 Ok(Err(status)) => not_yet(status.message().to_owned()),
                 Err(_) => not_yet(format!("{address} does not answer")),
             },

@@ -45,7 +45,7 @@ impl Limits {
             let (monitor, id) = (monitor.clone(), migration.id);
             tasks.spawn(async move {
                 if let Err(error) = monitor.limit_migration(id, share).await {
-                    tracing::warn!(migration = %id, %error, "it sends on as before");
+                    tracing::warn!(migration = %id, %error, "cannot change the migration's bandwidth limit");
                 }
             });
         }

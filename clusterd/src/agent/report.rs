@@ -97,7 +97,7 @@ impl Executor {
             }
             tokio::time::sleep(ASK_PAUSE).await;
         }
-        tracing::info!(migration = %id, "the source cannot say all that it measured");
+        tracing::info!(migration = %id, "cannot get all migration statistics from the source");
         last
     }
 }

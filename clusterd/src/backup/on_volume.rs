@@ -91,13 +91,13 @@ pub async fn keep(backups: Backups, log: Log, broker: Broker, clock: Clock) {
             Ok(written) => {
                 failing = None;
                 if let Some(volume) = written {
-                    tracing::info!(volume, "backed up onto the volume");
+                    tracing::info!(volume, "copied a cluster backup to the volume");
                 }
             }
             Err(error) => {
                 let error: BrokerError = error;
                 if failing.is_none() {
-                    tracing::warn!(volume = %volume.name, %error, "no backup was written onto the volume");
+                    tracing::warn!(volume = %volume.name, %error, "cannot copy a cluster backup to the volume");
                 }
                 failing.get_or_insert_with(Instant::now);
             }
@@ -106,7 +106,7 @@ pub async fn keep(backups: Backups, log: Log, broker: Broker, clock: Clock) {
         if let Some(alert) = alert::of_backups(&state, failing_ms)
             && let Err(error) = log.propose_own(alert).await
         {
-            tracing::debug!(%error, "that backups fail, or do not any more, is written down later");
+            tracing::debug!(%error, "cannot update the backup alert yet");
         }
     }
 }

@@ -33,11 +33,7 @@ pub async fn answer_join_check(
     let role = match admitted {
         Ok(role) => role,
         Err((refused, used)) => {
-            tracing::warn!(
-                from,
-                refused,
-                "a host that is no node's asks what it would join"
-            );
+            tracing::warn!(from, refused, "refused a join check");
             return JoinCheckReply {
                 refused,
                 used,

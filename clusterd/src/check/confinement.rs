@@ -27,24 +27,24 @@ pub struct Possible {
 /// Judges it: what is not possible is a warning, machines run without it.
 pub(super) fn possible(possible: &Possible) -> Vec<Finding> {
     let named = |measure: &str| format!("confine: {measure}");
-    let as_root = "run clusterd as root; monitors give up what they do not need by themselves";
+    let as_root = "run clusterd as root; monitors drop the privileges that they do not need";
     let uid = if possible.is_root && !possible.uids_of.is_empty() {
         Finding::warning(
             named("uid"),
-            format!("{} meets {}", possible.uids, possible.uids_of.join(", ")),
-            "give monitors uids of their own: monitor-uids in clusterd.toml, or the others: /etc/subuid",
+            format!("{} overlaps {}", possible.uids, possible.uids_of.join(", ")),
+            "give monitors an unused uid range: change monitor-uids in clusterd.toml, or the other range in /etc/subuid",
         )
     } else if possible.is_root {
-        Finding::ok(named("uid"), format!("one of {} a machine", possible.uids))
+        Finding::ok(named("uid"), format!("one per VM, from {}", possible.uids))
     } else {
         Finding::warning(
             named("uid"),
-            "clusterd does not run as root: its monitors run as the same user, and one that is taken over could stop the others",
+            "clusterd does not run as root: all monitors share its user, so a compromised one could stop the others",
             as_root,
         )
     };
     let namespace = match &possible.namespace {
-        Ok(()) => Finding::ok(named("processes"), "a PID namespace each"),
+        Ok(()) => Finding::ok(named("processes"), "one PID namespace per monitor"),
         Err(why) => Finding::warning(named("processes"), why.as_str(), as_root),
     };
     let limits = possible.limits.iter().map(|(controller, place)| {
@@ -55,7 +55,7 @@ pub(super) fn possible(possible: &Possible) -> Vec<Finding> {
                 name,
                 why.as_str(),
                 format!(
-                    "run clusterd as root, under the unit of its package (Delegate=yes), on a host with the cgroup controller `{}`",
+                    "run clusterd as root, from the packaged systemd unit (Delegate=yes), on a host with the cgroup controller `{}`",
                     controller.as_str()
                 ),
             ),
@@ -138,7 +138,8 @@ fn contradiction(measure: &str, folder: &str, groups: &Groups, seen: &Seen) -> O
                 .filter(|thread| field(thread, "Seccomp").is_some_and(|mode| mode != "2"))
                 .filter_map(|thread| field(thread, "Name"))
                 .collect();
-            (!bare.is_empty()).then(|| format!("without a filter: the threads {}", bare.join(", ")))
+            (!bare.is_empty())
+                .then(|| format!("threads without a seccomp filter: {}", bare.join(", ")))
         }
         _ if seen.groups.is_empty() => None,
         _ => {
@@ -163,7 +164,7 @@ pub fn measures(
     if told.is_empty() {
         return vec![Measure::missing(
             "confinement",
-            "this monitor is of a version that confines nothing; move its machine away and back, or restart it",
+            "this monitor is from a release without confinement; migrate or restart its VM",
         )];
     }
     let mut measures: Vec<Measure> = Vec::new();
@@ -186,10 +187,7 @@ pub fn measures(
                 applied: told.applied,
                 detail: told.detail.clone(),
             },
-            Some(why) => Measure::missing(
-                &told.name,
-                format!("{why}, though it should be: {}", told.detail),
-            ),
+            Some(why) => Measure::missing(&told.name, format!("{why}; expected: {}", told.detail)),
         });
     }
     measures
@@ -209,15 +207,15 @@ pub(super) fn monitors<'m>(of_each: impl Iterator<Item = &'m [Measure]>) -> Find
     missing.sort_unstable();
     missing.dedup();
     match (all, lacking) {
-        (0, _) => Finding::ok(name, "none runs"),
-        (all, 0) => Finding::ok(name, format!("{all} run, each confined in every way")),
+        (0, _) => Finding::ok(name, "none running"),
+        (all, 0) => Finding::ok(name, format!("{all} running, all fully confined")),
         (all, lacking) => Finding::warning(
             name,
             format!(
-                "{lacking} of {all} are not confined in every way: {}",
+                "{lacking} of {all} are not fully confined: {}",
                 missing.join(", ")
             ),
-            "what is said of each monitor says why; a monitor takes up what the host allows by now when its machine is started again or moved here",
+            "see each monitor's results for the cause; after you fix the host, restart or migrate the VM to apply the change",
         ),
     }
 }
@@ -267,7 +265,7 @@ mod tests {
             assert_eq!(measures.len(), names.len());
         }
         let bare = measures(&all, "vm-1", &groups, &seen(ROOT));
-        assert!(bare[4].detail.contains("the threads vmm"), "{bare:?}");
+        assert!(bare[4].detail.contains("seccomp filter: vmm"), "{bare:?}");
     }
 
     #[test]

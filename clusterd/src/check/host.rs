@@ -133,7 +133,7 @@ pub async fn link(config: &Config) -> Result<Link, String> {
         // Every address is listened on; others are told this one.
         let resolved = tokio::net::lookup_host(&config.advertise).await;
         let mut resolved =
-            resolved.map_err(|error| format!("{} does not resolve: {error}", config.advertise))?;
+            resolved.map_err(|error| format!("cannot resolve {}: {error}", config.advertise))?;
         let first = resolved.next();
         first
             .map(|address| address.ip())
@@ -142,7 +142,7 @@ pub async fn link(config: &Config) -> Result<Link, String> {
         listen
     };
     let known = nix::ifaddrs::getifaddrs()
-        .map_err(|error| format!("the host's interfaces cannot be listed: {error}"))?;
+        .map_err(|error| format!("cannot list the host's interfaces: {error}"))?;
     let known: Vec<Held> = known
         .filter_map(|interface| {
             let ip = |address: nix::sys::socket::SockaddrStorage| {
@@ -159,7 +159,7 @@ pub async fn link(config: &Config) -> Result<Link, String> {
     let name = interface_of(address, &known)
         .ok_or_else(|| format!("no interface of this host has the address {address}"))?;
     let mtu = std::fs::read_to_string(format!("/sys/class/net/{name}/mtu"))
-        .map_err(|error| format!("the MTU of {name} cannot be read: {error}"))?;
+        .map_err(|error| format!("cannot read the MTU of {name}: {error}"))?;
     Ok(Link {
         mtu: mtu.trim().parse().unwrap_or(0),
         name: name.to_owned(),
@@ -199,10 +199,10 @@ fn room(data_dir: &Path) -> Result<DiskSpace, String> {
         .find(|path| path.exists())
         .map_or_else(|| PathBuf::from("/"), Path::to_owned);
     access(&there, AccessFlags::W_OK | AccessFlags::X_OK)
-        .map_err(|error| format!("{} cannot be written: {error}", there.display()))?;
+        .map_err(|error| format!("cannot write to {}: {error}", there.display()))?;
     let stat = nix::sys::statfs::statfs(&there).map_err(|error| {
         format!(
-            "the file system of {} says nothing: {error}",
+            "cannot query the file system of {}: {error}",
             there.display()
         )
     })?;
@@ -249,7 +249,7 @@ fn file_system(magic: u32) -> (String, bool, bool) {
         0xFF53_4D42 | 0xFE53_4D42 => ("smb", false, true),
         0x00C3_6400 => ("ceph", false, true),
         0x6573_5546 => ("fuse", false, true),
-        other => return (format!("a file system of kind {other:#x}"), false, false),
+        other => return (format!("a file system of type {other:#x}"), false, false),
     };
     (name.to_owned(), in_memory, remote)
 }

@@ -40,7 +40,7 @@ pub async fn check(config: &Config, token: Option<&JoinToken>) -> Vec<Finding> {
             findings.push(super::mtu(&host.link, &[]));
             findings.push(Finding::ok(
                 "cluster",
-                "not compared with a cluster: clock, processors and volumes are looked at with a join token (clusterctl node add)",
+                "not compared with a cluster: checking the clock, CPUs and volumes requires a join token (clusterctl node add)",
             ));
         }
         Some(Err(finding)) => {
@@ -84,7 +84,7 @@ async fn compared(config: &Config, host: &HostFacts, answer: &Answer) -> Vec<Fin
         Finding::ok(
             "cluster",
             format!(
-                "{} lets this host in as {}, by {}",
+                "{} accepts this host as {}, according to {}",
                 reply.cluster_name, reply.role, answer.address
             ),
         ),
@@ -160,11 +160,11 @@ async fn ask(config: &Config, token: &JoinToken) -> Result<Answer, Finding> {
         return Err(Finding::failed(
             name,
             format!(
-                "the join token is for a node named {}, and this one is {}",
+                "the join token is for a node named {}, but this node is {}",
                 token.node, config.name
             ),
             format!(
-                "name = \"{}\" in clusterd.toml, or a token for this name: clusterctl node add {}",
+                "set name = \"{}\" in clusterd.toml, or create a token for this name: clusterctl node add {}",
                 token.node, config.name
             ),
         ));
@@ -173,7 +173,7 @@ async fn ask(config: &Config, token: &JoinToken) -> Result<Answer, Finding> {
         Finding::failed(
             name,
             why,
-            "look at the way from this host to the members' port (7440), and, where a certificate's time is spoken of, at this host's clock",
+            "check that this host can reach the members' port (7440); if a certificate is expired or not yet valid, check this host's clock",
         )
     };
     let root = token.root().map_err(|error| failed(error.to_string()))?;
@@ -189,7 +189,7 @@ async fn ask(config: &Config, token: &JoinToken) -> Result<Answer, Finding> {
             secret: token.secret.expose().to_owned(),
         };
         let mut client = PeerClient::new(channel).max_decoding_message_size(net::MESSAGE_BYTES_MAX);
-        let mut why = "it does not answer".to_owned();
+        let mut why = "no answer".to_owned();
         // The first question pays for the connection and its handshake, and would make the clock look late.
         let asked = timed(&clock, async {
             match client.join_check(request.clone()).await {
@@ -208,19 +208,19 @@ async fn ask(config: &Config, token: &JoinToken) -> Result<Answer, Finding> {
             return Err(Finding::warning(
                 name,
                 reply.refused,
-                "if it was this host that used it and the answer was lost: clusterd join, with the same token",
+                "if this host used the token and the reply was lost, run clusterd join again with the same token",
             ));
         }
         if !reply.refused.is_empty() {
             return Err(Finding::failed(
                 name,
                 reply.refused,
-                format!("another token: clusterctl node add {}", config.name),
+                format!("create a new token: clusterctl node add {}", config.name),
             ));
         }
         if reply.cluster_id != token.cluster {
             said.push(format!(
-                "{address}: it is of another cluster than the token"
+                "{address}: this node is not in the cluster that issued the token"
             ));
             continue;
         }
@@ -234,7 +234,7 @@ async fn ask(config: &Config, token: &JoinToken) -> Result<Answer, Finding> {
                 address: address.clone(),
                 ahead_ms,
             }),
-            None => Err(failed(format!("{address} answered once and no more"))),
+            None => Err(failed(format!("{address} stopped answering"))),
         };
     }
     let mut finding = failed(said.join("; "));

@@ -201,7 +201,7 @@ pub(super) async fn timed<T>(
 /// With whose clock ours is compared: the leader's, or where we lead or it is silent, the middle one of the others.
 fn reference(peers: &[Peer], leader: Option<NodeId>) -> (Option<i64>, String) {
     if let Some(peer) = peers.iter().find(|peer| Some(peer.node) == leader) {
-        return (Some(peer.ahead_ms), format!("{}, which leads", peer.name));
+        return (Some(peer.ahead_ms), format!("{} (the leader)", peer.name));
     }
     let mut sorted: Vec<&Peer> = peers.iter().collect();
     sorted.sort_by_key(|peer| peer.ahead_ms);
@@ -298,7 +298,7 @@ mod tests {
         let told = |leader| reference(&peers, leader);
         assert_eq!(
             told(Some(NodeId(2))),
-            (Some(9_000), "n2, which leads".into())
+            (Some(9_000), "n2 (the leader)".into())
         );
         for leader in [Some(NodeId(1)), None] {
             assert_eq!(told(leader), (Some(5), "n3".into()));

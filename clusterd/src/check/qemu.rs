@@ -16,13 +16,8 @@ pub(super) fn judge(now: Result<&QemuFacts, &String>, told: Option<&QemuFacts>) 
         now.hardware = HardwareFacts::default();
     }
     if comparable.as_ref() != told {
-        let what =
-            "QEMU, its firmware or swtpm is not as the cluster was told when clusterd started";
-        return Finding::warning(
-            NAME,
-            what,
-            "systemctl restart clusterd; that touches no guest",
-        );
+        let what = "QEMU, its firmware or swtpm has changed since clusterd started";
+        return Finding::warning(NAME, what, "systemctl restart clusterd; VMs keep running");
     }
     let facts = match now {
         Ok(facts) => facts,
@@ -30,7 +25,7 @@ pub(super) fn judge(now: Result<&QemuFacts, &String>, told: Option<&QemuFacts>) 
             return Finding::ok(
                 NAME,
                 format!(
-                    "machines with a firmware do not run here: {}",
+                    "VMs that boot with firmware cannot run here: {}",
                     why.trim_start_matches("vmm: ")
                 ),
             );
@@ -49,7 +44,7 @@ pub(super) fn judge(now: Result<&QemuFacts, &String>, told: Option<&QemuFacts>) 
     let best = |all: &[String]| all.first().cloned().unwrap_or("none".into());
     let (machine, cpu) = (best(&facts.machine_types), best(&facts.cpus));
     let detail = format!(
-        "{}; newest machine type {machine}, best processor model {cpu}; {}",
+        "{}; newest machine type {machine}, best CPU model {cpu}; {}",
         facts.qemu,
         has.join(", ")
     );
@@ -58,7 +53,7 @@ pub(super) fn judge(now: Result<&QemuFacts, &String>, told: Option<&QemuFacts>) 
         false => Finding::warning(
             NAME,
             detail,
-            "its guests' processors are emulated, which is slow: give this host VT-x or AMD-V, and see qemu-accel in clusterd.toml",
+            "guest CPUs are emulated, which is slow; enable VT-x or AMD-V on this host, and check qemu-accel in clusterd.toml",
         ),
     }
 }
@@ -77,7 +72,7 @@ pub(super) fn judge_probe(failures: Result<Vec<String>, String>) -> Finding {
         ),
         Err(why) => Finding::warning(
             NAME,
-            format!("QEMU could not be probed: {why}"),
+            format!("cannot probe QEMU: {why}"),
             "run the check again when the host is less busy",
         ),
     }

@@ -22,9 +22,9 @@ fn check(what: &str, finding: &Finding, state: State, word: &str) {
 #[test]
 fn a_host_without_huge_pages_is_told_of() {
     for (enabled, state, word) in [
-        ("always [madvise] never\n", State::Ok, "run in them"),
-        ("always madvise [never]\n", State::Warning, "switched off"),
-        ("", State::Warning, "has none"),
+        ("always [madvise] never\n", State::Ok, "enabled"),
+        ("always madvise [never]\n", State::Warning, "disabled"),
+        ("", State::Warning, "not supported"),
     ] {
         check(enabled, &huge_pages(enabled), state, word);
     }
@@ -207,7 +207,7 @@ fn a_volume_must_be_this_clusters_as_seen_from_here() {
         "away",
         &probe(|p| p.reachable = false),
         State::Failed,
-        "not reached",
+        "unreachable",
     );
     check(
         "other",
@@ -219,7 +219,7 @@ fn a_volume_must_be_this_clusters_as_seen_from_here() {
         "empty",
         &probe(|p| p.owner_cluster_id.clear()),
         State::Failed,
-        "nobody's",
+        "no cluster",
     );
     check(
         "ro",

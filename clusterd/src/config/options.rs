@@ -166,7 +166,7 @@ impl Options {
             return Err(value(
                 "data-dir",
                 format!(
-                    "{} is over {DATA_DIR_BYTES_MAX} bytes, and Unix sockets inside it could not be addressed; choose a shorter path",
+                    "{} is longer than {DATA_DIR_BYTES_MAX} bytes, which is too long for the Unix sockets inside it; choose a shorter path",
                     data_dir.display()
                 ),
             ));
@@ -178,7 +178,7 @@ impl Options {
                 .ok_or_else(|| {
                     value(
                         "name",
-                        "the host's own name cannot be used; choose one of a-z, 0-9 and '-'",
+                        "the host name is not a valid node name; specify a name that contains only a-z, 0-9 and '-'",
                     )
                 })?,
         };
@@ -190,14 +190,16 @@ impl Options {
             Some(address) => {
                 return Err(value(
                     "advertise",
-                    format!("`{address}`; use HOST:PORT, and brackets around an IPv6 address"),
+                    format!(
+                        "invalid address `{address}`; use HOST:PORT, with brackets around an IPv6 address"
+                    ),
                 ));
             }
             None if listen.ip().is_unspecified() => {
                 return Err(value(
                     "advertise",
                     format!(
-                        "--listen {listen} is every address of this host: say which one others use"
+                        "required, because --listen {listen} is a wildcard address; specify the address that other nodes use"
                     ),
                 ));
             }
@@ -209,25 +211,30 @@ impl Options {
         if migration_listen.len() > 1 && self.migration_advertise.is_some() {
             return Err(value(
                 "migration-advertise",
-                "is for one address of --migration-listen; sources are told several as they are",
+                "cannot be used when --migration-listen has several addresses",
             ));
         }
         let every = migration_listen.iter().any(IpAddr::is_unspecified);
         if every && self.migration_advertise.is_none() {
             return Err(value(
                 "migration-advertise",
-                "memory streams are accepted on every address of this host: say which one sources use",
+                "required, because migrations are accepted on a wildcard address; specify the address that source nodes use",
             ));
         }
         let memory_mib = match self.memory_mib {
-            Some(0) => return Err(value("memory-mib", "0; offer at least 1 MiB")),
+            Some(0) => return Err(value("memory-mib", "must be at least 1")),
             Some(memory) => memory,
             None => host_memory_mib()
                 .map(memory::default_offer_mib)
-                .ok_or_else(|| value("memory-mib", "cannot be read from /proc/meminfo; give it"))?,
+                .ok_or_else(|| {
+                    value(
+                        "memory-mib",
+                        "cannot read the default from /proc/meminfo; specify a value",
+                    )
+                })?,
         };
         let cpus = match self.cpus {
-            Some(0) => return Err(value("cpus", "0; offer at least 1")),
+            Some(0) => return Err(value("cpus", "must be at least 1")),
             Some(cpus) => cpus,
             None => host_cpus(),
         };
@@ -286,7 +293,7 @@ pub(super) fn host_alone(text: &str) -> Result<String, ConfigError> {
         }
         Err(_) => Err(value(
             "migration-advertise",
-            format!("`{text}`; use a host's name or address without a port"),
+            format!("invalid host `{text}`; use a host name or address without a port"),
         )),
     }
 }
@@ -300,7 +307,7 @@ fn program(flag: &'static str, given: Option<PathBuf>) -> Result<PathBuf, Config
         } else {
             Err(value(
                 flag,
-                format!("there is no program {}", absolute.display()),
+                format!("the program {} does not exist", absolute.display()),
             ))
         };
     }
@@ -324,7 +331,7 @@ fn program(flag: &'static str, given: Option<PathBuf>) -> Result<PathBuf, Config
         .ok_or_else(|| {
             value(
                 flag,
-                format!("{name} is neither beside clusterd nor in PATH; say where it is"),
+                format!("cannot find {name} next to clusterd or in PATH; specify its path"),
             )
         })
 }

@@ -9,7 +9,8 @@ use serde::Deserialize;
 
 pub(super) fn transport(word: &str) -> Result<Transport, String> {
     let word = serde_json::Value::from(word);
-    serde_json::from_value(word).map_err(|_| "write tcp, compression, multichannel or rdma".into())
+    serde_json::from_value(word)
+        .map_err(|_| "expected tcp, compression, multichannel or rdma".into())
 }
 
 /// More of them are refused: a monitor listens on no more.
@@ -26,13 +27,13 @@ impl FromStr for Addresses {
         let address = |word: &str| {
             let word = word.trim();
             word.parse().map_err(|_| {
-                format!("`{word}` is no IP address: write 10.0.1.11, or 10.0.1.11,10.0.2.11")
+                format!("`{word}` is not an IP address; use a value such as 10.0.1.11 or 10.0.1.11,10.0.2.11")
             })
         };
         let addresses: Vec<IpAddr> = text.split(',').map(address).collect::<Result<_, _>>()?;
         if addresses.len() > ADDRESSES_MAX {
             return Err(format!(
-                "{} addresses; {ADDRESSES_MAX} at most",
+                "{} addresses exceed the limit of {ADDRESSES_MAX}",
                 addresses.len()
             ));
         }
@@ -64,7 +65,7 @@ impl FromStr for Bridge {
                 here: here.into(),
             }),
             _ => Err(format!(
-                "`{text}` names no two bridges: use NAME=BRIDGE, as lan=br0"
+                "`{text}` is not a bridge mapping; use NAME=BRIDGE, such as lan=br0"
             )),
         }
     }
@@ -97,7 +98,7 @@ impl PortRange {
 impl FromStr for PortRange {
     type Err = String;
     fn from_str(text: &str) -> Result<PortRange, String> {
-        let bad = || format!("`{text}` is not a range of ports: use A-B, as 7450-7481");
+        let bad = || format!("`{text}` is not a port range; use A-B, such as 7450-7481");
         let (first, last) = text.split_once('-').ok_or_else(bad)?;
         let first: u16 = first.trim().parse().map_err(|_| bad())?;
         let last: u16 = last.trim().parse().map_err(|_| bad())?;

@@ -31,13 +31,13 @@ pub async fn run(log: Log, broker: Broker) {
             match certify(&broker, &state, volume, SWAPS).await {
                 Ok(tried) => {
                     if let Some(command) = tried.command {
-                        tracing::warn!(volume = %volume.name, report = tried.report, "its fence is another");
+                        tracing::warn!(volume = %volume.name, report = tried.report, "the volume's fence class has changed");
                         propose(&log, led, &state, "fences", command).await;
                     }
                 }
                 // One that is not reached keeps what was known of it.
                 Err(error) => {
-                    tracing::info!(volume = %volume.name, %error, "its fence is not tried")
+                    tracing::info!(volume = %volume.name, %error, "cannot test the volume's fence")
                 }
             }
         }

@@ -47,17 +47,20 @@ pub async fn run(log: Log, config: Arc<Config>) {
             if tried.get(&host).is_some_and(|at| at.elapsed() < AGAIN) {
                 continue;
             }
-            tracing::warn!(node = %node.name, agent = agent.name(), "switching its host off");
+            tracing::warn!(node = %node.name, agent = agent.name(), "powering off the node's host");
             let outcome = agent.switch_off().await;
             tried.insert(host, tokio::time::Instant::now());
             let command = match outcome {
                 Ok(()) => Command::HostOff {
                     node: host.node,
                     incarnation: host.incarnation,
-                    says: format!("{} has switched it off, and reads it as off", agent.name()),
+                    says: format!(
+                        "{} powered it off and confirmed that it is off",
+                        agent.name()
+                    ),
                 },
                 Err(error) => {
-                    tracing::warn!(node = %node.name, %error, "its host is not known to be off");
+                    tracing::warn!(node = %node.name, %error, "cannot confirm that the node's host is off");
                     if !is_first {
                         continue;
                     }
@@ -66,11 +69,11 @@ pub async fn run(log: Log, config: Arc<Config>) {
                         severity: Severity::Error,
                         kind: "node.not-fenced".into(),
                         detail: format!(
-                            "the host of {} is not known to be off: {error}",
+                            "cannot confirm that the host of {} is off: {error}",
                             node.name
                         ),
                         why: Why::rule(
-                            "machines on storage that keeps nobody out run elsewhere once their host is off",
+                            "VMs on unfenced storage fail over only after their host is powered off",
                         ),
                     }
                 }

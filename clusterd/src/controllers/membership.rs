@@ -44,7 +44,7 @@ pub async fn run(log: Log, leader: Leader, clock: Clock) {
         match step(&log, &leader, &clock, led).await {
             Ok(more) => changed = more,
             Err(error) => {
-                tracing::info!(%error, "the Raft group was not changed");
+                tracing::info!(%error, "cannot change the Raft membership");
                 tokio::time::sleep(LOOK).await;
             }
         }
@@ -98,22 +98,22 @@ async fn carry_out(
             if let Some(node) = known(&id) {
                 raft.add_learner(id, node.name.as_str(), &node.address)
                     .await?;
-                tracing::info!(node = %id, name = %node.name, address = node.address, "let into the Raft group");
+                tracing::info!(node = %id, name = %node.name, address = node.address, "added to the Raft group");
             }
         }
         MemberChange::HandOver(id) => {
             raft.transfer_leadership(id, HAND_OVER).await?;
-            tracing::info!(to = %id, "this node is to leave, and has handed over the lead");
+            tracing::info!(to = %id, "transferred the leadership, because this node is being removed");
         }
         MemberChange::TakeOut(id) => {
             raft.remove(id).await?;
-            tracing::info!(node = %id, "taken out of the Raft group");
+            tracing::info!(node = %id, "removed from the Raft group");
         }
         MemberChange::Readdress(id) => {
             if let Some(node) = known(&id) {
                 raft.readdress(id, node.name.as_str(), &node.address)
                     .await?;
-                tracing::info!(node = %id, address = node.address, "the Raft group knows this node's address");
+                tracing::info!(node = %id, address = node.address, "updated the node's address in the Raft group");
             }
         }
     }

@@ -143,7 +143,7 @@ fn settings(
 fn in_words(controller: Controller, limits: &Limits) -> String {
     match controller {
         Controller::Memory => format!("{} MiB", limits.memory_bytes >> 20),
-        Controller::Cpu => format!("{} processors", limits.cpu_us / PERIOD_US),
+        Controller::Cpu => format!("{} CPUs", limits.cpu_us / PERIOD_US),
         Controller::Pids => format!("{} threads", limits.tasks),
     }
 }
@@ -336,7 +336,7 @@ impl Groups {
                 }
                 io::ErrorKind::ReadOnlyFilesystem => "; mount the cgroup file systems writable",
                 io::ErrorKind::ResourceBusy => {
-                    "; give clusterd a group of its own to run in (DelegateSubgroup=daemon)"
+                    "; run clusterd in its own subgroup (DelegateSubgroup=daemon)"
                 }
                 _ => "",
             };
@@ -358,7 +358,7 @@ impl Groups {
             std::fs::write(&file, value).map_err(|error| failed(&file, &error))?;
         }
         Ok(format!(
-            "{}, by {}",
+            "{}, set in {}",
             in_words(controller, limits),
             group.display()
         ))
@@ -434,7 +434,7 @@ impl Groups {
                     .iter()
                     .find(|hierarchy| hierarchy.controllers.contains(&controller));
                 let told = match holder {
-                    None => Err("no cgroup hierarchy of this host has it".to_owned()),
+                    None => Err("no cgroup hierarchy on this host has the controller".to_owned()),
                     Some(hierarchy) => may_write(&hierarchy.base).map(|()| {
                         let version = match hierarchy.version {
                             Version::V1 => "v1",
@@ -451,7 +451,7 @@ impl Groups {
 
 /// A process was not taken into a group.
 #[derive(Debug, thiserror::Error)]
-#[error("process {pid} was not taken into the control group {}: {source}", group.display())]
+#[error("cannot add process {pid} to the control group {}: {source}", group.display())]
 pub struct JoinError {
     pid: u32,
     group: PathBuf,
@@ -464,7 +464,7 @@ fn group_name(folder: &str) -> String {
 
 fn may_write(directory: &Path) -> Result<(), String> {
     nix::unistd::access(directory, nix::unistd::AccessFlags::W_OK)
-        .map_err(|error| format!("{} cannot be written: {error}", directory.display()))
+        .map_err(|error| format!("cannot write to {}: {error}", directory.display()))
 }
 
 fn make_directory(path: &Path) -> io::Result<()> {

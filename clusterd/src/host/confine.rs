@@ -81,7 +81,7 @@ impl std::fmt::Display for UidRange {
 impl FromStr for UidRange {
     type Err = String;
     fn from_str(text: &str) -> Result<UidRange, String> {
-        let bad = || format!("`{text}` is not a range of uids: use FIRST-LAST, as {MONITOR_UIDS}");
+        let bad = || format!("`{text}` is not a uid range; use FIRST-LAST, such as {MONITOR_UIDS}");
         let (first, last) = text.split_once('-').ok_or_else(bad)?;
         let range = UidRange {
             first: first.trim().parse().map_err(|_| bad())?,
@@ -93,7 +93,7 @@ impl FromStr for UidRange {
         // 65,535 and the last are "no change" to the kernel; below 65,536 are people, services, nobody.
         if range.first < 0x1_0000 || range.last == u32::MAX {
             return Err(format!(
-                "`{text}`: uids below 65536 are people's and services', and {} is none; use FIRST-LAST, as {MONITOR_UIDS}",
+                "`{text}`: uids below 65536 are reserved for users and services, and {} is not a valid uid; use FIRST-LAST, such as {MONITOR_UIDS}",
                 u32::MAX
             ));
         }
@@ -101,11 +101,11 @@ impl FromStr for UidRange {
         let brokers = (BROKER_UIDS.start, BROKER_UIDS.end - 1);
         for ((first, last), whose) in [
             (brokers, "uids that own disk files"),
-            (tokens, "groups that carry tokens"),
+            (tokens, "group IDs that encode fencing tokens"),
         ] {
             if range.overlaps(first, last) {
                 return Err(format!(
-                    "`{text}` meets the {whose} ({first}-{last}); use another range, as {MONITOR_UIDS}"
+                    "`{text}` overlaps the {whose} ({first}-{last}); use another range, such as {MONITOR_UIDS}"
                 ));
             }
         }

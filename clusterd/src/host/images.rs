@@ -66,8 +66,10 @@ pub async fn give_up_stranded(me: NodeId, log: Log, carried: ImageImports) {
                 change: ImageChange::Leave { token, keep: false },
             };
             match log.propose_own(command).await {
-                Ok(_) => tracing::warn!(%name, "nobody brings this image in any more"),
-                Err(error) => tracing::info!(%name, %error, "a stranded image waits"),
+                Ok(_) => tracing::warn!(%name, "the image import was abandoned"),
+                Err(error) => {
+                    tracing::info!(%name, %error, "cannot clean up an abandoned image import yet")
+                }
             }
         }
     }

@@ -42,7 +42,7 @@ pub async fn delete(me: NodeId, log: Log, host: Host) {
             if wait.due <= now
                 && let Err(error) = delete_one(&log, &host, file).await
             {
-                tracing::info!(path = file.path, %error, "a file waits to be deleted");
+                tracing::info!(path = file.path, %error, "cannot delete an unused file yet");
                 let error = format!("cannot delete {}: {error}", file.path);
                 host.retries
                     .failed(Subject::File(key.clone()), &error, now.into_std());
@@ -79,8 +79,10 @@ async fn delete_one(log: &Log, host: &Host, file: &Leftover) -> Result<(), Delet
         token: file.token,
     };
     match log.propose_own(gone).await {
-        Ok(_) => tracing::info!(path = file.path, of = file.of, "a file was deleted"),
-        Err(error) => tracing::info!(path = file.path, %error, "its end is not in the log yet"),
+        Ok(_) => tracing::info!(path = file.path, of = file.of, "deleted an unused file"),
+        Err(error) => {
+            tracing::info!(path = file.path, %error, "cannot record the file's deletion yet")
+        }
     }
     Ok(())
 }

@@ -31,7 +31,7 @@ fn look(data_dir: &Path) {
     let logs = machines.map(|machine| machine.path().join("log"));
     for log in logs.chain([data_dir.join("broker.log")]) {
         if let Err(error) = cut(&log, LOG_BYTES_MAX, KEPT_BYTES) {
-            tracing::debug!(log = %log.display(), %error, "a log was not cut");
+            tracing::debug!(log = %log.display(), %error, "cannot rotate a log file");
         }
     }
 }
@@ -47,7 +47,7 @@ fn cut(log: &Path, longest: u64, kept: u64) -> io::Result<()> {
     let mut old = File::create(log.with_extension("old"))?;
     io::copy(&mut (&file).take(kept), &mut old)?;
     file.set_len(0)?;
-    tracing::warn!(log = %log.display(), length, "a log was too long: its end is in a file of the same name with .old");
+    tracing::warn!(log = %log.display(), length, "rotated a large log file; its last part is in the same path with .old");
     Ok(())
 }
 

@@ -102,11 +102,11 @@ impl Monitors {
         let is_alive = || process::belongs(pid, &folder);
         match first_status(&client, is_alive, FOUND_TIMEOUT).await {
             Ok(status) => {
-                tracing::info!(pid, vm = status.vm_id, phase = ?status.phase(), "found a monitor again");
+                tracing::info!(pid, vm = status.vm_id, phase = ?status.phase(), "reconnected to a monitor");
                 self.watch(folder, pid, status, client);
             }
             Err(why) => {
-                tracing::warn!(pid, folder = %folder.display(), why, "ending a monitor that does not answer");
+                tracing::warn!(pid, folder = %folder.display(), why, "stopping a monitor that does not answer");
                 process::kill(pid, &folder);
                 process::wait_gone(pid, &folder, KILL_TIMEOUT).await;
             }

@@ -84,7 +84,7 @@ pub fn kill(pid: u32, folder: &Path) {
     if belongs(pid, folder)
         && let Err(error) = nix::sys::signal::kill(Pid::from_raw(number), Signal::SIGKILL)
     {
-        tracing::warn!(pid, %error, "a process could not be killed");
+        tracing::warn!(pid, %error, "cannot kill a process");
     }
 }
 

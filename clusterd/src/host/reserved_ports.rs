@@ -134,7 +134,7 @@ fn hand_over(stream: tokio::net::TcpStream, channel: &UnixStream) -> io::Result<
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !control.push(SendAncillaryMessage::ScmRights(&descriptors)) {
-        return Err(io::Error::other("no room for a descriptor"));
+        return Err(io::Error::other("cannot attach the file descriptor"));
     }
     sendmsg(
         channel,

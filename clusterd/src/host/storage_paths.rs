@@ -126,7 +126,7 @@ impl PathReconciler {
         if through_me || self.lets_through {
             let done = let_through(self.me, &self.config, state, &self.host).await;
             if let Err(error) = &done {
-                tracing::warn!(%error, "nobody is let through to storage servers");
+                tracing::warn!(%error, "cannot relay storage I/O for other nodes");
             }
             self.lets_through = through_me || done.is_err();
         }
@@ -184,7 +184,7 @@ impl PathReconciler {
             let mut client = PeerClient::new(channel);
             let offer = client.let_through(LetThroughRequest {}).await;
             let offer = offer
-                .inspect_err(|status| tracing::warn!(%through, error = status.message(), "no way through it"))
+                .inspect_err(|status| tracing::warn!(%through, error = status.message(), "cannot redirect storage I/O through the node"))
                 .ok()?
                 .into_inner();
             let port = u16::try_from(offer.port).ok().filter(|port| *port != 0)?;
@@ -217,7 +217,7 @@ impl PathReconciler {
                 }
                 Ok((_, Err(error))) => {
                     all = false;
-                    tracing::debug!(%error, "a monitor does not know its ways yet");
+                    tracing::debug!(%error, "cannot update a monitor's storage paths yet");
                 }
                 Err(_) => all = false,
             }

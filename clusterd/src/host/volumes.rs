@@ -60,7 +60,7 @@ pub async fn watch(me: NodeId, log: Log, host: Host) {
                     }
                     // What the broker cannot say is no news of the volume; that it waits for an answer is.
                     Ok(Err(error)) if !error.is_passing() => {
-                        tracing::debug!(volume = %id, %error, "not looked at");
+                        tracing::debug!(volume = %id, %error, "cannot probe the volume");
                     }
                     _ => {
                         let count = failures.entry(id).or_default();
@@ -87,13 +87,13 @@ fn publish(
         for id in down.difference(known) {
             tracing::warn!(
                 volume = state.volume_label(*id),
-                "this node does not reach a volume"
+                "a volume is unreachable from this node"
             );
         }
         for id in known.difference(&down) {
             tracing::info!(
                 volume = state.volume_label(*id),
-                "this node reaches a volume again"
+                "a volume is reachable again"
             );
         }
         let differs = *known != down;

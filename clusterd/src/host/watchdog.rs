@@ -42,7 +42,7 @@ const ARM_TIMEOUT: Duration = Duration::from_secs(3);
 /// A machine was not started.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
-    "{} is not armed, and nothing else keeps this host from writing to a shared directory without a lease: {why}", path.display()
+    "{} is not armed, and nothing else prevents this host from writing to a shared directory without a lease: {why}", path.display()
 )]
 pub struct NotArmed {
     path: PathBuf,
@@ -71,7 +71,7 @@ fn boot() -> String {
 
 /// It cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("the watchdog {} cannot be used: {source}", path.display())]
+#[error("cannot use the watchdog {}: {source}", path.display())]
 pub struct Unusable {
     path: PathBuf,
     source: io::Error,
@@ -91,9 +91,7 @@ impl Watchdog {
         let watchdog = Watchdog {
             path: armed.as_deref().or(path).map(Arc::from),
             mark,
-            idle: Arc::new(watch::Sender::new(Some(
-                "no machine has needed it yet".into(),
-            ))),
+            idle: Arc::new(watch::Sender::new(Some("no VM has needed it yet".into()))),
             socket: data_dir.join("watchdog.sock"),
             broker_writes: BrokerWrites::default(),
             keeper: Arc::default(),
@@ -209,7 +207,7 @@ impl Watchdog {
             Dog::Disarmed => self
                 .disarm(path)
                 .await
-                .map(|()| Some("no machine needs it".into())),
+                .map(|()| Some("no VM needs it".into())),
             Dog::Fed => self.feed(path, checked_at_ns).await.map(|()| None),
         };
         if matches!(done, Ok(None)) {
@@ -217,12 +215,12 @@ impl Watchdog {
         }
         let idle = done.unwrap_or_else(|error| Some(error.to_string()));
         if was_armed != self.is_armed() {
-            tracing::info!(path = %path.display(), armed = !was_armed, "the watchdog");
+            tracing::info!(path = %path.display(), armed = !was_armed, "the watchdog state changed");
         }
         self.idle.send_if_modified(|known| {
             let differs = *known != idle;
             if let (true, Some(why)) = (differs && wanted == Dog::Fed, &idle) {
-                tracing::error!(why, "the watchdog cannot be used");
+                tracing::error!(why, "cannot use the watchdog");
             }
             *known = idle;
             differs
@@ -287,7 +285,7 @@ impl Synced {
             return true;
         };
         let Ok(synced) = tokio::time::timeout(SYNC_TIMEOUT, syncing).await else {
-            tracing::error!("what machines wrote to a shared directory has not left this host yet");
+            tracing::error!("VM writes to a shared directory have not been flushed yet");
             return false;
         };
         let failed = match synced {
@@ -298,7 +296,7 @@ impl Synced {
         let folders = std::mem::take(folders);
         self.under_way = None;
         if let Some(error) = failed {
-            tracing::error!(error, "what machines wrote has not left this host");
+            tracing::error!(error, "cannot flush VM writes to a shared directory");
             self.owed.extend(folders);
             return false;
         }
@@ -443,7 +441,7 @@ pub async fn keep(me: NodeId, log: Log, host: Host, lease: Lease) {
         let wanted = look.now().await;
         if wanted == Dog::Left && was != Some(Dog::Left) {
             tracing::error!(
-                "a machine may write to a shared directory without a lease: the watchdog is not fed, and resets this host within a minute unless that ends"
+                "a VM could write to a shared directory without a lease; the watchdog is no longer fed, and resets this host within a minute unless the condition clears"
             );
         }
         was = Some(wanted);

@@ -113,7 +113,7 @@ impl Deadlines {
             }
             self.extensions.spawn(async move {
                 if let Err(error) = monitor.extend(deadline_ns, session).await {
-                    tracing::debug!(%error, "a deadline was not moved");
+                    tracing::debug!(%error, "cannot extend a monitor's lease deadline");
                 }
             });
         }
@@ -144,7 +144,7 @@ impl Deadlines {
                     match monitor.shorten(deadline_ns, session.0).await {
                         Ok(()) => Some(nonce),
                         Err(error) => {
-                            tracing::info!(%error, "a deadline was not moved back yet");
+                            tracing::info!(%error, "cannot shorten a monitor's lease deadline yet");
                             None
                         }
                     }

@@ -50,7 +50,7 @@ pub async fn register(me: Identity, log: Log, lease: Lease) {
     let mut probe = std::pin::pin!(async {
         let found = monitors::qemu_facts(&config.vmm, &config.qemu, config.qemu_accel).await;
         found
-            .inspect_err(|why| tracing::info!(why, "this node runs no machines on QEMU"))
+            .inspect_err(|why| tracing::info!(why, "this node cannot run QEMU VMs"))
             .ok()
     });
     let mut found = None;
@@ -231,7 +231,7 @@ fn say_removed(me: &Identity, removed: &CancellationToken) {
     if !removed.is_cancelled() {
         tracing::error!(
             node = %me.config.name,
-            "this node was removed from its cluster: its machines' monitors end, and it waits to be let in anew (clusterctl node add)"
+            "this node was removed from its cluster; stopping its VMs and waiting to join again (clusterctl node add)"
         );
         removed.cancel();
     }
@@ -309,9 +309,9 @@ fn come_back(
         let log = log.clone();
         returning.spawn(async move {
             match log.propose_own(end).await {
-                Ok(_) => tracing::info!("the announced absence is over"),
+                Ok(_) => tracing::info!("the planned absence has ended"),
                 Err(error) => {
-                    tracing::warn!(%error, "the end of the absence is not in the log yet")
+                    tracing::warn!(%error, "cannot record the end of the planned absence yet")
                 }
             }
         });
@@ -350,7 +350,7 @@ pub async fn announce_absence(
     let own = deadlines::own(me.node, &log.state(), &*table);
     let extended = own.into_iter().map(|monitor| async move {
         if let Err(error) = monitor.extend_lease(deadline_ns, session).await {
-            tracing::warn!(%error, "a guest will pause while clusterd is away");
+            tracing::warn!(%error, "a guest will pause while clusterd is stopped");
         }
     });
     futures::future::join_all(extended).await;

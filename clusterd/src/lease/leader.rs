@@ -118,7 +118,7 @@ pub async fn answer(
             });
         }
         Ok(_) => {}
-        Err(error) => tracing::debug!(%node, %error, "a report is malformed"),
+        Err(error) => tracing::debug!(%node, %error, "received a malformed node report"),
     }
     let refuse = |why: String| HeartbeatReply {
         refused: why,
@@ -156,7 +156,7 @@ pub async fn answer(
             read_index: confirmed.index,
         },
         Some(Err(refusal)) => refuse(refusal.to_string()),
-        None => refuse("this node has led in a newer term since".to_owned()),
+        None => refuse("this node has since become the leader of a newer term".to_owned()),
     }
 }
 
@@ -181,7 +181,7 @@ pub async fn declare_lost(log: Log, leader: Leader, clock: Clock) {
             .with_term(leadership.term, now_ns, |term| term.look(&state, now_ns))
             .unwrap_or_default();
         if look.stood_still {
-            tracing::warn!("this leader stood still; every node gets the full time again");
+            tracing::warn!("this leader was stalled; restarting every node's lease timeout");
         }
         for loss in look.losses {
             // The term asks for it anew after as long, so that one that never returns is one task and not many.
@@ -211,7 +211,7 @@ async fn end_longer(log: Log, at_ms: u64, term: u64, command: Command) {
         command,
     };
     if let Err(error) = log.raft.propose_in_term(term, &envelope).await {
-        tracing::debug!(%error, "the end of longer leases is not in the log yet");
+        tracing::debug!(%error, "cannot record the expiry of the longer leases yet");
     }
 }
 
@@ -233,7 +233,7 @@ async fn declare(log: Log, leader: Leader, clock: Clock, term: u64, loss: Loss) 
                 LossOutcome::Recorded
             }
             Reply::Rejected(why) => {
-                tracing::warn!(%node, %why, "the log refused a loss");
+                tracing::warn!(%node, %why, "the Raft log rejected a node loss");
                 LossOutcome::Refused
             }
         },
@@ -242,7 +242,7 @@ async fn declare(log: Log, leader: Leader, clock: Clock, term: u64, loss: Loss) 
             | ProposeError::Malformed { .. }
             | ProposeError::Stopped { .. }),
         ) => {
-            tracing::warn!(%node, %error, "whether a loss is recorded is not known yet");
+            tracing::warn!(%node, %error, "the outcome of recording a node loss is unknown");
             LossOutcome::Unknown
         }
         // Another leader looks anew.
@@ -251,7 +251,7 @@ async fn declare(log: Log, leader: Leader, clock: Clock, term: u64, loss: Loss) 
             | ProposeError::TooLarge { .. }
             | ProposeError::TooNew { .. }),
         ) => {
-            tracing::warn!(%node, %error, "a loss is not recorded");
+            tracing::warn!(%node, %error, "cannot record a node loss");
             LossOutcome::Refused
         }
     };

@@ -98,7 +98,7 @@ impl Lease {
                 view.slack_ms = Some(slack_ns / 1_000_000);
                 metrics::gauge!("clusterd_lease_slack_seconds").set(slack_ns as f64 / 1e9);
                 if slack_ns == 0 {
-                    tracing::warn!("the lease had run out; it is back");
+                    tracing::warn!("the lease had expired and is now renewed");
                     metrics::counter!("clusterd_lease_expirations_total").increment(1);
                 }
             }

@@ -69,7 +69,7 @@ where
         match self.server.get() {
             Some(server) => Either::Left(server.clone().call(request)),
             None => Either::Right(ready(Ok(Status::unavailable(
-                "this node belongs to no cluster yet",
+                "this node is not in a cluster yet",
             )
             .into_http()))),
         }

@@ -31,10 +31,10 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
     /// This node is in no cluster.
-    #[error("this node belongs to no cluster yet; try: clusterctl cluster init")]
+    #[error("this node is not in a cluster yet; try: clusterctl cluster init")]
     NotMember,
     /// Nobody leads.
-    #[error("nobody is known to lead the cluster at the moment")]
+    #[error("the cluster has no known leader at the moment")]
     NoLeader,
     /// The other node does not answer.
     #[error("{address} does not answer: {why}")]
@@ -196,7 +196,7 @@ impl NodeHandle {
         let state = self.state();
         let node = state.nodes.get(&node).ok_or_else(|| AskError::Silent {
             address: node.to_string(),
-            why: "it is not in the cluster".into(),
+            why: "the node is not in the cluster".into(),
         })?;
         self.channel(&node.address)
     }

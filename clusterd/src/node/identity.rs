@@ -114,7 +114,7 @@ pub async fn begin_anew(config: &crate::config::Config) -> Result<(), NodeError>
     monitors
         .await
         .map_err(failed)?
-        .end_all("its node begins anew")
+        .end_all("its node is being reset")
         .await;
     put_aside(data_dir).map_err(failed)
 }

@@ -28,7 +28,7 @@ impl NodeHandle {
         let config = &self.shared.config;
         if token.node != config.name.as_str() {
             return Err(BeginError::Token(format!(
-                "this join token lets in a node named {}, and this one is {}; start it with --name {}, or make a token for {}: clusterctl node add {}",
+                "the join token is for a node named {}, but this node is {}; start it with --name {}, or create a token for {}: clusterctl node add {}",
                 token.node, config.name, token.node, config.name, config.name
             )));
         }

@@ -38,7 +38,7 @@ impl Predecessor {
         let cluster = probe.owner_cluster_id.clone();
         if cluster.is_empty() {
             return Err(
-                "no cluster ever had this volume; without --takes-over the cluster is a new one"
+                "this volume has never belonged to a cluster; omit --takes-over to create a new cluster"
                     .into(),
             );
         }
@@ -49,7 +49,7 @@ impl Predecessor {
         let owned = BROKER_UIDS.contains(&probe.owner_uid);
         if !owned && url.starts_with("nfs:") {
             return Err(format!(
-                "its .baton-volume.json belongs to uid {}, which no cluster had: was it copied? Give it the owner of the disks beside it",
+                "its .baton-volume.json is owned by uid {}, which is not a cluster's uid; if the file was copied, give it the same owner as the disk files next to it",
                 probe.owner_uid
             ));
         }
@@ -66,7 +66,7 @@ impl Predecessor {
             heir: None,
             leaves_out: quorum::leaves_out(),
             says: format!(
-                "{name} took the place of cluster {}, which is gone; what lies on its volumes: clusterctl cluster recover --scan VOLUME",
+                "{name} replaced the lost cluster {}; to find the VMs on its volumes: clusterctl cluster recover --scan VOLUME",
                 self.cluster
             ),
         }
@@ -151,7 +151,7 @@ mod tests {
             (
                 (&|probe: &mut VolumeProbe| probe.owner_cluster_id.clear())
                     as &dyn Fn(&mut VolumeProbe),
-                "no cluster",
+                "never belonged to a cluster",
             ),
             (
                 &|probe| probe.owner_cluster_id = "x\nO=everybody".into(),

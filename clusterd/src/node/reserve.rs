@@ -26,7 +26,7 @@ pub(super) fn release_if_needed(data_dir: &Path) {
     let path = path(data_dir);
     let is_short = free_bytes(data_dir).is_some_and(|free| free < NEEDED_BYTES);
     if is_short && std::fs::remove_file(&path).is_ok() {
-        tracing::error!(folder = %data_dir.display(), "the disk is full: the log takes what was kept for it. Make room, or this node stops");
+        tracing::error!(folder = %data_dir.display(), "the disk is full; released the space reserved for the Raft log. Free some space, or this node will stop");
     }
 }
 
@@ -36,7 +36,7 @@ pub(super) async fn keep(data_dir: PathBuf) {
         let folder = data_dir.clone();
         let kept = tokio::task::spawn_blocking(move || reserve(&folder)).await;
         if let Ok(Err(error)) = kept {
-            tracing::debug!(%error, "no room is kept for the log");
+            tracing::debug!(%error, "cannot reserve disk space for the Raft log");
         }
         tokio::time::sleep(LOOK).await;
     }

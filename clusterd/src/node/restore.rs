@@ -91,7 +91,7 @@ impl NodeHandle {
         // Until then a machine may run on a host that only this one does not reach.
         tokio::time::sleep(quorum::leases(&state, hosts_are_off)).await;
         let says = format!(
-            "{} took the place of all nodes, from a backup of entry {}; what was agreed on later is lost",
+            "{} replaced all nodes, from a backup of entry {}; later changes are lost",
             config.name, state.applied
         );
         let recover = Command::Recover {

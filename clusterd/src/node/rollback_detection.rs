@@ -70,7 +70,7 @@ fn doubt(data_dir: &Path) -> io::Result<Option<String>> {
     let newer = before.filter(|before| before.folder == age.folder && before.count > age.count);
     Ok(newer.map(|_| {
         format!(
-            "it is older than {} says, which stands beside it",
+            "it is older than the marker file {} next to it",
             beside(data_dir).display()
         )
     }))
@@ -111,7 +111,7 @@ pub fn accept_folder(data_dir: &Path) -> Result<(), NodeError> {
         path: data_dir.to_owned(),
         source: match source.kind() {
             io::ErrorKind::NotFound => {
-                io::Error::other("there is no member's log in it; name the node's own: --data-dir")
+                io::Error::other("it contains no cluster member's Raft log; specify the node's directory with --data-dir")
             }
             _ => source,
         },
@@ -138,7 +138,7 @@ pub(super) fn accept(data_dir: &Path) -> io::Result<()> {
 fn tell(data_dir: &Path, age: &RollbackMarker) {
     let path = beside(data_dir);
     if let Err(error) = write(&path, age) {
-        tracing::debug!(path = %path.display(), %error, "nothing stands beside the folder that tells its age");
+        tracing::debug!(path = %path.display(), %error, "cannot write the rollback marker next to the data directory");
     }
 }
 
@@ -154,7 +154,7 @@ pub(super) async fn count(data_dir: PathBuf, log: Log) {
         let data_dir = data_dir.clone();
         let counted = tokio::task::spawn_blocking(move || accept(&data_dir)).await;
         if let Ok(Err(error)) = counted {
-            tracing::warn!(%error, "the folder's age cannot be written down");
+            tracing::warn!(%error, "cannot update the data directory's rollback marker");
         }
     }
 }

@@ -46,11 +46,11 @@ pub(super) fn serve(
     tokio::spawn(async move {
         let host = tokio::spawn(async move {
             if let Err(error) = for_host.await {
-                tracing::error!(%error, "this node no longer answers on its socket");
+                tracing::error!(%error, "the local API socket has stopped serving");
             }
         });
         if let Err(error) = for_peers.await {
-            tracing::error!(%error, "this node can no longer be reached");
+            tracing::error!(%error, "the network listener has stopped serving");
         }
         stop.cancelled().await;
         // Streams that clusterctl follows do not hold the stop up.

@@ -109,7 +109,7 @@ impl Node {
         if let Some(identity) = identity {
             node.handle.become_member(identity).await?;
         } else {
-            tracing::info!("this node belongs to no cluster yet: it waits for init or join");
+            tracing::info!("this node is not in a cluster yet; waiting for init or join");
         }
         Ok(node)
     }
@@ -305,7 +305,7 @@ impl NodeHandle {
         self.spawn(async move {
             // Ready before the first machine needs it.
             if let Err(error) = broker.ensure().await {
-                tracing::warn!(%error, "no storage broker yet");
+                tracing::warn!(%error, "the storage broker is not available yet");
             }
         });
         self.spawn(agent::run(agent::AgentContext {

@@ -22,7 +22,7 @@ impl Node {
             let ends = host_stop::of_host().await.is_some();
             let leave = self.handle.leave(member, ends);
             if tokio::time::timeout(STOP_TIMEOUT, leave).await.is_err() {
-                tracing::warn!("the stop was not announced in time; guests may pause");
+                tracing::warn!("the shutdown was not announced in time; guests may pause");
             }
         }
         self.end(member).await;
@@ -79,18 +79,20 @@ impl NodeHandle {
             lease,
             ..
         } = &**member;
-        let left = ends && host.monitors.end_all("its host stops").await > 0;
+        let left = ends && host.monitors.end_all("host shutdown").await > 0;
         if ends {
             host.broker.end().await;
         }
         if left {
             // Nobody is to wait for this node: others start its machines as soon as its lease has run out.
-            tracing::info!("machines were still here; other nodes start them");
+            tracing::info!("VMs were still on this node; other nodes will restart them");
         } else {
             match heartbeat::announce_absence(me, log, host, lease, ABSENCE).await {
-                Ok(()) => tracing::info!(absence_s = ABSENCE.as_secs(), "absence announced"),
+                Ok(()) => {
+                    tracing::info!(absence_s = ABSENCE.as_secs(), "announced a planned absence")
+                }
                 Err(error) => {
-                    tracing::warn!(%error, "the absence was not announced; guests may pause");
+                    tracing::warn!(%error, "cannot announce a planned absence; guests may pause");
                 }
             }
         }
@@ -111,8 +113,8 @@ impl NodeHandle {
                 .transfer_leadership(successor, TRANSFER_TIMEOUT)
                 .await
             {
-                Ok(()) => tracing::info!(to = %successor, "the lead is handed over"),
-                Err(error) => tracing::warn!(%error, "the lead was not handed over"),
+                Ok(()) => tracing::info!(to = %successor, "transferred the leadership"),
+                Err(error) => tracing::warn!(%error, "cannot transfer the leadership"),
             }
         }
     }

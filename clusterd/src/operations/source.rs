@@ -99,7 +99,7 @@ async fn relay(attempt: &Attempt, part: &mut Part, extents: &Extents) -> Result<
     let (member, operation) = (&attempt.member, attempt.current()?);
     let reader = reader(&member.state(), &operation, part.index, member.me.node);
     let reader =
-        reader.ok_or_else(|| Fault::Transient("no node that is up reaches the source".into()))?;
+        reader.ok_or_else(|| Fault::Transient("no online node can reach the source".into()))?;
     let mut source = match reader == member.me.node {
         true => read_here(member.clone(), operation, *part),
         false => read_from(attempt, reader, *part)?,

@@ -29,7 +29,7 @@ pub enum QuorumError {
     #[error(transparent)]
     Node(#[from] NodeError),
     /// It is in no cluster.
-    #[error("the node in {} belongs to no cluster", .0.display())]
+    #[error("the node in {} is not in a cluster", .0.display())]
     NoMember(PathBuf),
     /// Its log.
     #[error(transparent)]
@@ -45,7 +45,7 @@ pub enum QuorumError {
     NotAlone(#[from] NotAlone),
     /// Nobody said that it is so.
     #[error(
-        "nothing is changed yet. This node would go on alone{knows}:\n  - what only {gone} had agreed on is lost\n  - every machine begins anew, those that stand still on this host too\n  - {gone} must never be started again with the folders that they have\n  if that is so: the same command with --confirm '{words}'"
+        "nothing has been changed yet. This node would become the only voter{knows}:\n  - changes that only {gone} had stored are lost\n  - every VM restarts, including those that are paused on this host\n  - {gone} must never be started again with the current data directories\n  to proceed, repeat the command with --confirm '{words}'"
     )]
     Unconfirmed {
         /// Up to which entry it knows.
@@ -89,11 +89,11 @@ pub async fn go_on(
     if confirmed != Some(words.as_str()) {
         return Err(QuorumError::Unconfirmed {
             knows: format!(
-                ", from entry {} of its log{}",
+                ", from entry {} of its Raft log{}",
                 found.end.index,
                 match node::put_back(data_dir)? {
                     None => String::new(),
-                    Some(why) => format!(" (whose folder was put back: {why})"),
+                    Some(why) => format!(" (whose data directory may be an outdated copy: {why})"),
                 }
             ),
             gone: names,
@@ -103,7 +103,7 @@ pub async fn go_on(
     let wait = leases(&found.state, hosts_are_off);
     if !wait.is_zero() {
         eprintln!(
-            "waiting {} s: until then a machine may run on {names}; not so with --hosts-are-off, if they are",
+            "waiting {} s, because VMs may still be running on {names}; if those hosts are powered off, --hosts-are-off skips the wait",
             wait.as_secs()
         );
     }
@@ -117,7 +117,7 @@ pub async fn go_on(
         address: own.map_or_else(|| config.advertise.clone(), |own| own.address.clone()),
     };
     let says = format!(
-        "{} went on alone from entry {}, since {words}; what only they had agreed on is lost",
+        "{} became the only voter at entry {}, after confirmation that {words}; changes that only they had stored are lost",
         member.name, found.end.index
     );
     let envelope = entry(
@@ -134,7 +134,7 @@ pub async fn go_on(
     // From now on the cluster knows what this folder knows.
     node::accept_folder(data_dir)?;
     Ok(format!(
-        "✔ {name} is the only voter now; start it: systemctl start clusterd\n  then: clusterctl status, and for each new host: clusterctl node add NAME\n  the folders of {names} must never be used again; the hosts may come back with empty ones"
+        "✔ {name} is now the only voter; start it: systemctl start clusterd\n  then: clusterctl status, and for each new host: clusterctl node add NAME\n  never use the data directories of {names} again; those hosts can rejoin with empty ones"
     ))
 }
 
@@ -170,7 +170,7 @@ fn named(state: &ClusterState, names: &[String]) -> Result<BTreeSet<NodeId>, Quo
             .collect();
         state.node_named(&name).map(|node| node.id).ok_or_else(|| {
             QuorumError::Name(format!(
-                "there is no node {name} in this cluster; there are: {}",
+                "there is no node {name} in this cluster; its nodes are: {}",
                 known.join(", ")
             ))
         })

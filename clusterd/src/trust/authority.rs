@@ -54,19 +54,19 @@ const ROOT_CONTEXT: &str = "baton root key";
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
     /// The library refuses.
-    #[error("cannot make a certificate: {0}")]
+    #[error("cannot create a certificate: {0}")]
     Certificate(#[from] rcgen::Error),
     /// No random numbers.
     #[error(transparent)]
     Random(#[from] NoRandomness),
     /// The recovery key is another cluster's, or mistyped in a way that its check does not tell.
-    #[error("the recovery key does not open this cluster's root key: {0}")]
+    #[error("the recovery key does not decrypt this cluster's root key: {0}")]
     Recovery(#[from] SealError),
     /// The key is none.
     #[error("the public key is not an uncompressed point of P-256")]
     BadKey,
     /// Nothing that vouches for the issuing key is good any more.
-    #[error("the certificate authority has ended; on one voter: clusterd recover-trust")]
+    #[error("the certificate authority has expired; run on one voter: clusterd recover-trust")]
     Ended,
     /// The root's certificate cannot be read back.
     #[error(transparent)]

@@ -37,7 +37,7 @@ pub enum CertificateStoreError {
         source: io::Error,
     },
     /// A file says something else than it should.
-    #[error("{} is damaged: {why}; remove this node from its cluster and let it join anew", path.display())]
+    #[error("{} is damaged: {why}; remove this node from its cluster and join it again", path.display())]
     Damaged {
         /// Which.
         path: PathBuf,
@@ -51,7 +51,7 @@ pub enum CertificateStoreError {
     #[error(transparent)]
     Tls(#[from] tls::TlsError),
     /// There are none yet.
-    #[error("this node has no certificate yet; it belongs to no cluster")]
+    #[error("this node has no certificate, because it is not in a cluster yet")]
     NoPapers,
 }
 
@@ -190,7 +190,7 @@ impl CertificateStore {
         let key = match read(&key_path)? {
             Some(pem) => KeyPair::from_pem(&pem).map_err(|_| CertificateStoreError::Damaged {
                 path: key_path,
-                why: "there is no key in it".into(),
+                why: "the file contains no key".into(),
             })?,
             None => {
                 let key = new_key()?;

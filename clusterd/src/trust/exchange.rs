@@ -52,13 +52,13 @@ fn certify(
 ) -> Result<Certified, String> {
     let issuing = keeper
         .signing(now_ms)
-        .ok_or("this node does not hold the issuing key (yet); ask another voter")?;
+        .ok_or("this node does not have the issuing key yet; try another voter")?;
     let known = state
         .nodes
         .get(&node)
-        .ok_or("there is no such node in the cluster; if it was removed, let it join anew")?;
+        .ok_or("there is no such node in the cluster; if it was removed, join it again")?;
     if known.key != Some(key.hash()) {
-        return Err("the log knows this node by another key".into());
+        return Err("the cluster has a different key on record for this node".into());
     }
     let cluster = state.cluster.as_ref().ok_or("there is no cluster yet")?;
     issuing
@@ -92,7 +92,7 @@ async fn let_in(
     let key = PublicKey::parse(&request.public_key).map_err(|error| error.to_string())?;
     // Asked before the token is spent: who cannot sign lets nobody in.
     if keeper.issuing().is_none() {
-        return Err("this node does not hold the issuing key; it will be asked of another".into());
+        return Err("this node does not have the issuing key; another node will be tried".into());
     }
     let command = Command::JoinNode {
         token: request.token_id,
@@ -106,11 +106,11 @@ async fn let_in(
         .propose(&log.actor(), id, command)
         .await
         .map_err(|error| {
-            tracing::warn!(from, %error, "a node was not let in");
+            tracing::warn!(from, %error, "refused a join request");
             error.to_string()
         })?;
     let Outcome::Node(node) = outcome else {
-        return Err(format!("letting a node in gave {outcome:?}"));
+        return Err(format!("admitting a node returned {outcome:?}"));
     };
     let state = log.state();
     let authority = state
@@ -176,7 +176,7 @@ pub fn answer_issuing_key(
     if !voter {
         tracing::warn!(
             from = caller.from,
-            "somebody who does not vote asked for the issuing key"
+            "refused the issuing key to a caller that is not a voter"
         );
         return refused("only voters hold the issuing key");
     }
@@ -227,7 +227,7 @@ pub async fn ask_to_join(
                 Err(refused) => refused,
             },
             Ok(Err(status)) => deepest(&status),
-            Err(_) => "it does not answer".to_owned(),
+            Err(_) => "no answer".to_owned(),
         };
         said.push(format!("{address}: {refused}"));
     }
@@ -240,9 +240,9 @@ fn joined(token: &JoinToken, reply: JoinReply) -> Result<(NodeId, NodeCertificat
     }
     let certificate = reply
         .certificate
-        .ok_or("it let this node in and gave it no certificate")?;
+        .ok_or("the member admitted this node but returned no certificate")?;
     if reply.cluster_id != token.cluster {
-        return Err("it is of another cluster than the token".into());
+        return Err("the member is not in the cluster that issued the token".into());
     }
     let papers = NodeCertificates {
         cluster: reply.cluster_id,

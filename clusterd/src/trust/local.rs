@@ -36,11 +36,11 @@ pub fn connections(
                 stream,
             })),
             Ok(peer) => {
-                tracing::warn!(uid = peer.uid(), "turned away at this node's socket");
+                tracing::warn!(uid = peer.uid(), "refused a connection to the local socket");
                 None
             }
             Err(error) => {
-                tracing::debug!(%error, "it is not known who came to this node's socket");
+                tracing::debug!(%error, "cannot identify a client of the local socket");
                 None
             }
         }

@@ -40,14 +40,14 @@ pub fn authorize_peer(state: &ClusterState, caller: &Caller, path: &str) -> Resu
         Credential::Node(identity) => identity.node,
         Credential::Local { .. } | Credential::Foreign(_) | Credential::Nothing => {
             return Err(Status::unauthenticated(
-                "this is between the nodes of the cluster; it takes a node's certificate",
+                "this call is only for cluster nodes, and requires a node certificate",
             ));
         }
     };
     match state.peer_standing(node) {
         Standing::Member { may_lead } if may_lead || !raft => Ok(()),
         Standing::Member { .. } => Err(Status::permission_denied(format!(
-            "{node} has no vote, and so nothing to say in the log's own affairs"
+            "{node} is not a voter, and may not make this Raft call"
         ))),
         // This replica lags behind the entry that let it in; the certificate says that there is one.
         Standing::NotYetKnown => Ok(()),

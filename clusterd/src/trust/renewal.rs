@@ -74,7 +74,7 @@ pub async fn keep_current<R: Future<Output = Option<Reports>>>(
         state.mark_unchanged();
         let now = means.log.state();
         if let Err(error) = means.keeper.believe(&now) {
-            tracing::error!(%error, "what the log says of trust cannot be used");
+            tracing::error!(%error, "cannot apply the cluster's trust configuration");
         }
         let addresses = now.nodes.values().map(|node| node.address.parse());
         tls_listener.expect(addresses.flatten().map(|address: SocketAddr| address.ip()));
@@ -92,7 +92,7 @@ pub async fn keep_current<R: Future<Output = Option<Reports>>>(
                 }
             }
             Err(why) => {
-                tracing::info!(why, "this node's trust is not current yet");
+                tracing::info!(why, "this node's certificates are not up to date yet");
                 pause = (pause * 2).min(LOOK);
                 pause
             }
@@ -134,14 +134,17 @@ async fn look(means: &RenewalContext) -> Result<(), String> {
                 means.keeper.keep_issuing(key).map_err(failed)?;
                 tracing::info!(
                     generation = authority.issuing.generation,
-                    "holds the issuing key"
+                    "received the issuing key"
                 );
             }
             // Whoever made it may be gone for good. The one before signs as well, until it ends.
             Err(why) => lacks = Err(why),
         }
     }
-    let papers = means.keeper.papers().ok_or("there are no papers")?;
+    let papers = means
+        .keeper
+        .papers()
+        .ok_or("this node has no certificates")?;
     let now_ms = means.clock.wall_ms();
     let generation = match lacks {
         Ok(()) => papers.generation,
@@ -154,7 +157,7 @@ async fn look(means: &RenewalContext) -> Result<(), String> {
         let from_now_ms = certified.ends_at_ms.saturating_sub(now_ms);
         if !is_of_this_time(certified.ends_at_ms, now_ms) || from_now_ms == 0 {
             return Err(
-                "the certificate that it was given is not of this time: look at the nodes' clocks"
+                "the issued certificate is expired or not yet valid; check the nodes' clocks"
                     .into(),
             );
         }
@@ -163,16 +166,16 @@ async fn look(means: &RenewalContext) -> Result<(), String> {
             || !is_of_this_time(papers.ends_at_ms, now_ms)
         {
             means.keeper.renewed(certified).map_err(failed)?;
-            tracing::info!("this node's certificate is renewed");
+            tracing::info!("renewed this node's certificate");
         }
     }
     let leads = means.log.raft.leadership().borrow().is_me;
     let next = rotation::succession(&means.keeper, means.node, leads, &state, now_ms);
     if let Some(command) = next.map_err(failed)? {
         match means.log.propose_own(command).await {
-            Ok((entry, _)) => tracing::info!(%entry, "the issuing key is replaced"),
+            Ok((entry, _)) => tracing::info!(%entry, "replaced the issuing key"),
             // Another node was faster, or the next look tries again.
-            Err(error) => tracing::info!(%error, "the issuing key is not replaced yet"),
+            Err(error) => tracing::info!(%error, "cannot replace the issuing key yet"),
         }
     }
     lacks
@@ -222,7 +225,10 @@ async fn ask_for_issuing_key(
         };
         said.push(format!("{address}: {refused}"));
     }
-    Err(format!("nobody gives the issuing key: {}", said.join("; ")))
+    Err(format!(
+        "no voter provided the issuing key: {}",
+        said.join("; ")
+    ))
 }
 
 async fn renew(means: &RenewalContext) -> Result<Certified, String> {
@@ -260,7 +266,7 @@ async fn renew(means: &RenewalContext) -> Result<Certified, String> {
         said.push(format!("{address}: {refused}"));
     }
     Err(format!(
-        "nobody renews the certificate: {}",
+        "no voter renewed the certificate: {}",
         said.join("; ")
     ))
 }

@@ -198,9 +198,9 @@ pub(super) async fn go_on(
 ) {
     if let Some(command) = next_step(keeper, state, reports) {
         match log.propose_own(command).await {
-            Ok((index, _)) => tracing::info!(entry = %index, "a rotation of the root goes on"),
+            Ok((index, _)) => tracing::info!(entry = %index, "advanced the root CA rotation"),
             // Another node was faster, or the next look tries again.
-            Err(error) => tracing::info!(%error, "a rotation of the root does not go on yet"),
+            Err(error) => tracing::info!(%error, "cannot advance the root CA rotation yet"),
         }
     }
 }

@@ -9,12 +9,12 @@ use ring::rand::{SecureRandom, SystemRandom};
 
 /// Why something sealed does not open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it does not open with this key, or it was changed")]
+#[error("the key is wrong, or the encrypted data was modified")]
 pub struct SealError;
 
 /// The host gives no random numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the kernel gives no random numbers")]
+#[error("cannot get random numbers from the kernel")]
 pub struct NoRandomness;
 
 /// A key of 32 bytes that seals others.
@@ -106,7 +106,7 @@ impl fmt::Debug for RecoveryKey {
 /// Why a text is not a recovery key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this is not a recovery key: it is BRK1- and 72 hexadecimal digits, with dashes as it was shown; a digit may be mistyped"
+    "this is not a recovery key: expected BRK1- followed by 72 hexadecimal digits, with dashes as originally shown; check for a mistyped digit"
 )]
 pub struct RecoveryKeyError;
 

@@ -134,7 +134,7 @@ impl TlsListener {
             let (stream, from) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    tracing::warn!(%error, "could not accept a connection");
+                    tracing::warn!(%error, "cannot accept a connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
@@ -160,7 +160,7 @@ impl TlsListener {
                     Err(error) => {
                         metrics::counter!("clusterd_connections_refused_total", "reason" => "tls")
                             .increment(1);
-                        tracing::debug!(%from, %error, "a connection was turned away");
+                        tracing::debug!(%from, %error, "refused a connection");
                     }
                 }
             });
@@ -176,7 +176,7 @@ impl TlsListener {
         let config = self
             .keeper
             .server_config()
-            .ok_or_else(|| io::Error::other("this node belongs to no cluster yet"))?;
+            .ok_or_else(|| io::Error::other("this node is not in a cluster yet"))?;
         stream.set_nodelay(true)?;
         socket2::SockRef::from(&stream).set_tcp_keepalive(&crate::net::keepalive())?;
         let stream = tls::accept(config, stream).await?;
@@ -214,7 +214,7 @@ impl TlsListener {
         let Some([leaf, above @ ..]) = stream.get_ref().1.peer_certificates() else {
             return Ok(Credential::Nothing);
         };
-        let gone = || io::Error::other("the papers have gone meanwhile");
+        let gone = || io::Error::other("this node's certificates were removed");
         let now = UnixTime::since_unix_epoch(Duration::from_nanos(proto::clock::realtime_ns()));
         let member = self
             .keeper
@@ -311,7 +311,7 @@ where
         let caller = request.extensions().get::<Caller>();
         let judged = match caller {
             Some(caller) => (self.authorizer)(caller, request.uri().path()),
-            None => Err(Status::unauthenticated("it is not known who calls")),
+            None => Err(Status::unauthenticated("cannot identify the caller")),
         };
         match judged {
             Ok(()) => Either::Left(self.inner.call(request)),

@@ -62,7 +62,7 @@ async fn a_node_check_is_made_by_the_node_that_it_is_about() {
     assert_eq!(nobody.code(), Code::NotFound);
     rig.take(2).crash().await;
     let silent = ask(&first, "n2").await.unwrap_err();
-    assert!(silent.message().contains("n2 cannot be asked"), "{silent}");
+    assert!(silent.message().contains("cannot contact n2"), "{silent}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -105,4 +105,22 @@ async fn a_join_check_compares_a_host_with_the_cluster_and_leaves_the_token_good
 
     let alone = check::join::check(&config, None).await;
     assert_eq!(named(&alone, "cluster").state, State::Ok);
+}
+
+#[test]
+fn check_config_counts_its_warnings() {
+    let program = env!("CARGO_BIN_EXE_clusterd");
+    for (listen, summary) in [
+        ("127.0.0.1:7440", "is valid, with 1 warning: n1"),
+        ("192.0.2.1:7440", "is valid: n1"),
+    ] {
+        let output = std::process::Command::new(program)
+            .args(["--config", "/dev/null", "--name", "n1", "--listen", listen])
+            .args(["--vmm", program, "--broker", program, "check-config"])
+            .output()
+            .unwrap();
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success(), "{output:?}");
+        assert!(printed.contains(summary), "{output:?}");
+    }
 }

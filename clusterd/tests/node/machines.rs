@@ -300,8 +300,8 @@ async fn a_machine_starts_moves_live_and_stops() {
         .nodes
         .keys()
         .find(|id| ![source, destination].contains(id));
-    for (principal, why) in [(third.unwrap(), "comes from"), (&source, "has ended")] {
-        let refused = scene.ask_to_prepare(*principal, destination, id).await;
+    for (caller, why) in [(third.unwrap(), "comes from"), (&source, "has ended")] {
+        let refused = scene.ask_to_prepare(*caller, destination, id).await;
         assert!(refused.contains(why), "{refused}");
     }
 
@@ -347,7 +347,7 @@ async fn a_check_of_a_confined_monitor_agrees_with_the_kernel_and_its_groups_go_
     assert_eq!(monitor.pid, pid, "as this host numbers it");
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     for measure in &monitor.measures {
-        let contradicted = measure.detail.contains("though it should be");
+        let contradicted = measure.detail.contains("; expected: ");
         assert!(!contradicted, "{measure:?}\n{status}");
     }
     let said = |name: &str| {

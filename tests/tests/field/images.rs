@@ -106,7 +106,7 @@ async fn disks_are_made_from_an_image_that_is_checked_and_one_that_breaks_off_le
     std::fs::write(stored, damaged)?;
     let found = cluster.ctl(&verify).await?;
     ensure!(
-        found.refuses_with(&["not what was brought in"]),
+        found.refuses_with(&["no longer matches its checksum"]),
         "{found:?}"
     );
     let delete = ["--yes", "image", "delete", "debian-12"];

@@ -57,7 +57,7 @@ async fn a_vote_that_the_majority_needs_is_not_taken_and_a_leader_hands_over_bef
     cluster
         .wait("the former leader idle", async || {
             let said = cluster.ctl_at(&leader, &["vm", "list"]).await?;
-            Ok(said.refuses_with(&["no cluster"]).then_some(()))
+            Ok(said.refuses_with(&["not in a cluster"]).then_some(()))
         })
         .await
 }

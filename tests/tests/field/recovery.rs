@@ -65,7 +65,7 @@ async fn is_let_go(cluster: &mut TestCluster, node: &str) -> anyhow::Result<()> 
     cluster
         .wait("the one that was gone idle", async || {
             let said = cluster.ctl_at(node, &["vm", "list"]).await?;
-            Ok(said.refuses_with(&["no cluster"]).then_some(()))
+            Ok(said.refuses_with(&["not in a cluster"]).then_some(()))
         })
         .await
 }
@@ -232,7 +232,7 @@ async fn succeed(cluster: &mut TestCluster) -> anyhow::Result<()> {
     let strange = [&["-y"][..], &init[..], &[strange.as_str()]].concat();
     let strange = cluster.ctl_at("n1", &strange).await?;
     ensure!(
-        strange.refuses_with(&["no cluster ever had"]),
+        strange.refuses_with(&["never belonged to a cluster"]),
         "{strange:?}"
     );
     let init = [&["-y", "-o", "json"][..], &init[..], &[url.as_str()]].concat();
@@ -333,7 +333,7 @@ async fn a_node_whose_folder_was_put_back_to_an_older_copy_has_no_vote() -> anyh
     cluster
         .wait("the refusal", async || {
             let said = std::fs::read_to_string(&log)?;
-            Ok(said.contains("is no folder to go on with").then_some(()))
+            Ok(said.contains("may be an outdated copy").then_some(()))
         })
         .await?;
     cluster.local.nodes[old_at].pid = 0;
@@ -352,7 +352,7 @@ async fn a_node_whose_folder_was_put_back_to_an_older_copy_has_no_vote() -> anyh
     cluster.local.start_node(old_at)?;
     cluster.local.connect_socket(old_at).await?;
     let idle = cluster.ctl_at(old, &["vm", "list"]).await?;
-    ensure!(idle.refuses_with(&["no cluster"]), "{idle:?}");
+    ensure!(idle.refuses_with(&["not in a cluster"]), "{idle:?}");
     Ok(())
 }
 

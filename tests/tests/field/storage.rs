@@ -176,7 +176,7 @@ async fn a_guest_on_a_full_volume_waits_moves_and_goes_on_when_there_is_room() -
         .await?;
     let told = alert(&cluster, "storage-refuses").await?;
     ensure!(
-        told.contains("small is full") && told.contains("q waits"),
+        told.contains("small is full") && told.contains("waiting: q"),
         "{told}"
     );
     let waits = cluster.vm("q").await?;

@@ -52,7 +52,7 @@ async fn a_host_without_a_lease_is_reset_unless_its_machines_of_shared_directori
     cluster
         .wait("the watchdog left to itself", async || {
             let log = std::fs::read_to_string(node.join("clusterd.log"))?;
-            Ok(log.contains("the watchdog is not fed").then_some(()))
+            Ok(log.contains("the watchdog is no longer fed").then_some(()))
         })
         .await?;
     let left = written()?;

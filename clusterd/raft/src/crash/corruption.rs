@@ -73,7 +73,7 @@ fn a_bit_that_flips_in_an_acknowledged_record_is_refused() {
             assert!(
                 refused
                     .as_ref()
-                    .is_none_or(|why| why.contains("may not vote")),
+                    .is_none_or(|why| why.contains("must not vote")),
                 "{refused:?}"
             );
             (flips, refusals) = (flips + 1, refusals + u32::from(refused.is_some()));

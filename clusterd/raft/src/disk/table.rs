@@ -129,7 +129,7 @@ fn index_of(key: &[u8]) -> io::Result<u64> {
     key.try_into().map(u64::from_be_bytes).map_err(|_| {
         io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("{} bytes where an index belongs", key.len()),
+            format!("invalid index of {} bytes", key.len()),
         )
     })
 }

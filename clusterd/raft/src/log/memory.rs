@@ -104,8 +104,8 @@ pub(super) fn check(
     let mut memory = Memory::default();
     let mut owner = None;
     for (key, sealed) in &contents.meta {
-        let value = codec::unseal("small value", sealed)?;
-        let mut reader = Reader::new("small value", value);
+        let value = codec::unseal("metadata value", sealed)?;
+        let mut reader = Reader::new("metadata value", value);
         match key {
             Key::Vote => memory.vote = Some(codec::take_vote(&mut reader)?),
             Key::Committed => memory.committed = codec::take_log_id(&mut reader)?,
@@ -143,7 +143,7 @@ pub(super) fn check(
     if memory.purged > snapshot {
         return Err(DecodeError::new(
             "log",
-            "the snapshot that replaced its beginning is gone",
+            "the snapshot that replaced its first entries is missing",
         ));
     }
     if memory.committed > memory.last.max(snapshot) {
@@ -164,10 +164,7 @@ pub(super) fn decode(index: u64, value: &[u8]) -> Result<Entry, DecodeError> {
     } else {
         Err(DecodeError::new(
             "entry",
-            format!(
-                "entry {} stands in the place of {index}",
-                entry.log_id.index
-            ),
+            format!("found entry {} at index {index}", entry.log_id.index),
         ))
     }
 }

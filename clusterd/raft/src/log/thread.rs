@@ -58,7 +58,7 @@ pub(in super::super) struct LogThread {
 
 /// The answer of a thread that has ended.
 pub(super) fn gone() -> io::Error {
-    io::Error::new(io::ErrorKind::BrokenPipe, "the log is closed")
+    io::Error::new(io::ErrorKind::BrokenPipe, "the Raft log is closed")
 }
 
 impl LogThread {
@@ -290,13 +290,13 @@ impl<D: LogDisk> Writer<D> {
 fn guard<T>(failed: &mut Option<String>, step: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     if let Some(why) = failed {
         return Err(io::Error::other(format!(
-            "the log's disk failed before: {why}"
+            "the Raft log's disk failed earlier: {why}"
         )));
     }
     let done = std::panic::catch_unwind(AssertUnwindSafe(step))
         .unwrap_or_else(|_| Err(io::Error::other("the log store panicked")));
     if let Err(error) = &done {
-        tracing::error!(%error, "the log's disk failed: this node stops taking part");
+        tracing::error!(%error, "the Raft log's disk failed; this node stops participating");
         *failed = Some(error.to_string());
     }
     done

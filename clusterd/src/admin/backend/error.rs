@@ -9,20 +9,20 @@ use crate::admin::error::status;
 pub enum BackendError {
     /// This node is in no cluster.
     #[error(
-        "this node is in no cluster; make one: clusterctl cluster init, or let it into one: clusterctl node add"
+        "this node is not in a cluster; create one (clusterctl cluster init), or add the node to one (clusterctl node add)"
     )]
     NoCluster,
     /// It is in one already.
-    #[error("this node is in a cluster already ({0})")]
+    #[error("this node is already in a cluster ({0})")]
     InCluster(String),
     /// No answer in time; whether the change was made is not known.
     #[error(
-        "no quorum answered in time ({0}); whether the change was made is not known: ask again with the same --request-id"
+        "no quorum answered in time ({0}); the change may or may not have been applied, so retry with the same --request-id"
     )]
     NoQuorum(String),
     /// The leader, who alone has what nodes report, did not tell it.
     #[error(
-        "what nodes report is not known ({0}), and a plan without it would not be the leader's; try again, or see: clusterctl status"
+        "cannot plan without the nodes' reports, which are unavailable ({0}); try again, or see: clusterctl status"
     )]
     NoReports(String),
     /// Something else.

@@ -113,7 +113,7 @@ impl OperationsService {
                 Some(node) if node == me => Repository::Volume(volume.id),
                 Some(node) => return self.client_of(node).map(Place::Elsewhere),
                 None => {
-                    let message = format!("no node that is up reaches {from}");
+                    let message = format!("no online node can reach {from}");
                     return Err(status(Code::Unavailable, "E-STORAGE", message));
                 }
             }
@@ -300,7 +300,9 @@ fn restored_spec(
     let spec = serde_json::from_value(manifest.spec.clone());
     let mut spec: VmSpec = spec.map_err(|error| unreadable(error.to_string()))?;
     if spec.disks.len() != manifest.disks.len() {
-        return Err(unreadable("its specification lists other disks".into()));
+        return Err(unreadable(
+            "its specification does not match its disks".into(),
+        ));
     }
     for (disk, saved) in spec.disks.iter_mut().zip(&manifest.disks) {
         disk.size_bytes = saved.size_bytes;

@@ -193,7 +193,7 @@ fn drain_view(state: &ClusterState, drain: &Drain) -> OperationView {
         (_, 0) => ("succeeded", String::new(), ""),
         (_, stuck) => {
             let stuck = cluster_model::counted(stuck, "VM");
-            let error = format!("{stuck} could not move; see: clusterctl node show {node}");
+            let error = format!("{stuck} could not be migrated; see: clusterctl node show {node}");
             ("failed", error, "E-DRAIN")
         }
     };

@@ -99,7 +99,7 @@ impl Broker {
         files: Vec<wire::File>,
     ) -> Result<Vec<wire::DiskStat>, BrokerError> {
         self.ensure().await?;
-        let what = "look at disks";
+        let what = "inspect disks";
         let request = wire::StatDisksRequest { files };
         let reply = self.call(what, LOOK_TIMEOUT, |mut client| async move {
             client.stat_disks(request).await

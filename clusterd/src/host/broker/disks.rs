@@ -39,7 +39,7 @@ impl Broker {
                 since: disk.since.0,
                 from: image.and_then(|image| self.opened(state, image, vm.ownership.owner)),
             };
-            self.call("make a disk", within, |mut client| async move {
+            self.call("create a disk", within, |mut client| async move {
                 client.create_disk(request).await
             })
             .await?;
@@ -130,7 +130,7 @@ impl Broker {
                 tracing::warn!(
                     path = file.path,
                     why = status.message(),
-                    "a file is left alone"
+                    "skipped deleting a file"
                 );
                 Ok(())
             }

@@ -9,7 +9,7 @@ use cluster_model::{Token, VmId};
 #[derive(Debug, thiserror::Error)]
 pub enum BrokerError {
     /// It does not run and could not be started.
-    #[error("the storage broker {} does not start: {why}; see {}", program.display(), log.display())]
+    #[error("cannot start the storage broker {}: {why}; see {}", program.display(), log.display())]
     NotStarted {
         /// Its program.
         program: PathBuf,
@@ -45,7 +45,7 @@ pub enum BrokerError {
         why: String,
     },
     /// The storage refuses the machine's disks whatever the token.
-    #[error("the disks of {vm} cannot be claimed: {why}")]
+    #[error("cannot claim the disks of {vm}: {why}")]
     ClaimRefused {
         /// The machine.
         vm: VmId,
@@ -53,7 +53,7 @@ pub enum BrokerError {
         why: String,
     },
     /// The machine's record names a volume that there is not.
-    #[error("{vm} has a disk on volume `{volume}`, which the cluster does not know")]
+    #[error("{vm} has a disk on the unknown volume `{volume}`")]
     NoVolume {
         /// The machine.
         vm: VmId,

@@ -50,7 +50,7 @@ impl Broker {
             ..wire::CreateDiskRequest::default()
         };
         self.ensure().await?;
-        self.call("make a disk", CREATE_TIMEOUT, |mut client| async move {
+        self.call("create a disk", CREATE_TIMEOUT, |mut client| async move {
             client.create_disk(request).await
         })
         .await?;
@@ -61,7 +61,7 @@ impl Broker {
         let parts = tokio_stream::once(first).chain(ReceiverStream::new(parts));
         // Whoever brings it may be as slow as they like, but not silent: the broker sees to that.
         let written = self.client.clone().write_disk(parts).await;
-        let what = "fill a disk";
+        let what = "write an image";
         let content = written.map_err(refused(what))?.into_inner();
         sum(what, &content)
     }
@@ -101,5 +101,5 @@ impl Broker {
 
 fn sum(what: &'static str, content: &wire::DiskContent) -> Result<Sha256, BrokerError> {
     let sum = content.sha256[..].try_into().map(Sha256);
-    sum.map_err(|_| refused(what)(tonic::Status::internal("its content has no sum")))
+    sum.map_err(|_| refused(what)(tonic::Status::internal("the reply has no checksum")))
 }

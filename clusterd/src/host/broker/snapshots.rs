@@ -91,7 +91,7 @@ impl Broker {
         let mut next = Some(DiskPosition { disk: 0, offset: 0 });
         while let Some(from) = next {
             if !stands() {
-                let why = "it has another owner".into();
+                let why = "the VM has another owner".into();
                 return Err(BrokerError::Burnt {
                     vm: vm.id,
                     token,

@@ -46,11 +46,11 @@ impl Broker {
                 return Ok(());
             }
             if let Ok(Some(status)) = child.try_wait() {
-                return Err(self.not_started(&format_args!("it ended with {status}")));
+                return Err(self.not_started(&format_args!("it exited with {status}")));
             }
             if tokio::time::Instant::now() > deadline {
                 let _ = child.start_kill();
-                return Err(self.not_started(&"it does not answer"));
+                return Err(self.not_started(&"no answer"));
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

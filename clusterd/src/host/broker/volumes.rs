@@ -55,7 +55,7 @@ impl Broker {
         let bytes = add.and_then(|file| file.metadata().ok());
         let seconds = bytes.map_or(0, |file| file.len() / BACKUP_BYTES_S);
         let patience = LIST_TIMEOUT + Duration::from_secs(seconds);
-        let kept = self.call("keep a backup", patience, |mut client| async move {
+        let kept = self.call("store a backup", patience, |mut client| async move {
             client.keep_backups(request).await
         });
         let kept = kept.await?.backups.into_iter();
@@ -71,7 +71,7 @@ impl Broker {
         request: wire::RelayRequest,
     ) -> Result<wire::RelayReply, BrokerError> {
         self.ensure().await?;
-        let what = "let other nodes through";
+        let what = "relay storage I/O for other nodes";
         self.call(what, CALL_TIMEOUT, |mut client| async move {
             client.relay(request).await
         })
@@ -87,11 +87,9 @@ impl Broker {
         request: wire::ProbeVolumeRequest,
     ) -> Result<wire::VolumeProbe, BrokerError> {
         self.ensure().await?;
-        self.call(
-            "look at the volume",
-            CALL_TIMEOUT,
-            |mut client| async move { client.probe_volume(request).await },
-        )
+        self.call("probe the volume", CALL_TIMEOUT, |mut client| async move {
+            client.probe_volume(request).await
+        })
         .await
     }
 

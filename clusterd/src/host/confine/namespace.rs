@@ -33,7 +33,7 @@ pub async fn in_own_pid_namespace<T: Send + 'static>(
             let measure = match separate() {
                 Ok(()) => Measure::applied(
                     MEASURE,
-                    "a PID namespace of its own: it sees no process but itself",
+                    "a private PID namespace: the monitor sees no other process",
                 ),
                 Err(why) => Measure::missing(MEASURE, why),
             };
@@ -42,12 +42,12 @@ pub async fn in_own_pid_namespace<T: Send + 'static>(
         })?;
     started
         .await
-        .map_err(|_| io::Error::other("the thread that starts a monitor ended without a word"))?
+        .map_err(|_| io::Error::other("the thread that starts a monitor exited unexpectedly"))?
 }
 
 fn separate() -> Result<(), String> {
     unshare(CloneFlags::CLONE_NEWPID).map_err(|error| {
-        format!("no PID namespace: {error}; run clusterd as root, with CAP_SYS_ADMIN where it is in a container")
+        format!("no PID namespace: {error}; run clusterd as root, with CAP_SYS_ADMIN if it is in a container")
     })
 }
 
@@ -58,7 +58,7 @@ fn separate() -> Result<(), String> {
 pub fn can_separate() -> Result<(), String> {
     std::thread::spawn(separate)
         .join()
-        .unwrap_or_else(|_| Err("it could not be tried".into()))
+        .unwrap_or_else(|_| Err("cannot test PID namespaces".into()))
 }
 
 #[cfg(test)]

@@ -97,7 +97,7 @@ pub(super) fn log_tail(folder: &Path) -> String {
         Ok(String::from_utf8_lossy(&tail).trim().to_owned())
     };
     match read() {
-        Ok(tail) if !tail.is_empty() => format!("; its log ends: {tail}"),
+        Ok(tail) if !tail.is_empty() => format!("; the end of its log: {tail}"),
         _ => String::new(),
     }
 }

@@ -42,7 +42,7 @@ pub enum MonitorError {
         why: String,
     },
     /// It is not there any more.
-    #[error("the monitor with nonce {nonce:016x} is gone")]
+    #[error("the monitor with nonce {nonce:016x} has exited")]
     Gone {
         /// Which.
         nonce: u64,
@@ -72,7 +72,9 @@ pub enum MonitorError {
         status: Box<tonic::Status>,
     },
     /// Its process is still there after SIGKILL.
-    #[error("process {pid} of {vm} does not end; it hangs in the kernel, perhaps on its storage")]
+    #[error(
+        "process {pid} of {vm} does not exit; it is blocked in the kernel, possibly on storage"
+    )]
     Immortal {
         /// Its machine.
         vm: VmId,
@@ -192,11 +194,9 @@ impl Monitor {
             lease_deadline_ns,
             session,
         };
-        self.call(
-            "move its deadline back",
-            CALL_TIMEOUT,
-            |mut client| async move { client.shorten_lease(request).await },
-        )
+        self.call("shorten its lease", CALL_TIMEOUT, |mut client| async move {
+            client.shorten_lease(request).await
+        })
         .await
         .map(drop)
     }
@@ -211,7 +211,7 @@ impl Monitor {
             ways,
         };
         let taken = self.call(
-            "take another way to its storage",
+            "change its storage path",
             CALL_TIMEOUT,
             |mut client| async move { client.take_ways(request).await },
         );
@@ -236,7 +236,7 @@ impl Monitor {
             nonce: self.nonce(),
         };
         self.call(
-            "take up its token",
+            "accept its fencing token",
             REKEY_TIMEOUT,
             |mut client| async move { client.rekey(request).await },
         )
@@ -257,9 +257,11 @@ impl Monitor {
             migration_id: migration.0,
             fingerprint,
         };
-        self.call("expect its source", CALL_TIMEOUT, |mut client| async move {
-            client.expect_source(request).await
-        })
+        self.call(
+            "prepare for the migration source",
+            CALL_TIMEOUT,
+            |mut client| async move { client.expect_source(request).await },
+        )
         .await
         .map(drop)
     }
@@ -272,9 +274,11 @@ impl Monitor {
         &self,
         request: wire::SendMigrationRequest,
     ) -> Result<(), MonitorError> {
-        self.call("send its machine", CALL_TIMEOUT, |mut client| async move {
-            client.send_migration(request).await
-        })
+        self.call(
+            "start the migration",
+            CALL_TIMEOUT,
+            |mut client| async move { client.send_migration(request).await },
+        )
         .await
         .map(drop)
     }
@@ -293,7 +297,7 @@ impl Monitor {
             bandwidth_max_bytes_s,
         };
         self.call(
-            "send no more than that",
+            "apply the bandwidth limit",
             CALL_TIMEOUT,
             |mut client| async move { client.limit_migration(request).await },
         )
@@ -314,9 +318,11 @@ impl Monitor {
             migration_id: migration.0,
             reason: reason.to_owned(),
         };
-        self.call("end its sending", CALL_TIMEOUT, |mut client| async move {
-            client.cancel_migration(request).await
-        })
+        self.call(
+            "stop the migration",
+            CALL_TIMEOUT,
+            |mut client| async move { client.cancel_migration(request).await },
+        )
         .await
         .map(|reply| reply.said_quiet)
     }
@@ -392,7 +398,7 @@ impl Monitor {
     /// # Errors
     /// See [`MonitorError`].
     pub async fn describe(&self) -> Result<wire::MonitorStatus, MonitorError> {
-        self.call("describe itself", CALL_TIMEOUT, |mut client| async move {
+        self.call("report its status", CALL_TIMEOUT, |mut client| async move {
             client.describe(wire::DescribeRequest {}).await
         })
         .await

@@ -28,7 +28,7 @@ impl Monitor {
         for image in &wanted.cdroms {
             // Of a CD that it does not get it says so itself, and does the rest.
             if let Err(error) = self.hand_over(&image.file.volume, &image.file.path).await {
-                tracing::warn!(%error, "a CD was not handed over");
+                tracing::warn!(%error, "cannot pass a CD image to the monitor");
             }
         }
         let request = wire::TellWishesRequest {
@@ -36,9 +36,11 @@ impl Monitor {
             token: self.token().0,
             wishes: serde_json::to_vec(wanted).unwrap_or_default(),
         };
-        let told = self.call("do what is wanted", CALL_TIMEOUT, |mut client| async move {
-            client.tell_wishes(request).await
-        });
+        let told = self.call(
+            "apply the requested changes",
+            CALL_TIMEOUT,
+            |mut client| async move { client.tell_wishes(request).await },
+        );
         told.await.map(drop)
     }
 
@@ -101,7 +103,7 @@ impl Monitor {
             entry: state.applied.0,
             freeze_timeout_s,
         };
-        let what = "keep its snapshots";
+        let what = "update its snapshots";
         let kept = self.call(what, timeout, |mut client| async move {
             client.keep_snapshots(request).await
         });
@@ -113,7 +115,7 @@ impl Monitor {
         let refused = |why: String| MonitorError::Refused {
             vm: self.vm(),
             pid: self.pid,
-            what: "take a file",
+            what: "accept a file",
             status: Box::new(tonic::Status::internal(why)),
         };
         let url: VolumeUrl = volume
@@ -130,14 +132,15 @@ impl Monitor {
         );
         let handed = tokio::task::spawn_blocking(move || {
             let opened = LocalDisk::open_file(&spec).map_err(std::io::Error::other)?;
-            let opened = opened.ok_or_else(|| std::io::Error::other("it is on no host"))?;
+            let opened =
+                opened.ok_or_else(|| std::io::Error::other("the file is not on a local volume"))?;
             let opened = opened.into_file();
             let connection = std::os::unix::net::UnixStream::connect(socket)?;
             let files = [opened.as_fd()];
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
             let mut beside = SendAncillaryBuffer::new(&mut space);
             if !beside.push(SendAncillaryMessage::ScmRights(&files)) {
-                return Err(std::io::Error::other("no room for a descriptor"));
+                return Err(std::io::Error::other("cannot attach the file descriptor"));
             }
             let name = [IoSlice::new(name.as_bytes())];
             sendmsg(&connection, &name, &mut beside, SendFlags::NOSIGNAL)?;

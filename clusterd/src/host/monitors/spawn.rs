@@ -39,7 +39,7 @@ pub async fn cpu_features(program: &Path) -> CpuFeatures {
     });
     answer.unwrap_or_else(|why| {
         let program = program.display();
-        tracing::warn!(%program, why, "it is not known what this host's processor can do");
+        tracing::warn!(%program, why, "cannot detect this host's CPU features");
         CpuFeatures::default()
     })
 }
@@ -91,7 +91,7 @@ async fn ask(program: &Path, question: &[&OsStr]) -> Result<String, String> {
         Ok(Ok(answer)) if answer.status.success() => Ok(text(&answer.stdout)),
         Ok(Ok(answer)) => Err(text(&answer.stderr)),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("it does not answer".to_owned()),
+        Err(_) => Err("no answer".to_owned()),
     }
 }
 
@@ -122,7 +122,7 @@ impl Monitors {
         };
         let pid = child
             .id()
-            .ok_or_else(|| failed("it ended at once".to_owned()))?;
+            .ok_or_else(|| failed("it exited immediately".to_owned()))?;
         self.serve_reserved_ports(&folder, within);
         let client = client(&folder);
         // Asked of the child itself: a process has no command line for a moment after it began.
@@ -135,7 +135,7 @@ impl Monitors {
                         vm = status.vm_id,
                         measure = measure.name,
                         why = measure.detail,
-                        "a monitor is not confined in every way"
+                        "a monitor is not fully confined"
                     );
                 }
                 let nonce = status.nonce;
@@ -189,7 +189,7 @@ impl Monitors {
                     process::children(pid).into_iter().try_for_each(|child| groups.join(&name, child))
                 })
             {
-                tracing::warn!(%error, "a monitor runs without its limits; see: clusterctl node check");
+                tracing::warn!(%error, "a monitor runs without resource limits; see: clusterctl node check");
             }
             Ok(child)
         })
@@ -211,7 +211,7 @@ impl Monitors {
             }
             tracing::debug!(
                 name,
-                "the control group of an ended monitor stays until the next start"
+                "cannot remove the control group of an exited monitor; it remains until the next start"
             );
         });
     }
@@ -235,11 +235,11 @@ pub(super) async fn first_status(
             Err(_) => "no answer".to_owned(),
         };
         if !is_alive() {
-            return Err("it ended".to_owned());
+            return Err("it exited".to_owned());
         }
         if tokio::time::Instant::now() >= deadline {
             return Err(format!(
-                "it does not answer within {} s: {why}",
+                "it did not answer within {} s: {why}",
                 within.as_secs()
             ));
         }

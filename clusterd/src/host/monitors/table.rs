@@ -89,7 +89,7 @@ impl Monitors {
         if status.nonce != nonce {
             tracing::warn!(
                 vm = status.vm_id,
-                "another monitor answers on this one's socket"
+                "a different monitor answers on this monitor's socket"
             );
             return false;
         }
@@ -115,7 +115,7 @@ impl Monitors {
             Ok(status) => {
                 self.take_in(status, nonce);
             }
-            Err(error) => tracing::debug!(%error, "a monitor was not refreshed"),
+            Err(error) => tracing::debug!(%error, "cannot refresh a monitor's status"),
         }
     }
 
@@ -125,7 +125,7 @@ impl Monitors {
             table.contains_key(&nonce) && Arc::make_mut(table).remove(&nonce).is_some()
         });
         if removed {
-            tracing::info!(pid = monitor.pid, vm = %monitor.vm(), "a monitor is gone");
+            tracing::info!(pid = monitor.pid, vm = %monitor.vm(), "a monitor has exited");
             let _ = std::fs::remove_file(socket(&monitor.folder));
             self.remove_groups(monitor.name().to_owned());
             self.forget_ended();
@@ -137,7 +137,7 @@ impl Monitors {
         let table = self.table().borrow().clone();
         for nonce in table.keys() {
             if let Err(error) = self.end(*nonce, why).await {
-                tracing::warn!(%error, "a monitor did not end");
+                tracing::warn!(%error, "a monitor did not exit");
             }
         }
         table.len()
