@@ -1,7 +1,7 @@
-//! The admin API: what `clusterctl` asks, answered by any node; changes are handed to the leader.
+//! The admin API that `clusterctl` calls. Any node answers, and forwards changes to the leader.
 //!
-//! Every request is parsed into the model's own types at this door. Whatever is refused says why and
-//! what to try, and carries a stable code in the metadata key `baton-code`.
+//! Requests are parsed into the model's types at this boundary. An error gives the cause and the next step, and carries
+//! a stable code in the metadata key `baton-code`.
 
 mod authority;
 mod backend;

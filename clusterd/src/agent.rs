@@ -1,16 +1,16 @@
-//! The node agent: makes this host agree with the log, again and again.
+//! The node agent, which continuously reconciles this host with the replicated state.
 //!
 //! ```text
 //!  applied state ─┐                      ┌─► flow of vm-1 (start, thaw, claim, permit, …)
 //!  monitors      ─┼─► decide ─► acts ────┼─► flow of vm-2
 //!  lease, tick   ─┘   (pure)             └─► …
-//!        ▲                                     │ ends: what it did is in state and monitors by then
+//!        ▲                                     │ ends when the state and monitors show its effects
 //!        └─────────────────────────────────────┘
 //! ```
-//! One task owns the [`Memory`] and starts flows; a flow is bounded, works on one machine and ends in an [`Ended`].
-//! Which steps it takes is decided in `cluster_model::flow`, for this agent and for the simulation; `executor.rs` carries
-//! them out. A flow that failed is logged and, after a pause, decided anew. Nothing here matters for safety: after a
-//! restart the memory is empty, and `decide` is written for that.
+//! One task owns the [`Memory`] and starts flows. A flow is bounded, works on one VM and returns an [`Ended`].
+//! `cluster_model::flow` chooses its steps, both here and in the simulation, and `executor.rs` performs them. After a
+//! failed flow, the agent logs the error, pauses and decides again. Safety does not depend on this module: the memory
+//! is empty after a restart, and `decide` expects that.
 
 mod executor;
 mod handover;
@@ -51,7 +51,7 @@ const TICK: Duration = Duration::from_millis(500);
 /// Flows that may end at once without waiting for the agent.
 const ENDED_MAX: usize = 1_024;
 
-/// What the agent works with. Clones are the same.
+/// The resources that the agent uses. Clones share them.
 #[derive(Clone, Debug)]
 pub struct AgentContext {
     /// Who this node is.

@@ -1,8 +1,8 @@
-//! Backups of the cluster's state: who has which machine, where its disks lie, whom the cluster trusts.
+//! Backups of the cluster state: VM ownership, disk locations and trust.
 //!
-//! Each is one file that says itself whether it is whole. Every node writes its own now and then, from what it has applied, so
-//! that the loss of any host, or of all but one, leaves them. No secret is in them in clear: of tokens the hash, of the root's
-//! key the form that the recovery key opens.
+//! A backup is one file with its own checksum. Every node periodically writes one from its applied state, so any
+//! surviving host has a copy. Backups contain no plaintext secrets: tokens are hashed, and the root key is encrypted
+//! with the recovery key.
 
 pub mod on_volume;
 

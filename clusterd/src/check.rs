@@ -1,13 +1,13 @@
-//! Whether a host is fit to be a node: before it joins (`clusterd join --check`), and while it is one
-//! (`clusterctl node check`).
+//! Checks whether a host can serve as a node, before it joins (`clusterd join --check`) and afterwards (`clusterctl
+//! node check`).
 //!
 //! ```text
-//!  host      what this host says of itself ─┐
-//!  join      what the cluster tells a newcomer ├─► the judgements here ─► findings
-//!  node      what the other nodes say ───────┘
+//!  host   facts about this host ──────────┐
+//!  join   the cluster's reply to a joiner ├─► the rules in this file ─► findings
+//!  node   the other nodes' replies ───────┘
 //! ```
-//! The judgements take values and give a [`Finding`] each; nothing is changed by looking. `failed` is what
-//! keeps machines from running here, or what loses data; a warning is what an operator should know.
+//! Each rule takes values and returns a [`Finding`]; no check changes anything. A check fails if VMs cannot run here or
+//! data could be lost, and warns about anything else that an administrator should know.
 
 pub mod answer;
 pub mod bridges;

@@ -1,7 +1,7 @@
-//! The clocks of a node, read here and nowhere else.
+//! The node's clocks, which no other module reads directly.
 //!
-//! Lease deadlines are counted on CLOCK_BOOTTIME (it goes on while the host sleeps), durations of a
-//! migration on CLOCK_MONOTONIC (the monitors stamp with it too), and what people read is wall time.
+//! Lease deadlines use CLOCK_BOOTTIME, which advances while the host is suspended. Migration durations use
+//! CLOCK_MONOTONIC, as the monitors do. Displayed times use the wall clock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

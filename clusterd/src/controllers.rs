@@ -1,8 +1,7 @@
-//! What the leader does by itself: it looks at the state, plans with the pure planners, and proposes.
+//! The leader's controllers, which read the state, run the pure planners and propose the results.
 //!
-//! A controller keeps nothing between two looks but timers, and acts only through the log. Its request ids
-//! name the decision and the entry it was taken at, so two nodes that both take themselves for the leader
-//! and decide the same ask for the same thing once.
+//! A controller keeps only timers between passes, and acts only through the Raft log. Its request IDs name the decision
+//! and the entry that it was based on, so the same decision by two would-be leaders is applied once.
 
 mod fences;
 mod fencing;

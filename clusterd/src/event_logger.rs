@@ -1,5 +1,7 @@
-//! Writes what happened, and who changed what, into this node's own log, from where it can be carried on (journald, syslog):
-//! the cluster's state keeps the last few thousand of each. The leader does it, so that each stands in one log.
+//! Writes cluster events and audit records to the daemon log, from which journald or syslog can forward them.
+//!
+//! The replicated state keeps only the last few thousand of each. Only the leader writes them, so each appears in one
+//! log.
 
 use cluster_model::{AuditRecord, Event, Severity};
 

@@ -1,4 +1,4 @@
-//! Fence agents: what switches the host of a lost node off, and sees that it is.
+//! Runs fence agents, which power off the host of a lost node and confirm that it is off.
 //!
 //! ```toml
 //! [fence.n2]
@@ -8,8 +8,8 @@
 //! [fence.n3]
 //! command = ["/usr/local/bin/power", "n3"]  # called with `off`, then with `status`, which prints `off` or `on`
 //! ```
-//! Options go to an agent on its standard input and never onto a command line, where others could read them
-//! (FenceAgentAPI.md of the ClusterLabs fence-agents: `name=value` lines; `status` ends with 0 for on and 2 for off).
+//! An agent receives its options on standard input, because other users could read a command line (FenceAgentAPI.md of
+//! the ClusterLabs fence-agents: `name=value` lines; `status` exits with 0 for on and 2 for off).
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,20 +1,20 @@
-//! A node's means on its own host.
+//! The processes and resources that a node manages on its host.
 //!
 //! ```text
-//!  monitors            the processes that run machines: started, found again, watched, ended
-//!  machine_file        what a monitor is told to be
-//!  confine, cgroups    what a monitor cannot do, and cannot use up
-//!  networks            its addresses on the migration networks
-//!  process             a process found by its folder
-//!  broker, volumes     the storage broker, and which volumes this host reaches
+//!  monitors            starts, reconnects to, watches and stops the processes that run VMs
+//!  monitor_config      builds a monitor's configuration
+//!  confine, cgroups    restrict a monitor's privileges and resources
+//!  networks            this host's addresses on the migration networks
+//!  process             finds a process by its directory
+//!  broker, volumes     the storage broker, and which volumes this host can reach
 //!  reserved_ports      connects monitors to NFS servers from ports below 1024
 //!  connection_limits   whether the cluster fits an NFS server's default limits
-//!  ways                through whom it reaches volumes when it has lost its own way, and who goes through it
+//!  storage_paths       redirects storage I/O through other nodes, and relays it for them
 //!  retries             operations that keep failing, and why
-//!  images              which images come through this node, and what becomes of the others
-//!  leftovers           deletes files that belong to no machine any more
-//!  logs                keeps its children's logs short
-//!  watchdog            resets the host when its machines might write without a lease, and nothing else would keep them from it
+//!  images              tracks image imports, and cleans up abandoned ones
+//!  leftovers           deletes files that no longer belong to a VM
+//!  logs                limits the size of child processes' logs
+//!  watchdog            resets the host if its VMs could write to unfenced storage without a lease
 //! ```
 
 use std::collections::BTreeSet;

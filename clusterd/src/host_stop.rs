@@ -1,12 +1,12 @@
-//! What happens to this host's VMs when the host shuts down, and when it is back.
+//! Handles this host's VMs when the host shuts down and after it boots.
 //!
 //! ```text
 //!  host stops ─► migrate: drain, shut down the rest ─► host is back: uncordon, VMs return
 //!             ├► stay:    shut down the VMs ─────────► host is back: start them here
 //!             └► failover: nothing; the lease expires and other nodes start them
 //! ```
-//! `baton-host.service` runs this before the network and storage stop, and again after the next boot. Each step is recorded in
-//! the data directory before it is taken.
+//! `baton-host.service` runs this before the network and storage stop, and again after the next boot. Each step is
+//! recorded in the data directory before it is taken.
 
 mod record;
 

@@ -1,4 +1,4 @@
-//! Who a member is.
+//! The identity of a cluster member.
 
 use std::sync::Arc;
 

@@ -1,11 +1,11 @@
-//! The node's lease, from both sides, and the reports that travel with its renewals.
+//! Both sides of the node lease, and the reports that travel with its renewals.
 //!
 //! ```text
-//!  heartbeat   the node asks: registers, renews, passes each renewal on to its monitors
-//!  deadlines   the deadlines of its monitors, moved on, and back after an absence
-//!  leader      the leader answers, and declares lost who did not ask in time
-//!  held        the lease as this node holds it
-//!  report      what a node says of itself on the way, and what the leader makes of it
+//!  heartbeat    the node registers, renews its lease and passes each renewal to its monitors
+//!  deadlines    extends the monitors' deadlines, and shortens them after a planned absence
+//!  leader       the leader grants leases, and declares silent nodes lost
+//!  node_lease   the lease that this node holds
+//!  report       the status that a node sends with each heartbeat
 //! ```
 
 mod deadlines;

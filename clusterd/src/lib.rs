@@ -1,23 +1,23 @@
-//! The node daemon: the replicated log, and what a node does with it.
+//! The node daemon, which replicates the cluster state and runs this host's VMs accordingly.
 //!
 //! ```text
-//!  node        uninitialised or member; what the admin API works with
-//!  ├ raft, net         the log; the one place where nodes connect
-//!  ├ trust             who is at the other end: certificates, the door, the issuing key
-//!  ├ lease             the node's lease, from both sides, and its reports
-//!  ├ agent             makes this host agree with the log; `permit` is the one way by which a guest runs
-//!  ├ host              its means: monitors, their confinement, the storage broker
-//!  ├ controllers       what the leader does by itself
-//!  ├ check, join       whether this host is fit to be a node, before it joins and after
-//!  ├ backup            copies of the cluster's state, and what can be made of them
+//!  node                startup, cluster creation, joining and shutdown
+//!  ├ raft, net         the Raft log; all connections between nodes
+//!  ├ trust             certificates, the TLS listener and the issuing key
+//!  ├ lease             both sides of the node lease, and node reports
+//!  ├ agent             reconciles this host with the state; only `permit` lets a guest run
+//!  ├ host              monitors, their confinement and the storage broker
+//!  ├ controllers       the leader's background decisions
+//!  ├ check, join       host checks, before and after joining
+//!  ├ backup            backups of the cluster state
 //!  ├ operations        copies the data of clones, VM backups and restores
 //!  ├ volume_files      private files on volumes, through the storage broker
-//!  ├ chronicle         what happened, in the node's own log
-//!  ├ service           what the service manager hears of it
-//!  ├ peer_service      what other nodes ask
-//!  └ admin             what people ask
+//!  ├ event_logger      writes events and audit records to the daemon log
+//!  ├ service           notifications to systemd
+//!  ├ peer_service      the API for other nodes
+//!  └ admin             the API for clusterctl
 //! ```
-//! `join`, `recover` and `host_stop` are other processes of this program: they ask the daemon by `local_client`.
+//! `join`, `recover` and `host_stop` run as separate processes, and call the daemon through `local_client`.
 
 pub mod admin;
 pub mod agent;

@@ -1,4 +1,4 @@
-//! The clusterd that runs on this host, asked on its own socket by another process of the same program.
+//! Connects a `clusterd` subcommand to this host's daemon through its local socket.
 
 use std::path::PathBuf;
 

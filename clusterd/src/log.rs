@@ -1,4 +1,5 @@
-//! The log as the rest of a node works with it: its newest state, and proposals that are applied here when they return.
+//! The daemon's interface to the Raft log: the latest state, and proposals that return after this node has applied
+//! them.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

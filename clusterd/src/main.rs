@@ -1,4 +1,4 @@
-//! The node daemon: reads its configuration, runs its node, stops as planned when asked to.
+//! The `clusterd` program: loads the configuration, then runs the node or a subcommand.
 
 use std::path::Path;
 use std::process::ExitCode;

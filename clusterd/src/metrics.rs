@@ -1,4 +1,4 @@
-//! Figures for Prometheus, served as text on an address of their own.
+//! Serves Prometheus metrics on a separate address.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -28,7 +28,7 @@ const RENEWAL_SECONDS: [f64; 24] = [
     0.015, 0.020, 0.025, 0.030, 0.040, 0.060, 0.100, 0.200, 0.500, 1.0, 2.0, 5.0,
 ];
 
-/// A machine and the phase of its monitor.
+/// The labels of a phase metric: a VM's name and its monitor's phase.
 type PhaseLabels = (String, &'static str);
 
 /// Why metrics are not served.

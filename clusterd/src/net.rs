@@ -1,8 +1,7 @@
-//! Every connection between two `clusterd` is made and accepted here, and nowhere else. (Monitors have memory channels
-//! of their own: `migration-core`.)
+//! Opens and accepts all connections between daemons. Migration streams between monitors use `migration-core` instead.
 //!
-//! [`Dialer`] connects, [`serve`] accepts, through the door. What holds for all connections (source address, time limits,
-//! keepalive, `TCP_NODELAY`, sizes; TLS, and who is at the other end) is therefore said once.
+//! [`Dialer`] connects, and [`serve`] accepts through the TLS listener. The source address, timeouts, keepalive,
+//! `TCP_NODELAY`, size limits and peer authentication are therefore configured in one place.
 
 mod breakable;
 mod keepalive;
@@ -66,7 +65,7 @@ struct DialerInner {
 
 impl Dialer {
     /// A dialer whose connections come from `local`, the address this node listens on: peers and packet
-    /// filters then know the node by one address. They show `keeper`'s papers.
+    /// filters then know the node by one address. They show `keeper`'s certificates.
     pub fn new(local: IpAddr, keeper: CertificateStore) -> Dialer {
         Dialer {
             inner: Arc::new(DialerInner {
@@ -107,12 +106,12 @@ impl Dialer {
     pub fn dedicated(&self, address: &str) -> Result<Channel, AddressError> {
         let keeper = self.inner.keeper.clone();
         let told = address.to_owned();
-        // Asked at each connect: papers are renewed, and the log learns of other nodes.
+        // Asked at each connect: certificates are renewed, and the log learns of other nodes.
         self.connecting(address, move || keeper.introduction(&told))
     }
 
     /// A channel with a connection of its own whose other end is checked by `config` alone: for a node that
-    /// has no papers yet.
+    /// has no certificates yet.
     ///
     /// # Errors
     /// When `address` is not `host:port`.

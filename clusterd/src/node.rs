@@ -1,19 +1,19 @@
-//! A node: what it serves from its first moment, how it comes to belong to a cluster, and its planned stop.
+//! A node's lifecycle: startup, creating or joining a cluster, and shutdown.
 //!
 //! ```text
-//!  uninitialised ──init_cluster──► member of a new cluster
-//!        └────────join──────────► member of the cluster that lets it in
+//!  uninitialized ──init_cluster──► member of a new cluster
+//!        └────────join──────────► member of an existing cluster
 //! ```
-//! Which of them it is stands in `<data>/node.json`. [`NodeHandle`] is what the admin API works with.
+//! `<data>/node.json` records which state the node is in. The admin API uses [`NodeHandle`].
 //!
 //! ```text
-//!  start      what is served, and how a node takes up its place; serve, late
-//!  found      how it makes a cluster, restore: out of a backup; join: how it comes into one
-//!  predecessor  the cluster that is gone and whose volumes a new one takes over
-//!  handle     what the rest of the daemon asks of it
-//!  identity   what it keeps of itself; age: whether that is as new as it was
-//!  member     what it has once it belongs to a cluster
-//!  stop       how it leaves
+//!  start, serve, deferred_service   start the services and the member's tasks
+//!  bootstrap, restore, join         create a cluster, restore one from a backup, or join one
+//!  predecessor                      the lost cluster whose volumes a new one takes over
+//!  handle                           the node's interface to the rest of the daemon
+//!  identity, rollback_detection     its stored identity, and whether the data directory is current
+//!  member                           the resources of a cluster member
+//!  stop                             shutdown
 //! ```
 
 use std::io;

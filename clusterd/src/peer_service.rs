@@ -1,4 +1,4 @@
-//! What other nodes ask of this one.
+//! The gRPC service that other nodes call.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

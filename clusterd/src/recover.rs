@@ -1,9 +1,9 @@
-//! The ways back that take a person: `clusterd recover-trust`, when nothing that vouches for the cluster's nodes is good any
-//! more, and [`quorum`], when most of its votes are gone.
+//! Manual recovery: `clusterd recover-trust` after all certificates have expired, and [`quorum`] after most voters are
+//! lost.
 //!
-//! Without certificates no node hears another, so no majority can replace them. The recovery key opens the root's key,
-//! which lies sealed in every node's own copy of the state: one voter makes a new issuing key with it, certifies itself
-//! and whoever asks, and the others do ask.
+//! Without valid certificates, nodes cannot connect to each other, so no quorum can renew them. Every node's state
+//! contains the root key, encrypted with the recovery key. One voter decrypts it, creates a new issuing key and
+//! certifies itself, and the other nodes then renew their certificates from that voter.
 
 pub mod quorum;
 

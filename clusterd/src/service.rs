@@ -1,6 +1,6 @@
-//! What the service manager hears of this daemon (systemd's sd_notify(3)): when it serves, how it stands, that it lives.
+//! Notifies systemd of the daemon's readiness, status and liveness (sd_notify(3)).
 //!
-//! Where no manager listens every word of it goes nowhere.
+//! Without a service manager, the notifications are discarded.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! Logs, and one trace for each migration.
+//! Sets up logging, and one trace for each migration.
 //!
-//! A migration's trace needs no coordination: its ids follow from the cluster's id and the migration's
-//! number, so both nodes and both monitors put their spans into the same trace, whoever speaks first.
-//! The destination adds the root when the migration is through. Off unless a collector is configured.
+//! A trace's IDs derive from the cluster ID and the migration number, so both nodes and both monitors add spans to the
+//! same trace without coordination. The destination adds the root span when the migration completes. Tracing is
+//! disabled unless a collector is configured.
 
 use std::io::IsTerminal;
 use std::sync::{Mutex, OnceLock, PoisonError};

@@ -1,12 +1,11 @@
-//! This node's place in the cluster's trust: its key and certificate, whom it believes, and, on a voter, the
-//! key that signs for others.
+//! This node's key, certificate and trusted roots, and on a voter the key that issues certificates.
 //!
 //! ```text
 //!  <data>/trust/node.key       this node's key (0600); never leaves this host
-//!               papers.json    its certificate, the roots it believes
-//!               issuing.json   on voters: the issuing CA's key, sealed under the node's own
+//!               papers.json    its certificate and the trusted roots
+//!               issuing.json   on voters: the issuing CA's key, encrypted with the node's key
 //! ```
-//! What the log says of trust is [`cluster_model::trust`]; what TLS makes of it is [`proto::tls`].
+//! [`cluster_model::trust`] has the replicated trust state, and [`proto::tls`] the TLS configuration.
 
 pub mod authority;
 mod caller;

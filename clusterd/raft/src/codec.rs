@@ -1,4 +1,4 @@
-//! How entries, votes and log positions are written as bytes, on the disk and on the wire alike.
+//! The binary encoding of entries, votes and log positions, on disk and on the wire.
 //!
 //! ```text
 //! entry    version u8 | kind u8 | term u64 | leader u64 | index u64 | length u32 | payload | xxh3 u64
@@ -6,8 +6,8 @@
 //!          1 | term u64 | node u64 | index u64
 //! vote     term u64 | node u64 | committed u8
 //! ```
-//! All numbers are little-endian. An entry carries its own position and checksum, so that one which was
-//! damaged, or which stands where another belongs, is never taken for a good one.
+//! All numbers are little-endian. An entry carries its own position and checksum, so a damaged or misplaced entry is
+//! detected.
 
 use bytes::Bytes;
 use openraft::EntryPayload;

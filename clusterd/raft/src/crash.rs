@@ -1,13 +1,13 @@
-//! Losses of power at every operation of the disk: what a store that comes back may and may not say.
+//! Crash tests of the log store, which simulate a power failure at every disk operation.
 //!
 //! ```text
 //!  history (seed) ──► LogStore ─► journal, snapshots, table ─► Disk in memory ── crash at operation k
 //!                                                                │ survivors: any of what was not synced
 //!  Oracle: asked for, acknowledged ◄── compare ◄── open again ◄──┘  (again cut short, killed, failing)
 //! ```
-//! A store that opens holds what it was asked for, in order, at least as far as it acknowledged; one whose
-//! disk failed acknowledges nothing more; one that was damaged at rest refuses and says so. The
-//! [mutants](Mutant) show that each of these can be missed.
+//! A reopened store must hold the requested changes in order, including all that it acknowledged. After a disk failure
+//! it must acknowledge nothing more, and after corruption it must refuse to open. The [mutants](Mutant) show that the
+//! tests detect a violation of each rule.
 
 mod corruption;
 mod disk;

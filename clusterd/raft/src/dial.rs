@@ -1,4 +1,4 @@
-//! The way to other nodes, as the log needs it.
+//! The interface through which Raft connects to other nodes.
 
 use std::fmt::Debug;
 use std::io;

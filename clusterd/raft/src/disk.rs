@@ -1,11 +1,10 @@
-//! Where the log thread keeps things: a trait, and its implementation on sled behind a journal.
+//! The log's storage trait, and its implementation on sled behind a journal.
 //!
-//! sled's `flush()` ends in `sync_file_range`, which survives a crash of the process but not a loss of
-//! power. So a commit is made durable in the [journal](super::journal), with one write and one `fdatasync`;
-//! what is in it moves to sled while nothing waits for a while, and before the journal begins again sled is flushed and
-//! its one data file, which we open a second time for that, synced. Values stay under 64 KiB because sled
-//! moves large ones to files of their own that nobody syncs; snapshots are plain files (see
-//! [`super::snapshot`]).
+//! sled's `flush()` ends in `sync_file_range`, which survives a process crash but not a power failure. A commit is
+//! therefore made durable in the [journal](super::journal), with one write and one `fdatasync`. The journal's contents
+//! move to sled when the log is idle. Before the journal is reused, sled is flushed and its data file is synced through
+//! a second descriptor. Values stay under 64 KiB because sled stores larger ones in separate files that are never
+//! synced. Snapshots are plain files (see [`super::snapshot`]).
 
 mod change;
 pub(super) mod table;

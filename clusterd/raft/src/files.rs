@@ -1,8 +1,7 @@
-//! The file system as the log store uses it: a trait, so that a simulated disk can take its place.
+//! The file system interface of the log store, which a simulated disk can replace.
 //!
-//! The rules that callers keep to: content is durable after [`FileAt::sync_data`] (or `sync_all`, where the
-//! length matters), a name after [`Files::sync_dir`] of its directory, and after a sync that failed nothing
-//! is known of what was written before it.
+//! Contents are durable after [`FileAt::sync_data`] (or `sync_all`, if the length matters), and a name after
+//! [`Files::sync_dir`] of its directory. After a failed sync, the state of earlier writes is unknown.
 
 use std::fs::File;
 use std::io;

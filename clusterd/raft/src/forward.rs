@@ -1,4 +1,4 @@
-//! Proposals and reads from any node: ask the leader, whoever that is by now.
+//! Forwards proposals and reads from any node to the current leader.
 
 use std::future::Future;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What the rest of the node does with the log: propose, read, watch.
+//! The handle through which the daemon proposes commands, and reads and watches the state.
 
 use std::future::Future;
 use std::sync::Arc;

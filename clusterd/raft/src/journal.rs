@@ -1,17 +1,17 @@
-//! A small file in front of the store: what is in it survives a loss of power, after one write and one sync.
+//! A write-ahead journal in front of the store, which makes a commit durable with one write and one sync.
 //!
 //! ```text
 //! record   magic u32 | length u32 | generation u64 | sequence u48 | place u16 | xxh3 u64 | payload | zeros to 4 KiB
 //! file     record 0 | record 1 | … | record n | older generations' records, or zeros
 //! ```
-//! sled alone needs two waits for the disk a commit (its own `sync_file_range`, then our `fdatasync`) and
-//! rewrites tree nodes under them; this needs one, in a file whose blocks exist already. Records begin at
-//! block boundaries, so that a torn write damages nothing that was acknowledged before. When the file is
-//! full its content has been moved to sled and it begins again with the next generation.
+//! sled alone waits for the disk twice per commit (its `sync_file_range`, then our `fdatasync`) and rewrites tree
+//! nodes. The journal waits once, in a preallocated file. Records start at block boundaries, so a torn write cannot
+//! damage an acknowledged record. When the file is full, its contents move to sled and it restarts with the next
+//! generation.
 //!
-//! Records written under one sync may survive a loss of power in any selection. Each therefore says its place
-//! among those of its sync: everything before its sync's first was durable when it was written, so that a
-//! damaged record is told from one that nobody was promised.
+//! Any subset of the records of one sync may survive a power failure. Each record therefore stores its position within
+//! its sync. Everything before that sync was already durable, which distinguishes a damaged record from an
+//! unacknowledged one.
 
 use std::io;
 use std::path::Path;

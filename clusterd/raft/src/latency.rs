@@ -1,4 +1,4 @@
-//! How long commits take: a histogram of fixed size.
+//! A fixed-size histogram of commit latency.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

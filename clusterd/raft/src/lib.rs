@@ -1,4 +1,4 @@
-//! The replicated log: one Raft group of all nodes, on sled, over tonic.
+//! The replicated log: one Raft group of all nodes, stored in sled and connected by tonic.
 //!
 //! ```text
 //!  propose ─► RaftHandle ─► openraft ─► LogStore ─► log thread ─► sled + fdatasync
@@ -7,9 +7,9 @@
 //!                             │
 //!                             └► StateMachine ─► watch::Receiver<Arc<state>> ─► everyone who reads
 //! ```
-//! openraft's types stay inside this crate. What the rest of the node uses is [`RaftHandle`]. A node whose
-//! log is lost or damaged gets a [`StartError::Store`] and takes no part: it never votes with a log that is
-//! not the one it once acknowledged, and nothing here ever wipes a log.
+//! openraft's types stay inside this crate; the daemon uses [`RaftHandle`]. A node whose log is lost or damaged gets a
+//! [`StartError::Store`] and does not participate, because it must never vote with a log other than the one it
+//! acknowledged. This crate never erases a log.
 
 #![forbid(unsafe_code)]
 

@@ -1,13 +1,12 @@
-//! The Raft log: what openraft asks of it, answered from memory; one thread makes it durable.
+//! The Raft log store, which answers openraft from memory while one thread makes the entries durable.
 //!
 //! ```text
 //!  openraft ──append──► tail in memory ──► log thread ──► LogDisk
 //!     ▲                                     │  takes all that waits, writes it, syncs once
 //!     └────────── "it is durable" ──────────┘
 //! ```
-//! Entries can be read as soon as `append` returns, so replication runs while the leader's own disk
-//! still works. A disk that failed once is never used again: what it holds is unknown, and openraft stops
-//! the node.
+//! Entries are readable as soon as `append` returns, so replication overlaps the leader's own disk write. A disk that
+//! has failed once is never used again: its contents are unknown, and openraft stops the node.
 
 mod memory;
 pub(super) mod single_voter;

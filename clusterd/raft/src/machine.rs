@@ -1,4 +1,4 @@
-//! What the log drives: a pure state that applies commands.
+//! The trait for the pure state machine that the log drives.
 
 use std::fmt::Debug;
 

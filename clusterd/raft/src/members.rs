@@ -1,4 +1,4 @@
-//! Who is in the Raft group: one change at a time, and each is verified.
+//! Changes the Raft membership, one verified change at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,10 +1,9 @@
-//! A commit point travels with the next entries, if they come at once.
+//! Delays a commit notification briefly, so that it can travel with the next entries.
 //!
-//! openraft sends a new commit point as soon as there is one, in a request of its own when the log has
-//! nothing new: on a busy log two more messages for each follower and commit, a moment before the next
-//! entries would have carried it. So a replication stream with nothing to send but a commit point first
-//! lets other tasks run: whoever was answered by this commit may propose again. Nobody waits for a clock, and
-//! entries go at once.
+//! openraft sends each new commit index at once, in its own request if there are no new entries. On a busy log that
+//! costs two extra messages per follower and commit. A replication stream that has only a commit index to send
+//! therefore yields first, so that the clients answered by this commit can propose again. No timer is involved, and
+//! entries are never delayed.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
-//! Proposals go to the log in groups: everyone who waits shares a round.
+//! Batches concurrent proposals into one round of writing, syncing and replying.
 //!
-//! A round (write, sync, answers) costs about the same for one command as for sixteen. The proposers of a
-//! round come back together, a few microseconds apart: a round that began with the first of them would make
-//! all others wait for it and then for their own. So a new round begins when the last one has ended, and
-//! first lets as many come as the last one had; only those that are ready to run, so nobody waits for a
-//! clock. Both are hints: a round that takes long (a slow link, no quorum) holds up nobody.
+//! A round costs about the same for one command as for sixteen. Its proposers return microseconds apart, so starting
+//! the next round with the first of them would make the others wait for two rounds. A new round therefore starts when
+//! the previous one ends, after yielding until as many proposals have arrived as that one had. It waits only for
+//! runnable tasks, never for a timer. Both rules are hints: a slow round (a slow link, no quorum) blocks no other
+//! proposal.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! Linearizable reads: one round of heartbeats confirms the leader for everybody who waits.
+//! Linearizable reads: one round of heartbeats confirms the leadership for all waiting readers.
 //!
-//! A round proves that a quorum still followed this leader at some moment after the round began. So a request
-//! joins the next round to begin, never one under way; requests that come meanwhile share that next round.
+//! A round proves that a quorum followed this leader at some time after the round began. A request therefore joins the
+//! next round, never one in progress, and shares it with the other requests that arrive meanwhile.
 
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
-//! Snapshots: plain files that hold the whole state at one position of the log.
+//! Snapshot files, which hold the whole state at one log position.
 //!
 //! ```text
 //! magic "BATONSN1" | meta length u32 | meta JSON | state length u64 | state JSON | xxh3 u64
 //! ```
-//! A file is written beside the old one, synced, renamed, and only then does the old one go. The same
-//! bytes travel to a node that is too far behind.
+//! A new file is written, synced and renamed before the old one is deleted. The same bytes are sent to a node that is
+//! too far behind.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
-//! The state machine as openraft sees it: applies entries, publishes the state, answers proposers.
+//! openraft's state machine, which applies entries, publishes the state and replies to proposers.
 //!
-//! Readers get `Arc`s of whole states. Two copies take turns: while one is published, the other first
-//! repeats the commands it missed and then applies the new ones, so that a commit costs two applications
-//! and no copy of the state (a copy is made only while a reader still holds the older one).
+//! Readers get an `Arc` of the whole state. Two copies alternate: while one is published, the other replays the
+//! commands that it missed and applies the new ones. A commit thus applies each command twice, and copies the state
+//! only if a reader still holds the older copy.
 
 use std::io;
 use std::sync::Arc;

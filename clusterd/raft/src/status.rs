@@ -1,4 +1,4 @@
-//! What can be seen of the log from outside: who leads, who lags, what failed.
+//! The observable status of the Raft group: leadership, follower lag and failures.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The types that fill openraft's blanks: what an entry carries, what a member is called.
+//! openraft's type configuration: the entry payload and the member record.
 
 use std::fmt;
 

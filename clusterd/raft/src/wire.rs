@@ -1,4 +1,4 @@
-//! What Raft messages look like in a `RaftMessage`.
+//! The encoding of Raft messages inside a `RaftMessage`.
 //!
 //! ```text
 //! every request   target node u64 | body
@@ -10,7 +10,7 @@
 //! snapshot        first message: JSON of SnapshotHead; then chunks of the file's bytes
 //! transfer        JSON
 //! ```
-//! The target's number is in every request because an address may by now belong to another node.
+//! Every request carries the target's node ID, because its address may have been reassigned to another node.
 
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 use proto::peer::RaftMessage;

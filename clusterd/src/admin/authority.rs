@@ -1,4 +1,4 @@
-//! The certificate authority, and other clusters that are trusted.
+//! API calls for the certificate authority and for trust in other clusters.
 
 use std::collections::BTreeMap;
 

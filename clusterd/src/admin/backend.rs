@@ -1,4 +1,4 @@
-//! What the admin API needs of the node it runs in.
+//! The interface between the admin API and the node that serves it.
 
 mod error;
 
@@ -84,7 +84,7 @@ pub trait Backend: Send + Sync + 'static {
     ) -> Result<NewCluster, BackendError>;
     /// Joins the cluster that made the join token.
     async fn join(&self, token: &str) -> Result<NodeId, BackendError>;
-    /// This node's papers; `None` before it belongs to a cluster.
+    /// This node's certificates; `None` before it belongs to a cluster.
     fn papers(&self) -> Option<NodeCertificates>;
     /// The generation of the CA that made its certificate, of each node of which it is known.
     async fn certificate_generations(&self) -> Vec<(NodeId, u64)>;

@@ -1,4 +1,4 @@
-//! Backups of the cluster's state: write one, look at them, make a cluster of one.
+//! API calls that create, list and restore backups of the cluster state.
 
 use std::path::Path;
 use std::str::FromStr;

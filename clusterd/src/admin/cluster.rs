@@ -1,4 +1,4 @@
-//! The cluster as a whole: make it, look at it.
+//! API calls that create the cluster and report its status.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A machine that is to be otherwise, or to do something while it runs.
+//! API calls that change a VM's definition or request a power action.
 
 use cluster_model::level::DAILY_VERBS;
 use cluster_model::{Boot, ClusterState, Command, DiskSpec, LogIndex, Vm, VmChange, VmSpec, Wish};

@@ -1,4 +1,4 @@
-//! What a machine's disk held at a snapshot, read by whoever can.
+//! Reads part of a disk snapshot through a node that can reach its volume.
 
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{VmBackupPart, VmBackupRequest};

@@ -1,4 +1,4 @@
-//! From refusals to gRPC status and stable codes.
+//! Converts rejections to gRPC statuses with stable error codes.
 
 use cluster_model::{ClusterState, Name, NameError, Rejection, TrustRefusal};
 use tonic::{Code, Status};

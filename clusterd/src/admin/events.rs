@@ -1,4 +1,4 @@
-//! What happened, as a stream; and why things are as they are.
+//! The event stream, and the explanations of `clusterctl why`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Disks that programs have in place of their machine's guest, and screens that viewers have.
+//! API calls for disk exports and VNC connections.
 
 use cluster_model::{Command, LogIndex, Rejection};
 use proto::admin::{VmDisksInput, VmDisksOutput, VmExportRequest, VmReply};

@@ -1,4 +1,4 @@
-//! Images, and disks that are brought in for machines that are yet to be.
+//! API calls that import and manage images, including the disks of VMs that are being imported.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Networks that machines are plugged into by name.
+//! API calls for named VM networks.
 
 use cluster_model::{Command, Network};
 use proto::admin::{self as wire, Done, NetworkListReply, NetworkListRequest, NetworkSetRequest};

@@ -1,4 +1,4 @@
-//! A node behind the admin API.
+//! Implements the admin API's backend on a running node.
 
 use std::path::Path;
 use std::sync::Arc;

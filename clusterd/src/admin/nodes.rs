@@ -1,4 +1,4 @@
-//! Nodes: who is there, letting them in and out, emptying them.
+//! API calls that list, add, remove and drain nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

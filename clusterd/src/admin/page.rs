@@ -1,4 +1,5 @@
-//! Long lists, a page at a time: each begins after the last object of the one before, whatever came or went meanwhile.
+//! Paginates long lists. A page starts after the last object of the previous one, so concurrent changes do not shift
+//! it.
 
 use std::fmt::Display;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! Plans made on request: emptying a node, evening out load.
+//! API calls that plan a drain or a rebalancing.
 
 use cluster_model::drain::{self, Step};
 use cluster_model::storage_move::StorageMove;

@@ -1,4 +1,4 @@
-//! How long a move will take: from what earlier moves took, or, before there were any, an estimate. Pure.
+//! Predicts a migration's duration from earlier migrations, or estimates it if there are none. Performs no I/O.
 
 use cluster_model::{ClusterState, Migration, MigrationState, VmId};
 

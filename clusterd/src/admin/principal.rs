@@ -1,8 +1,7 @@
-//! Who asks: proved at the door, looked at before each call, and carried along with what the call changes.
+//! Authenticates and authorizes the caller of the admin API, and records it with each change.
 //!
-//! Every call of the API goes through [`Principal::prove`], in the one place where the generated service
-//! hands it on. What is about one machine is looked at again where that machine is found
-//! ([`Principal::may_touch`]), since only then its tags are known.
+//! Every call goes through [`Principal::prove`] before it reaches its handler. Access to a VM is checked again after
+//! the VM is looked up ([`Principal::may_touch`]), because only then are its tags known.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +20,8 @@ const FOR_LOCAL: &str = "baton-for-local";
 /// Images and kernels that a person who is no admin may name lie here, on every node.
 const IMAGE_FOLDER: &str = "/var/lib/baton/images/";
 
-/// Who makes a call. Whatever a call reaches gets it as an argument: there is none to be had otherwise, since
-/// only [`Principal::prove`] makes one.
+/// The authenticated caller of an API call. Handlers receive it as an argument, and
+/// only [`Principal::prove`] creates one.
 #[derive(Clone, Debug)]
 pub struct Principal {
     who: Who,

@@ -1,4 +1,4 @@
-//! Placement rules: which machines belong together, apart, or on certain nodes.
+//! API calls for placement rules: affinity, anti-affinity, and possible and preferred owners.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The generated service's methods: each proves who asks, and hands its request to the file of its noun.
+//! The `Admin` gRPC service: authenticates each call and passes it to its handler.
 
 mod streams;
 
@@ -192,7 +192,7 @@ impl AdminService {
     }
 }
 
-/// Who asks for a change, parsed.
+/// The validated metadata of a request that changes the state, with its caller.
 pub(super) struct ChangeRequest<'a> {
     pub(super) principal: &'a Principal,
     pub(super) request: String,

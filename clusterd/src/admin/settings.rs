@@ -1,4 +1,4 @@
-//! The cluster's settings, between the API's message and the log's record: their fields have the same names.
+//! Converts cluster settings between the API and the replicated state, whose fields have the same names.
 
 use cluster_model::{Command, Settings};
 use proto::admin::{self as wire, SettingsGetRequest, SettingsReply, SettingsSetRequest};

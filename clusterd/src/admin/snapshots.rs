@@ -1,4 +1,4 @@
-//! Snapshots of machines, and what their disks held at one, for backups.
+//! API calls that manage VM snapshots and read their disk contents.
 
 use std::time::Duration;
 

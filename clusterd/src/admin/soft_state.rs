@@ -1,4 +1,4 @@
-//! What views add to the log's records: the nodes' soft state, as their heartbeats told it.
+//! The nodes' soft state from their heartbeats, which API views add to the replicated state.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::host::retries::Retry;
 #[doc(hidden)]
 pub use self::{NodeSoftState as SoftNode, SoftState as Soft};
 
-/// The soft state of every node that has spoken lately.
+/// The soft state of every node that has sent a heartbeat recently.
 #[derive(Clone, Debug, Default)]
 pub struct SoftState {
     /// By node.
@@ -20,7 +20,7 @@ pub struct SoftState {
     pub unknown: Option<String>,
 }
 
-/// One node's.
+/// The soft state of one node.
 #[derive(Clone, Debug, Default)]
 pub struct NodeSoftState {
     /// Its monitors as they last reported.

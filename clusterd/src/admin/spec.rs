@@ -1,4 +1,4 @@
-//! What a machine is, between the API's words and the log's. Pure.
+//! Converts VM specifications between the API and the replicated state. Performs no I/O.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The API over a node that is a state and what its leader says, and nothing else.
+//! Tests the admin API against an in-memory backend.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -458,7 +458,7 @@ async fn uncordon_leaves_the_return_to_the_leaders_planner() {
 #[tokio::test]
 async fn who_asks_decides_what_is_shown_in_any_task() {
     let service = api(cluster(), Ok(Observed::default()));
-    // Whoever is not known is refused at the door, before there is an asker.
+    // An unknown caller is refused during authentication, before there is a principal.
     let nobody = Request::new(VmListRequest::default());
     let refused = Admin::vm_list(&service, nobody).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unauthenticated);

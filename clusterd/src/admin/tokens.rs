@@ -1,4 +1,4 @@
-//! Tokens that let nodes and people in, and who did what with them.
+//! API calls for join tokens, access tokens and the audit log.
 
 use cluster_model::trust::{Role, Sha256};
 use cluster_model::{ClusterState, Command, Liveness, NodeRole};

@@ -1,4 +1,4 @@
-//! A cluster of several versions: what it can do, and the end of an upgrade.
+//! API calls that report the nodes' format levels and finalize an upgrade.
 
 use cluster_model::{ClusterState, Command};
 use proto::admin::{NodeLevels, UpgradeFinalizeRequest, UpgradeStatusReply, UpgradeStatusRequest};

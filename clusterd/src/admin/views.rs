@@ -1,4 +1,4 @@
-//! What the API shows: the log's records joined with the nodes' soft state. Pure.
+//! Builds the API's views from the replicated state and the nodes' soft state. Performs no I/O.
 
 use cluster_model::{
     ClusterState, Desired, Duty, Event, Keeps, Leftover, Liveness, Migration, MigrationCause,

@@ -1,4 +1,4 @@
-//! Machines: create, run, stop, forget, move, talk to.
+//! API calls that create, start, stop, delete and migrate VMs, and attach to their consoles.
 
 use cluster_model::level::{GUEST_TIMEOUTS, IDENTITY};
 use cluster_model::migration_support::ignored_options;

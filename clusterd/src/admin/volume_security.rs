@@ -1,4 +1,4 @@
-//! What a volume's address and certificate authority make of its connections, and what to tell the person who adds it.
+//! Derives a volume's transport security from its URL and CA, and the warnings that `volume add` prints.
 
 use storage_disk::tls::{ClientTls, ClientTlsError};
 use storage_disk::volume::{NfsTls, VolumeUrl};

@@ -1,4 +1,4 @@
-//! Volumes and leases.
+//! API calls for volumes and storage leases.
 
 mod definition_files;
 pub(super) mod maintenance;

@@ -1,5 +1,4 @@
-//! Carries out the steps of the agent's flows. What comes next is decided in `cluster_model::flow` alone; here each
-//! step is one call, and its answer.
+//! Performs the steps of the agent's flows. Each step is one call; `cluster_model::flow` decides which comes next.
 
 use std::borrow::Cow;
 use std::sync::Arc;

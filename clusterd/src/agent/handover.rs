@@ -1,6 +1,6 @@
-//! What a live migration asks of a node beside the ordinary steps: a port to listen on, a destination that is ready,
-//! and a source that begins to send. Each monitor's fingerprint reaches the other on the way: theirs accept each
-//! other by nothing else.
+//! Sets up a live migration: chooses a port, waits for the destination and starts the source.
+//!
+//! The two monitors also receive each other's certificate fingerprints here, and accept no other peer.
 
 use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant, SystemTime};

@@ -1,5 +1,5 @@
-//! Has each monitor that sends its machine away send its share of what the node may: that changes while it goes on, with the setting and
-//! with every machine that begins to leave or has left.
+//! Divides the node's migration bandwidth among its outgoing migrations. The shares change with the setting, and
+//! whenever a migration starts or ends.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

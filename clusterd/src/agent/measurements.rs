@@ -1,4 +1,4 @@
-//! What a node measured of the migrations that it has or had a part in, for their summaries.
+//! This node's measurements of its current and recent migrations, kept for their summaries.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

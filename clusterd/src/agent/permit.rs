@@ -1,5 +1,5 @@
-//! The way of a run permit to its monitor. It is made in `cluster_model::flow` alone, out of claim, confirm and the
-//! applied entry (rule R7), and is used up here.
+//! Delivers a run permit to its monitor, which consumes it. Only `cluster_model::flow` creates permits, from a claim, a
+//! confirmation and the applied entry (rule R7).
 
 use cluster_model::permit::RunPermit;
 use proto::monitor as wire;

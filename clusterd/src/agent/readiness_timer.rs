@@ -1,10 +1,10 @@
-//! How long a destination is asked whether it is ready.
+//! Tracks how long the source has been polling a migration's destination for readiness.
 
 use std::time::{Instant, SystemTime};
 
 use cluster_model::MigrationId;
 
-/// Since when the destination of a migration is asked whether it is ready.
+/// Records when the source began to poll a migration's destination for readiness.
 pub(super) struct ReadinessTimer {
     pub(super) migration: MigrationId,
     pub(super) begun: Instant,

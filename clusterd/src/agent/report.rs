@@ -1,4 +1,4 @@
-//! The destination's report of a migration: asks the source for its figures, and hands the whole to the log.
+//! Reports a finished migration: the destination fetches the source's measurements and proposes the summary.
 
 use std::time::{Duration, SystemTime};
 

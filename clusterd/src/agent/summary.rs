@@ -1,4 +1,4 @@
-//! What a migration took: both sides' measurements put together by the destination, once, for the log.
+//! Combines the source's and the destination's measurements into a migration summary.
 
 use cluster_model::MigrationId;
 use cluster_model::summary::{MigrationSummary, Part, Round};

@@ -1,4 +1,4 @@
-//! What the agent sees when it looks.
+//! Collects the agent's view of this host, as the input of its decisions.
 
 use cluster_model::agent::{
     Arrival, Attends, MonitorMigration, MonitorPhase, MonitorView, Side, Sight,

@@ -1,4 +1,4 @@
-//! Backups on the volume that is set for them: for the day when every host is gone and the storage is not.
+//! Copies cluster backups to the configured volume, so that they survive the loss of all hosts.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

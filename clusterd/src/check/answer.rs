@@ -1,4 +1,4 @@
-//! What a member answers a host that asks, with a join token, what it would join.
+//! A member's reply to a host that checks a join token before it joins.
 
 use cluster_model::trust::Sha256;
 use cluster_model::{ClusterState, Name, NodeId, Rejection, TrustRefusal};

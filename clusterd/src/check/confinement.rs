@@ -1,5 +1,5 @@
-//! How far monitors can be confined on this host, and how far those that run are: what they say of themselves,
-//! against what the kernel says of them.
+//! Checks which confinement this host supports, and compares each monitor's reported confinement with the kernel's
+//! view.
 
 use proto::monitor as wire;
 

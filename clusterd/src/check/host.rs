@@ -1,4 +1,4 @@
-//! What this host says of itself. Reads, and changes nothing.
+//! Reads the facts about this host that the checks evaluate.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ pub struct Link {
     pub mtu: u32,
 }
 
-/// What a directory lies on.
+/// The file system of a directory, and its free space.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskSpace {
     /// The kind of file system, in words.

@@ -1,5 +1,5 @@
-//! The check of a host before it joins: alone, and with a join token against the cluster that made it. Needs no
-//! daemon, changes nothing here or there: the token stays good.
+//! Checks a host before it joins: locally, and against the cluster if there is a join token. It needs no daemon,
+//! changes nothing and does not consume the token.
 
 use std::net::IpAddr;
 use std::time::Duration;

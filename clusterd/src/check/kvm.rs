@@ -1,4 +1,4 @@
-//! The version of the KVM API, by the one ioctl that it takes.
+//! Reads the KVM API version with an ioctl.
 
 #![allow(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! The check of a node that runs: its host, its clock against the others', its volumes, its monitors.
+//! Checks a running node: its host, clock, volumes and monitors.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What this host has for machines that boot from their disks, against what the cluster believes of it.
+//! Checks this host's QEMU, and compares it with what the node registered.
 
 use cluster_model::state::HardwareFacts;
 use cluster_model::{Firmware, QemuFacts};

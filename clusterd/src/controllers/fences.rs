@@ -1,4 +1,5 @@
-//! Tries now and then whether storage servers still keep former owners out: an export that was changed says nothing of it.
+//! Periodically tests that storage servers still reject former owners, because an export can be reconfigured without
+//! notice.
 
 use std::time::Duration;
 

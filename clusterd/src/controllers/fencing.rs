@@ -1,4 +1,4 @@
-//! Has the hosts of lost nodes switched off whose machines cannot run elsewhere before that.
+//! Powers off the hosts of lost nodes whose VMs cannot fail over until then.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Makes the Raft group follow the log's list of nodes: lets new ones in, chooses voters, drops removed ones.
+//! Reconciles the Raft group with the cluster's node list: adds new nodes, chooses voters and drops removed nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

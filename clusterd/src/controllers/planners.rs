@@ -1,4 +1,4 @@
-//! Starts, queued migrations, overdue ones, drains, fail-backs and balance: one look after another.
+//! Runs the planners for VM starts, queued and overdue migrations, drains, failback and balancing.
 
 use std::time::Duration;
 

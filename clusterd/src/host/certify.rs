@@ -1,4 +1,4 @@
-//! Has the storage broker try a volume's fence again.
+//! Retests a volume's fence through the storage broker.
 
 use cluster_model::{ClusterState, Command, FenceClass, Volume};
 use proto::broker::AdoptVolumeRequest;

@@ -1,14 +1,13 @@
-//! The control groups of monitors: each has one of its own, with limits, in every hierarchy that has a
-//! controller we want.
+//! Gives each monitor its own control group with limits, in every hierarchy that has a required controller.
 //!
 //! ```text
 //!  v1  <mount>/<clusterd's group>/baton/<data directory>/vm-<folder>
 //!  v2  <mount>/<parent of clusterd's group>/baton/<data directory>/vm-<folder>
 //! ```
-//! In v2 a group that hands controllers down may hold no process, so ours stand beside clusterd's own (the unit has
-//! `DelegateSubgroup=`, which makes that a place of our own). In v1 there is no such rule, and below our own the
-//! limits that were set for clusterd hold for its monitors too. What the host has is read anew at each start of
-//! this daemon; a host with v2 mounted beside v1 has each controller in one of the two.
+//! In v2, a group that delegates controllers cannot contain processes, so the monitors' groups are siblings of
+//! clusterd's (`DelegateSubgroup=` keeps them inside the unit). v1 has no such rule, so they are children, and
+//! clusterd's limits apply to them too. The hierarchies are detected at each daemon start. On a host that mounts both
+//! versions, each controller is in one of them.
 
 use std::collections::BTreeSet;
 use std::io;

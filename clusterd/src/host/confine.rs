@@ -1,9 +1,8 @@
-//! What confines a monitor from outside, before its first instruction: the user that it is to become, the limits of
-//! its control groups, a PID namespace of its own. What a monitor gives up by itself it does after it has opened
-//! what it needs.
+//! The confinement that the daemon sets up before a monitor starts: its user, cgroup limits and PID namespace. The
+//! monitor drops further privileges itself, after it has opened its files.
 //!
-//! Nothing of it stops a machine from starting: what cannot be applied is told to the monitor as a [`Measure`],
-//! the monitor tells it on in its status, and `clusterctl node check` shows it.
+//! A measure that cannot be applied does not prevent a VM from starting. It is passed to the monitor as a [`Measure`],
+//! which appears in the monitor's status and in `clusterctl node check`.
 
 mod namespace;
 

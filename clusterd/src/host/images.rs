@@ -1,4 +1,4 @@
-//! Images that come through this node. One that nobody brings in any more is given up, whoever has died of it.
+//! Tracks the image imports that run through this node, and cleans up abandoned ones.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,7 +15,7 @@ pub use self::ImageImports as Carried;
 /// How often it is looked whether one is stranded.
 const LOOK: Duration = Duration::from_secs(3);
 
-/// The images that come through this node now. Clones are the same.
+/// The image imports in progress on this node. Clones share the set.
 #[derive(Clone, Debug, Default)]
 pub struct ImageImports(Arc<Mutex<BTreeSet<Name>>>);
 

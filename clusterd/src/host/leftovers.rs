@@ -1,4 +1,4 @@
-//! Deletes files that belong to no machine any more, as soon as their volumes allow.
+//! Deletes files that no longer belong to a VM, as soon as their volumes are reachable.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

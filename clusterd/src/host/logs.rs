@@ -1,7 +1,7 @@
-//! Keeps the logs of this node's children from filling the disk that the cluster's log lies on.
+//! Truncates the logs of child processes, so that they cannot fill the Raft log's disk.
 //!
-//! Each is written by its own process, in append mode: so it can be cut from here at any time, and goes on at its new
-//! end. What a guest can cause is limited at its source, too; this is for what nobody thought of.
+//! Each process writes in append mode, so its log can be truncated at any time. Output that a guest can cause is also
+//! limited at its source; this is the fallback.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};

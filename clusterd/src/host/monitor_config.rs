@@ -1,5 +1,4 @@
-//! From the log's record of a machine to its machine file ([`proto::machine_file`]). The monitor checks it again
-//! (`vmm`'s `spec`).
+//! Builds a monitor's configuration file ([`proto::machine_file`]) from a VM's record. The monitor validates it again.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,14 +1,14 @@
-//! The monitor processes of this node: started detached, found again, watched, ended.
+//! Starts, reconnects to, watches and stops this node's monitor processes.
 //!
-//! Each has a folder `<data>/vms/<name>/` with its configuration, log and control socket. The folder's
-//! path is on the process's command line, by which a later life of this daemon finds it in `/proc`. A
-//! monitor is gone when its process is; one that does not answer is kept as it last described itself.
+//! Each monitor has a directory `<data>/vms/<name>/` with its configuration, log and control socket. The path is on its
+//! command line, so a restarted daemon can find it in `/proc`. A monitor is gone only when its process has exited; an
+//! unresponsive one keeps its last reported status.
 //!
 //! ```text
-//!  monitor   one of them: what is asked of it
-//!  spawn     how its process begins
-//!  table     how it is followed until it is gone, and how it ends
-//!  folder    its folder
+//!  monitor     the calls to one monitor
+//!  spawn       starts its process
+//!  table       tracks it until it exits, and stops it
+//!  directory   its directory
 //! ```
 
 use std::collections::BTreeMap;

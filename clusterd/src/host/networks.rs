@@ -1,4 +1,4 @@
-//! This host's addresses on the networks that memory moves over.
+//! Finds this host's addresses on the migration networks.
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::{Mutex, PoisonError};

@@ -1,7 +1,6 @@
-//! Processes that belong to a folder: those whose command line names something inside it.
+//! Finds and signals the processes whose command line names a path in a given directory.
 //!
-//! A process number alone proves nothing (numbers are used again), so every look and every signal goes
-//! through the command line.
+//! PIDs are reused, so every lookup and signal checks the command line first.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What executes the guests of this host's QEMU.
+//! The choice of QEMU accelerator on this host.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Through whom this node reaches the servers of volumes, as [`super::storage_paths`] has found out.
+//! The nodes through which this node reaches storage servers, as determined by [`super::storage_paths`].
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,11 +1,12 @@
-//! Ways to storage servers through other nodes: as the log has them ([`cluster_model::paths::redirects`]), carried out.
+//! Sets up redirected storage I/O through other nodes, as recorded in the cluster state
+//! ([`cluster_model::paths::redirects`]).
 //!
 //! ```text
-//!  log: node 1 reaches volume v through node 3
-//!   ├─ node 3: its broker lets in who has the ticket
-//!   └─ node 1: asks node 3 where ─► its broker (claims), its monitors (the guests' I/O), machine files of new ones
+//!  state: node 1 reaches volume v through node 3
+//!   ├─ node 3: its broker admits clients that have the ticket
+//!   └─ node 1: asks node 3 for the address ─► its broker (claims), its monitors (guest I/O), new monitors' configuration
 //! ```
-//! All of it is said again until it is so: any of these processes may have started anew.
+//! Every step is repeated until it takes effect, because any of these processes may have restarted.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Watches from this node which volumes it reaches, for the planners.
+//! Probes which volumes this node can reach, for the planners.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The monitors' deadlines: each renewal moves them on, and after a planned absence each is moved back once.
+//! Extends the monitors' deadlines at each renewal, and shortens each once after a planned absence.
 
 use std::collections::BTreeMap;
 

@@ -1,14 +1,14 @@
-//! The node's side of its lease: registers, renews, and passes each renewal on to its monitors.
+//! The node's side of its lease: registers, renews, and passes each renewal to its monitors.
 //!
 //! ```text
 //!  sent ──► leader ──► quorum ──► reply(lease, read index) ──► applied here? ──► monitors' deadlines
 //!    └── the lease counts from here, on CLOCK_BOOTTIME
 //! ```
-//! A renewal reaches the monitors only after this replica has applied what the leader had when it
-//! granted: a machine that was taken from this node meanwhile is not among those that go on.
+//! A renewal reaches the monitors only after this replica has applied everything that the leader had at the grant, so a
+//! VM that has been taken from this node is not extended.
 //!
-//! After a planned absence the monitors still hold the deadline that it gave them. This life moves each back
-//! to its own lease, and tells the log that the absence is over when all have said so.
+//! After a planned absence, the monitors still hold its longer deadline. The new incarnation shortens each deadline to
+//! its own lease, and records the end of the absence when all monitors have confirmed.
 
 use std::time::Duration;
 

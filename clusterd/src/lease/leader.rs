@@ -1,5 +1,5 @@
-//! The leader's side of leases: answers heartbeats, keeps what they report, proposes losses. What it grants
-//! and whom it takes for lost is [`cluster_model::Term`]'s to decide.
+//! The leader's side of leases: answers heartbeats, stores their reports and proposes node losses.
+//! [`cluster_model::Term`] decides what to grant and which nodes are lost.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! The lease as this node holds it, and which life of `clusterd` holds it.
+//! The lease that this node holds, and the incarnation of `clusterd` that holds it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -1,5 +1,5 @@
-//! What a node says of itself with every heartbeat, and what the leader makes of it. Soft state: it is in
-//! nobody's log, and nothing that matters rests on it.
+//! The status that a node sends with each heartbeat, and the leader's view of it. This is soft state: it is not
+//! replicated, and safety does not depend on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! Both sides of the lease without a node: a log that says what it is told to, and monitors that write down what is done
-//! to them.
+//! Tests both sides of the lease with a scripted log and monitors that record their calls.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! A stream that somebody else can break: its link is cut, its node was removed.
+//! A stream that another task can close, for example when its link is cut or its node is removed.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! How a silent connection is found dead.
+//! Keepalive settings that detect dead connections.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! How a node makes a cluster of itself.
+//! Creates a new cluster with this node as its first member.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::trust::{self, NodeCertificates, RecoveryKey};
 /// How long the first administrator's token is good, ms: 90 days.
 const FIRST_TOKEN_MS: u64 = 90 * 24 * 3_600 * 1_000;
 
-/// A cluster just made, with what is shown once.
+/// A newly created cluster, with the secrets that are shown only once.
 #[derive(Debug)]
 pub struct NewCluster {
     /// The cluster.
@@ -131,7 +131,7 @@ impl NodeHandle {
         }
     }
 
-    /// Makes the cluster's certificate authority and this node's first papers, and keeps them.
+    /// Makes the cluster's certificate authority and this node's first certificates, and keeps them.
     fn make_authority(
         &self,
         recovery: &RecoveryKey,

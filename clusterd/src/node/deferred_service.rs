@@ -1,4 +1,4 @@
-//! A gRPC service that is there before its server is: a node serves before it belongs to a cluster.
+//! A gRPC service whose implementation is set later, because a node starts serving before it is in a cluster.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};

@@ -1,4 +1,4 @@
-//! What the admin API and the peer service work with.
+//! The handle through which the admin API and the peer service use the node.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Who this node is: what it keeps of itself beside its log, and which life of its host this is.
+//! Stores this node's identity next to its Raft log, and identifies the host's current boot.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! How a node joins a cluster that lets it in.
+//! Joins this node to an existing cluster.
 
 use cluster_model::{ClusterInfo, NodeId};
 use proto::token::JoinToken;

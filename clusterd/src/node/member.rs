@@ -1,4 +1,4 @@
-//! What a node has once it belongs to a cluster. Its tasks are given the parts that they use.
+//! The resources of a node that is in a cluster. Each task receives only the parts that it uses.
 
 use std::sync::Arc;
 

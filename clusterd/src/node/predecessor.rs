@@ -1,4 +1,4 @@
-//! The cluster whose place a new one takes: it is gone for good, without a backup, and its volumes are there.
+//! Identifies the lost cluster whose volumes a new cluster takes over when there is no backup.
 
 use cluster_model::{Command, Name};
 use proto::broker::{ProbeVolumeRequest, VolumeProbe};

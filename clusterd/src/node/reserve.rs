@@ -1,5 +1,5 @@
-//! Room on the disk of the Raft log that nothing else can take: a node whose disk was filled by something else starts again
-//! with it, hears the log and says what is wrong, where it would have ended before it could.
+//! Reserves space on the Raft log's disk. If other data fills the disk, the node releases the reserve, so that it can
+//! still start, follow the log and report the problem.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! How a node makes a cluster of itself out of a backup.
+//! Creates a cluster on this node from a backup.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
-//! Whether a node's folder is the one that it left: an older copy of it has forgotten what the node once acknowledged, and with
-//! its vote the cluster could forget it too.
+//! Detects a data directory that was restored from an older copy. Such a node has lost entries that it acknowledged,
+//! and its vote could make the cluster lose them too.
 //!
-//! Two things tell. Files that were copied back are other files than those that were written (their inode numbers say so),
-//! however new they are. And while the log grows, a count goes up in the folder and then in a small file beside it, so that a
-//! file system that was rolled back under the folder alone is found out. A whole host that was put back cannot be told.
+//! There are two checks. Copied files have different inode numbers, however recent they are. And as the log grows, a
+//! counter increases in the directory and then in a marker file next to it, which reveals a rollback of the directory's
+//! file system alone. A rollback of the whole host cannot be detected.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -19,7 +19,7 @@ use crate::log::Log;
 /// How often the count goes up while the log grows.
 const BEAT: Duration = Duration::from_secs(10);
 
-/// What is in the folder, and beside it.
+/// The marker that is stored both in the data directory and next to it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct RollbackMarker {
     /// Drawn when the folder became a member's: what stood here before has another.

@@ -1,4 +1,4 @@
-//! What is served, to peers on the network and to `clusterctl` on this host.
+//! Serves the gRPC services on the network and on the local socket.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! How a node starts: what it serves from its first moment, and how it takes up its place in its cluster.
+//! Starts a node: first its services, and then, once it is in a cluster, the member's tasks.
 
 use std::sync::{Arc, Mutex};
 

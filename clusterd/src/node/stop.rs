@@ -1,4 +1,4 @@
-//! How a node stops: as planned, with its host, or at once.
+//! Stops a node: for a planned restart, with its host, or immediately.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! `clusterd recover-from-quorum-loss`: one survivor goes on without those that never come back.
+//! `clusterd recover-from-quorum-loss`: makes one surviving node the only voter.
 //!
-//! It works on the files of a node whose daemon is stopped; its guests stand still by then, since nobody renews their lease.
-//! What may be done is decided by [`cluster_model::recovery`].
+//! It modifies the files of a node whose daemon is stopped. The node's guests are paused by then, because their lease
+//! is not renewed. [`cluster_model::recovery`] decides whether the recovery is allowed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

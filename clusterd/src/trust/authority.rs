@@ -1,16 +1,16 @@
-//! The certificate authority: makes roots and what signs under them, and certifies nodes.
+//! The certificate authority, which creates CAs and issues node certificates.
 //!
 //! ```text
 //!  root ──► intermediate ──► issuing ──► node
 //!  10 years   as the root    with each     7 days
 //!  (sealed)      (keys on voters)  node certificate
 //! ```
-//! The intermediate CA vouches for the issuing keys, one after the other, so that a new one takes nobody's recovery key.
-//! An issuing CA's certificate is made anew with every node certificate, and ends with it: a cluster that was off for
-//! months certifies its nodes as on the first day.
+//! The intermediate CA signs each successive issuing key, so replacing one does not require the recovery key. The
+//! issuing CA's certificate is reissued with every node certificate and expires with it, so a cluster that was off for
+//! months can still certify its nodes.
 //!
-//! Names and lives of certificates follow from what is certified, so that an issuer can be put together again
-//! from its key alone: no certificate is ever parsed here.
+//! A certificate's name and lifetime derive from its subject, so an issuer can be rebuilt from its key alone. This
+//! module never parses a certificate.
 
 use std::time::Duration;
 

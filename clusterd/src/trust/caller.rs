@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection that this node accepted.
+//! Identifies the client of a connection that this node accepted.
 
 use cluster_model::Name;
 use proto::tls::Identity;
@@ -12,7 +12,7 @@ pub struct Caller {
     pub from: String,
 }
 
-/// What a connection shows of whom it comes from.
+/// The identity that a connection proves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Credential {
     /// A process of this host, on the Unix socket, with its uid as the kernel says.

@@ -1,4 +1,4 @@
-//! What a node keeps of trust on its disk, and the TLS that follows from it.
+//! Stores this node's keys and certificates on disk, and builds its TLS configurations from them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, Write};
@@ -25,7 +25,7 @@ const ISSUING: &str = "issuing.json";
 /// The file of one that was made here and is not in the log yet.
 const NEXT: &str = "issuing-next.json";
 
-/// Why this node's papers cannot be used.
+/// An error in loading, storing or using this node's certificates.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateStoreError {
     /// The files.
@@ -55,7 +55,7 @@ pub enum CertificateStoreError {
     NoPapers,
 }
 
-/// A node's papers as they lie on its disk. No secret is among them.
+/// A node's certificates and trusted roots, as stored on disk. They contain no secrets.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeCertificates {
@@ -125,7 +125,7 @@ struct Current {
     server: Arc<ServerConfig>,
 }
 
-/// This node's trust. Clones are the same.
+/// This node's keys, certificates and TLS configurations. Clones share them.
 #[derive(Clone, Debug)]
 pub struct CertificateStore {
     inner: Arc<Inner>,
@@ -141,11 +141,11 @@ struct Inner {
     next: Mutex<Option<Arc<IssuingKey>>>,
     /// Which node answers where, as the log says.
     addresses: Mutex<Arc<HashMap<String, NodeId>>>,
-    /// Set, and another laid in its place, when there are new papers.
+    /// Set, and another laid in its place, when there are new certificates.
     outdated: Mutex<Arc<AtomicBool>>,
 }
 
-/// How to make one connection.
+/// The TLS configuration for one outgoing connection.
 #[derive(Clone, Debug)]
 pub struct TlsClientSetup {
     /// Whom to expect, and what to show.
@@ -297,7 +297,7 @@ impl CertificateStore {
         SealingKey::derived(&self.inner.key.serialize_der(), b"issuing key at rest")
     }
 
-    /// Takes papers up: kept first, then used.
+    /// Takes certificates up: kept first, then used.
     ///
     /// # Errors
     /// See [`CertificateStoreError`].
@@ -346,7 +346,7 @@ impl CertificateStore {
         Ok(())
     }
 
-    /// Its papers; `None` before it belongs to a cluster.
+    /// Its certificates; `None` before it belongs to a cluster.
     pub fn papers(&self) -> Option<NodeCertificates> {
         let current = self.inner.current.borrow();
         current.as_ref().map(|current| current.papers.clone())
@@ -504,9 +504,9 @@ impl CertificateStore {
     /// How to connect to the node at `address`: where the log knows it, to that very node.
     ///
     /// # Errors
-    /// When this node has no papers.
+    /// When this node has no certificates.
     pub fn introduction(&self, address: &str) -> Result<TlsClientSetup, CertificateStoreError> {
-        // Taken first: papers that come meanwhile set it.
+        // Taken first: certificates that come meanwhile set it.
         let outdated = lock(&self.inner.outdated).clone();
         let current = self
             .inner
@@ -529,7 +529,7 @@ impl CertificateStore {
         })
     }
 
-    /// Waits until the node has papers.
+    /// Waits until the node has certificates.
     pub async fn until_papers(&self) {
         let mut current = self.inner.current.subscribe();
         // The sender lives in `self`.

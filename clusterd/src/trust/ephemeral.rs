@@ -1,4 +1,4 @@
-//! A cluster's trust in memory alone: for measurements and tests of what lies below a whole node.
+//! An in-memory certificate authority, for tests and benchmarks that run without a whole node.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,7 @@ impl Authority {
         )?)
     }
 
-    /// The papers of a node.
+    /// The certificates of a node.
     ///
     /// # Errors
     /// See [`CertificateStoreError`].

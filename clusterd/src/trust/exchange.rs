@@ -1,4 +1,4 @@
-//! What nodes ask of each other for the sake of trust: to be let in, a new certificate, the issuing key.
+//! The requests between nodes to join, renew a certificate and fetch the issuing key.
 
 use std::time::Duration;
 
@@ -194,7 +194,7 @@ pub fn answer_issuing_key(
 }
 
 /// Shows a join token to the members that it names, one after the other; gives this node's number and
-/// its papers.
+/// its certificates.
 ///
 /// # Errors
 /// What each of them said.

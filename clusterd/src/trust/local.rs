@@ -1,4 +1,4 @@
-//! The node's own socket: whoever may open it administers this node, and the kernel says who that is.
+//! Accepts connections on the local admin socket, and identifies each client by the uid that the kernel reports.
 
 use std::io;
 use std::pin::Pin;
@@ -19,8 +19,8 @@ pub struct LocalConnection {
     uid: u32,
 }
 
-/// The connections of root and of this daemon's own user; others are turned away. The socket's mode says the
-/// same, this does not rest on it.
+/// Accepts connections only from root and from the daemon's own user. The socket's mode has the
+/// same effect, but this check does not rely on it.
 pub fn connections(
     listener: UnixListenerStream,
 ) -> impl Stream<Item = io::Result<LocalConnection>> {

@@ -1,4 +1,4 @@
-//! Who may call what between nodes: one look at each request, before any service sees it.
+//! Decides which calls a peer may make, before any service sees the request.
 
 use cluster_model::ClusterState;
 use cluster_model::trust::Standing;
@@ -27,10 +27,10 @@ pub fn says_removed(status: &Status) -> bool {
     code.is_some_and(|code| code == REMOVED)
 }
 
-/// Whether `caller` may make the call `path` at all. The admin API looks closer by itself.
+/// Checks that `caller` may make the call `path`. The admin API performs its own, finer checks.
 ///
 /// # Errors
-/// The answer to give instead.
+/// The status with which to refuse the call.
 pub fn authorize_peer(state: &ClusterState, caller: &Caller, path: &str) -> Result<(), Status> {
     let (raft, peer) = (path.starts_with(RAFT), path.starts_with(PEER));
     if (!raft && !peer) || OPEN.contains(&path) {

@@ -1,9 +1,9 @@
-//! Keeps a node's trust current: believes what the log says, renews its certificate, has the issuing key
-//! where it votes.
+//! Keeps a node's trust current: applies the cluster's trusted roots, renews the certificate and, on a voter, fetches
+//! the issuing key.
 //!
-//! Level-triggered: each look compares what is with what should be. A certificate is renewed at two thirds of
-//! its life, and at once when the issuing key is another; connections that stand go on with the old one. The issuing
-//! key itself is replaced by the leader.
+//! Each pass compares the actual state with the desired one. A certificate is renewed at two thirds of its lifetime,
+//! and immediately when the issuing key changes; established connections keep the old one. The leader replaces the
+//! issuing key itself.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -47,7 +47,7 @@ fn is_of_this_time(ends_at_ms: u64, now_ms: u64) -> bool {
     u128::from(ends_at_ms.saturating_sub(now_ms)) <= longest
 }
 
-/// What keeps a node's trust current.
+/// The resources that certificate renewal uses.
 #[derive(Debug)]
 pub struct RenewalContext {
     /// Which node it is.

@@ -1,13 +1,13 @@
-//! Rotations of the certificate authority, as a node sees them.
+//! Rotates the issuing key and the root CA.
 //!
 //! ```text
-//!  issuing key    made here, kept ──RotateAuthority──► every node renews its certificate
-//!                 (by the leader, from a third of its life on; or by a person, with the recovery key)
-//!  root           made here, kept ──RotateAuthority(old + new root)──► every node believes both
+//!  issuing key    created and stored here ──RotateAuthority──► every node renews its certificate
+//!                 (by the leader, after a third of its lifetime; or by an administrator, with the recovery key)
+//!  root           created and stored here ──RotateAuthority(old + new root)──► every node trusts both
 //!                 ──RotateAuthority(issuing CA under the new root)──► every node renews ──RetireRoot(old)──► done
 //! ```
-//! Each step is proposed when what every node reports says that it is safe; whoever is asked, whoever dies: the log
-//! and the key on the disk of the node that made it say how far it is. No connection is broken by any step.
+//! Each step is proposed when all nodes' reports show that it is safe. The Raft log and the key on the creating node's
+//! disk record the progress, so a rotation survives any crash. No step breaks a connection.
 
 use std::sync::Arc;
 

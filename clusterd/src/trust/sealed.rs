@@ -1,4 +1,4 @@
-//! Keys at rest: sealed under another key with AES-256-GCM (NIST SP 800-38D).
+//! Encrypts stored keys with another key, using AES-256-GCM (NIST SP 800-38D).
 
 use std::fmt;
 use std::str::FromStr;

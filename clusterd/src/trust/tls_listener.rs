@@ -1,8 +1,7 @@
-//! The door of a node: connections from the network come in through TLS here, and each request is looked at
-//! before it goes anywhere.
+//! Accepts TLS connections from the network, and authorizes each request before it reaches a service.
 //!
-//! Who does not shake hands in time, or of whom there are too many, is turned away without costing the others
-//! anything: handshakes are run apart, and only so many of one source and in all.
+//! Handshakes run in separate tasks, with a timeout and with limits per source and in total, so slow or numerous
+//! clients cannot delay others.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -87,7 +86,7 @@ impl Drop for Counted {
     }
 }
 
-/// The door. Clones are the same one.
+/// Accepts TLS connections on the node's port. Clones share the connection limits.
 #[derive(Clone, Debug)]
 pub struct TlsListener {
     keeper: CertificateStore,
@@ -98,7 +97,7 @@ pub struct TlsListener {
 }
 
 impl TlsListener {
-    /// The door that `keeper`'s papers open.
+    /// Creates a listener that uses the certificate in `keeper`.
     pub fn new(keeper: CertificateStore) -> TlsListener {
         TlsListener {
             keeper,
@@ -249,7 +248,7 @@ pub struct RemotePeer {
     _counted: Option<Counted>,
 }
 
-/// A connection that has shaken hands.
+/// A connection that has completed its TLS handshake.
 pub type TlsConnection = Breakable<tls::ServerStream<TcpStream>, RemotePeer>;
 
 impl Connected for TlsConnection {
@@ -259,10 +258,10 @@ impl Connected for TlsConnection {
     }
 }
 
-/// Says whether a caller may make a call at all: `/service/Method`.
+/// Decides whether a caller may make a call, given as `/service/Method`.
 pub type Authorizer = Arc<dyn Fn(&Caller, &str) -> Result<(), Status> + Send + Sync>;
 
-/// Puts a [`Authorizer`] before every service.
+/// Runs an [`Authorizer`] before every service.
 #[derive(Clone)]
 pub struct AuthorizationLayer {
     authorizer: Authorizer,
@@ -285,7 +284,7 @@ impl<S> tower::Layer<S> for AuthorizationLayer {
     }
 }
 
-/// A service behind a [`Authorizer`].
+/// A service behind an [`Authorizer`].
 #[derive(Clone)]
 pub struct Authorized<S> {
     authorizer: Authorizer,

@@ -1,7 +1,7 @@
-//! Damage at rest: bits that flip and files that go back or away while nobody looks.
+//! Tests of corruption at rest: flipped bits, and files that are rolled back or deleted.
 //!
-//! A store then refuses and says why, or nothing that it acknowledged is missing. One thing cannot be told
-//! from a loss of power: damage to what was written under the last sync of all.
+//! The store must either refuse to open with a reason, or still hold everything that it acknowledged. Damage to the
+//! data of the very last sync is the exception, because it cannot be distinguished from a power failure.
 
 use std::path::PathBuf;
 

@@ -1,13 +1,12 @@
-//! A disk in memory that loses what a real one may lose.
+//! An in-memory disk that loses unsynced data like a real one.
 //!
 //! ```text
 //!              write            sync                    power fails
 //!  process ──────────► cached ────────► durable    cached: any of it stays, by sectors
 //!              rename           sync_dir                names: any of the changes stays
 //! ```
-//! Every write, sync and change of a name is an operation with a number; a [`Plan`] says at which one power
-//! fails or the disk answers with an error. A sync that fails drops what it could not write and the cache
-//! still shows it, as Linux does.
+//! Every write, sync and rename is a numbered operation. A [`Plan`] selects the one at which power fails or the disk
+//! returns an error. As on Linux, a failed sync drops the unwritten data while the cache still shows it.
 
 use std::collections::BTreeMap;
 use std::io;

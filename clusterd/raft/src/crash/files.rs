@@ -1,4 +1,4 @@
-//! The simulated disk's files, as the store sees them.
+//! The store's file interface on the simulated disk.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Random histories of what openraft asks of a store, cut short by a crash at any operation of its disk.
+//! Random sequences of store operations, interrupted by a crash at any disk operation.
 
 use std::future::Future;
 use std::io;

@@ -1,5 +1,4 @@
-//! What a store may say after a crash: the changes it was asked for, in order, all that it acknowledged and
-//! as many more as it likes.
+//! The valid contents of a store after a crash: a prefix of the requested changes that includes all acknowledged ones.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A table on the simulated disk, which loses all that [`super::super::disk::table`] says one may lose.
+//! A table on the simulated disk, which loses everything that [`super::super::disk::table`] allows a table to lose.
 
 use std::collections::BTreeMap;
 use std::io;

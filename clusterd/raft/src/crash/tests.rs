@@ -1,4 +1,4 @@
-//! The store against crashes, the crashes against mutants, and damage at rest.
+//! Runs the crash, mutant and corruption tests.
 
 use std::time::Instant;
 

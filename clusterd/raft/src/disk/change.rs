@@ -1,4 +1,4 @@
-//! What the log thread asks of a store, and how the journal writes it down.
+//! The changes that the log thread applies to a store, and their encoding in the journal.
 //!
 //! ```text
 //! put             1 | index u64 | length u32 | value

@@ -1,14 +1,14 @@
-//! What the journal is moved to: entries by index and a few small values by name.
+//! The table behind the journal: entries by index, and a few metadata values by name.
 //!
-//! This is what the store asks of sled, and all that it takes for granted:
+//! The store assumes only this of sled:
 //!
-//! - After [`Table::flush`] everything written reads back, whatever happens to the machine.
-//! - What was written since may be there or not after a loss of power, each key by itself.
-//! - A table that has lost more than that goes back as a whole or does not open.
+//! - After [`Table::flush`], everything written survives any crash.
+//! - After a power failure, each key written since then may independently be present or absent.
+//! - A table that has lost more than that either rolls back as a whole or fails to open.
 //!
-//! The first rests on the `sync_data` after sled's own flush. The second is weaker than what sled says of
-//! itself (its log ends at the first record that is not whole), so that nothing depends on the order in which
-//! it writes its pages. The third is why the journal is checked against the table's generation.
+//! The first point relies on the `sync_data` after sled's own flush. The second is weaker than sled's own guarantee
+//! (its log ends at the first incomplete record), so nothing depends on the order in which it writes pages. The third
+//! is why the journal is checked against the table's generation.
 
 use std::collections::BTreeMap;
 use std::fs::File;

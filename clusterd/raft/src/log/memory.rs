@@ -1,4 +1,4 @@
-//! What is known of the log without asking the disk, and how it is read back from one.
+//! The in-memory state of the log, and how it is loaded from disk.
 
 use std::collections::VecDeque;
 use std::ops::Range;

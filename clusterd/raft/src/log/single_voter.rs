@@ -1,10 +1,10 @@
-//! A log that goes on with one voter: what Raft would have had to agree on is written into the files of a stopped node.
+//! Rewrites the log of a stopped node to make it the only voter, for disaster recovery.
 //!
 //! ```text
-//!  most votes gone   … | last entry | members: this node | the command          written behind what is there
-//!  from a backup     snapshot of the backup, members: this node | the command   in a folder that has no log
+//!  quorum lost     … | last entry | members: this node | the command          appended to the existing log
+//!  from a backup   snapshot of the backup, members: this node | the command   in a directory without a log
 //! ```
-//! When the node starts, openraft finds itself to be the only voter, elects itself and commits both.
+//! When the node starts, openraft finds that it is the only voter, elects it and commits both entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

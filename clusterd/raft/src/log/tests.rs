@@ -1,4 +1,4 @@
-//! The log against openraft's own suite, a disk that loses what was not synced, and one that fails.
+//! Tests the log with openraft's suite, a disk that loses unsynced data, and a disk that fails.
 
 use std::collections::BTreeMap;
 use std::io;

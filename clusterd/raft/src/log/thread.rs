@@ -1,4 +1,4 @@
-//! The one thread that writes the log: it takes all that waits, writes it, and syncs once for all.
+//! The thread that writes the log. It writes all pending changes and syncs once per batch.
 
 use std::io;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! The two copies of a state stay the same, whoever holds on to an old one.
+//! Tests that the two copies of the state stay equal while readers hold old versions.
 
 use cluster_model::{ClusterState, Command, Envelope, Name, RequestId, Sha256};
 

@@ -1,4 +1,4 @@
-//! What can go wrong between the admin API and its node, and the codes it has for clients.
+//! Errors of the admin API's backend, and their codes for clients.
 
 use tonic::{Code, Status};
 

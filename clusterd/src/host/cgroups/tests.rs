@@ -1,4 +1,4 @@
-//! What is found of hosts of every kind, and what is written.
+//! Tests the detection of cgroup layouts, and the limits that are written.
 
 use super::*;
 

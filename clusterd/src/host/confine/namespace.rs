@@ -1,9 +1,8 @@
-//! A PID namespace of its own for each monitor.
+//! Starts each monitor in its own PID namespace.
 //!
-//! `unshare(CLONE_NEWPID)` is about the children of the thread that calls it: the next process that this thread
-//! starts is the first of a new namespace. So a thread is made for one start and ends with it, and no other child of
-//! this daemon is in there. The monitor is process 1 of its namespace and alone in it; this daemon, outside,
-//! sees it in `/proc` under the number that it was started with, and kills it by that number.
+//! `unshare(CLONE_NEWPID)` affects the children of the calling thread, so each start uses a temporary thread and no
+//! other child enters the namespace. The monitor is process 1 there. The daemon sees and signals it by its PID in the
+//! host's namespace.
 
 use std::io;
 

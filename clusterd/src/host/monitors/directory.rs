@@ -1,4 +1,4 @@
-//! The folder of a monitor, `<data>/vms/<name>/`: its name, and what is in it.
+//! The name and contents of a monitor's directory, `<data>/vms/<name>/`.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};

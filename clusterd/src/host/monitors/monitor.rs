@@ -1,4 +1,4 @@
-//! One running monitor, and what is asked of it.
+//! The client of one running monitor.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

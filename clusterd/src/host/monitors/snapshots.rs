@@ -1,4 +1,4 @@
-//! Has a monitor keep up snapshots and carry out wishes, and hands it the files that it cannot open itself.
+//! Sends snapshot updates and power actions to a monitor, and passes it the files that it cannot open itself.
 
 use std::io::{IoSlice, Read};
 use std::mem::MaybeUninit;

@@ -1,4 +1,4 @@
-//! How a monitor's process begins, and that its control groups end with it.
+//! Starts a monitor's process, and removes its control groups when it exits.
 
 use std::ffi::OsStr;
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! The table of monitors: each is in it from its first word until its process is gone.
+//! The table of monitors, which tracks each one from its first reply until its process exits.
 
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
