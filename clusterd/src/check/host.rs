@@ -12,6 +12,10 @@ use crate::host::cgroups::Groups;
 use crate::host::monitors::qemu_facts;
 use crate::host::{confine, watchdog};
 
+// Former names, kept for programs that use them.
+#[doc(hidden)]
+pub use self::DiskSpace as Room;
+
 /// A processor, as /proc/cpuinfo has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cpu {
@@ -257,10 +261,6 @@ fn file_system(magic: u32) -> (String, bool, bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    // Former names, kept for programs that use them.
-    #[doc(hidden)]
-    pub use self::DiskSpace as Room;
 
     #[test]
     fn an_address_belongs_to_the_interface_that_holds_it() {

@@ -64,27 +64,27 @@ pub struct RenewalContext {
 
 /// Keeps this node's trust current for as long as its task lives. `reports` asks the leader what nodes said of theirs.
 pub async fn keep_current<R: Future<Output = Option<Reports>>>(
-    means: RenewalContext,
+    context: RenewalContext,
     tls_listener: TlsListener,
     reports: impl Fn() -> R,
 ) {
-    let mut state = means.log.raft.state();
+    let mut state = context.log.raft.state();
     let mut pause = PAUSE;
     loop {
         state.mark_unchanged();
-        let now = means.log.state();
-        if let Err(error) = means.keeper.believe(&now) {
+        let now = context.log.state();
+        if let Err(error) = context.keeper.believe(&now) {
             tracing::error!(%error, "cannot apply the cluster's trust configuration");
         }
         let addresses = now.nodes.values().map(|node| node.address.parse());
         tls_listener.expect(addresses.flatten().map(|address: SocketAddr| address.ip()));
         tls_listener.break_removed(|node| now.peer_standing(node) == Standing::Removed);
-        let wait = match look(&means).await {
+        let wait = match look(&context).await {
             Ok(()) => {
                 pause = PAUSE;
                 if rotates(&now) {
                     if let Some(reports) = reports().await {
-                        rotation::go_on(&means.keeper, &means.log, &now, &reports).await;
+                        rotation::go_on(&context.keeper, &context.log, &now, &reports).await;
                     }
                     ROTATION_LOOK
                 } else {
@@ -110,28 +110,28 @@ fn rotates(state: &ClusterState) -> bool {
     authority.is_some_and(|authority| authority.roots.len() > 1)
 }
 
-async fn look(means: &RenewalContext) -> Result<(), String> {
-    let state = means.log.state();
-    let (Some(authority), Some(own)) = (&state.trust.authority, state.nodes.get(&means.node))
+async fn look(context: &RenewalContext) -> Result<(), String> {
+    let state = context.log.state();
+    let (Some(authority), Some(own)) = (&state.trust.authority, state.nodes.get(&context.node))
     else {
         return Ok(());
     };
     let failed = |error: super::CertificateStoreError| error.to_string();
-    let held = means.keeper.issuing();
+    let held = context.keeper.issuing();
     let mut lacks = Ok(());
     if !own.role.may_lead() {
         if held.is_some() {
-            means.keeper.forget_issuing().map_err(failed)?;
+            context.keeper.forget_issuing().map_err(failed)?;
         }
     } else if held.is_none_or(|held| held.issuing != authority.issuing)
-        && !means
+        && !context
             .keeper
             .promote_next(&authority.issuing)
             .map_err(failed)?
     {
-        match ask_for_issuing_key(means, authority).await {
+        match ask_for_issuing_key(context, authority).await {
             Ok(key) => {
-                means.keeper.keep_issuing(key).map_err(failed)?;
+                context.keeper.keep_issuing(key).map_err(failed)?;
                 tracing::info!(
                     generation = authority.issuing.generation,
                     "received the issuing key"
@@ -141,18 +141,18 @@ async fn look(means: &RenewalContext) -> Result<(), String> {
             Err(why) => lacks = Err(why),
         }
     }
-    let papers = means
+    let papers = context
         .keeper
         .papers()
         .ok_or("this node has no certificates")?;
-    let now_ms = means.clock.wall_ms();
+    let now_ms = context.clock.wall_ms();
     let generation = match lacks {
         Ok(()) => papers.generation,
         // Another of the same key would be no newer.
         Err(_) => authority.issuing.generation,
     };
     if is_due(papers.ends_at_ms, generation, authority, now_ms) {
-        let certified = renew(means).await?;
+        let certified = renew(context).await?;
         // What a signer with a wrong clock made would cut this node off; what is no longer than before is no renewal.
         let from_now_ms = certified.ends_at_ms.saturating_sub(now_ms);
         if !is_of_this_time(certified.ends_at_ms, now_ms) || from_now_ms == 0 {
@@ -165,14 +165,14 @@ async fn look(means: &RenewalContext) -> Result<(), String> {
             || certified.generation > papers.generation
             || !is_of_this_time(papers.ends_at_ms, now_ms)
         {
-            means.keeper.renewed(certified).map_err(failed)?;
+            context.keeper.renewed(certified).map_err(failed)?;
             tracing::info!("renewed this node's certificate");
         }
     }
-    let leads = means.log.raft.leadership().borrow().is_me;
-    let next = rotation::succession(&means.keeper, means.node, leads, &state, now_ms);
+    let leads = context.log.raft.leadership().borrow().is_me;
+    let next = rotation::succession(&context.keeper, context.node, leads, &state, now_ms);
     if let Some(command) = next.map_err(failed)? {
-        match means.log.propose_own(command).await {
+        match context.log.propose_own(command).await {
             Ok((entry, _)) => tracing::info!(%entry, "replaced the issuing key"),
             // Another node was faster, or the next look tries again.
             Err(error) => tracing::info!(%error, "cannot replace the issuing key yet"),
@@ -182,12 +182,12 @@ async fn look(means: &RenewalContext) -> Result<(), String> {
 }
 
 /// Nodes that may hold the issuing key, likeliest first.
-fn signers(means: &RenewalContext, first: NodeId) -> Vec<String> {
-    let state = means.log.state();
+fn signers(context: &RenewalContext, first: NodeId) -> Vec<String> {
+    let state = context.log.state();
     let mut signers: Vec<_> = state
         .nodes
         .values()
-        .filter(|node| node.role.may_lead() && node.id != means.node)
+        .filter(|node| node.role.may_lead() && node.id != context.node)
         .collect();
     signers.sort_by_key(|node| (node.id != first, node.id));
     signers
@@ -197,15 +197,15 @@ fn signers(means: &RenewalContext, first: NodeId) -> Vec<String> {
 }
 
 async fn ask_for_issuing_key(
-    means: &RenewalContext,
+    context: &RenewalContext,
     authority: &Authority,
 ) -> Result<IssuingKey, String> {
     let mut said = Vec::new();
-    for address in signers(means, authority.issuing.made_by) {
+    for address in signers(context, authority.issuing.made_by) {
         let request = IssuingKeyRequest {
             generation: authority.issuing.generation,
         };
-        let answer = ask(means, &address, |mut client| async move {
+        let answer = ask(context, &address, |mut client| async move {
             client.issuing_key(request).await
         })
         .await;
@@ -231,28 +231,28 @@ async fn ask_for_issuing_key(
     ))
 }
 
-async fn renew(means: &RenewalContext) -> Result<Certified, String> {
-    let key = means
+async fn renew(context: &RenewalContext) -> Result<Certified, String> {
+    let key = context
         .keeper
         .public_key()
         .map_err(|error| error.to_string())?;
     let request = RenewRequest {
-        node_id: means.node.0,
+        node_id: context.node.0,
         public_key: key.bytes().to_vec(),
     };
     let own = super::exchange::answer_renew(
-        &means.keeper,
-        &means.log.state(),
-        means.clock.wall_ms(),
+        &context.keeper,
+        &context.log.state(),
+        context.clock.wall_ms(),
         &request,
     );
     if let Some(certificate) = own.certificate {
         return Ok(certificate.into());
     }
     let mut said = Vec::new();
-    for address in signers(means, means.log.raft.leader().unwrap_or_default()) {
+    for address in signers(context, context.log.raft.leader().unwrap_or_default()) {
         let request = request.clone();
-        let answer = ask(means, &address, |mut client| async move {
+        let answer = ask(context, &address, |mut client| async move {
             client.renew(request).await
         })
         .await;
@@ -272,14 +272,14 @@ async fn renew(means: &RenewalContext) -> Result<Certified, String> {
 }
 
 async fn ask<T, F>(
-    means: &RenewalContext,
+    context: &RenewalContext,
     address: &str,
     call: impl FnOnce(PeerClient<tonic::transport::Channel>) -> F,
 ) -> Result<T, String>
 where
     F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 {
-    let channel = means
+    let channel = context
         .dialer
         .channel(address)
         .map_err(|error| error.to_string())?;

@@ -33,7 +33,7 @@ const UNNAMED_MAX: usize = 256;
 /// Of one source.
 const UNNAMED_OF_ONE_MAX: usize = 128;
 /// Connections that wait to be taken up.
-const GUESTS_MAX: usize = 64;
+const PENDING_CONNECTIONS_MAX: usize = 64;
 /// The pause after `accept` failed (descriptors may be short for a moment).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -113,7 +113,7 @@ impl TlsListener {
 
     /// Accepts on `listener`; gives connections that have shaken hands. It ends when the receiver is dropped.
     pub fn open(&self, listener: TcpListener) -> mpsc::Receiver<io::Result<TlsConnection>> {
-        let (connections, taken) = mpsc::channel(GUESTS_MAX);
+        let (connections, taken) = mpsc::channel(PENDING_CONNECTIONS_MAX);
         tokio::spawn(self.clone().keep(listener, connections));
         taken
     }
