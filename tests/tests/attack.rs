@@ -44,6 +44,8 @@ async fn everything_is_tls_13() -> anyhow::Result<()> {
     let tap = Tap::open(ours).context("cannot listen on the wire")?;
     let cluster = TestCluster::start(Setup {
         nfs_tls: true,
+        // Short leases can expire on a busy host, and nothing here waits for a failover.
+        fast: false,
         ..setup()
     })
     .await?;

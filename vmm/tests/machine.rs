@@ -43,10 +43,8 @@ async fn a_guest_runs_only_after_a_permit_and_stops_in_milliseconds() {
         0,
         "no count is lost or doubled"
     );
-    assert!(
-        slowest < Duration::from_millis(500),
-        "a pause took {slowest:?}"
-    );
+    // A vCPU that missed its signal would run until its permit expires.
+    assert!(slowest < LONG / 4, "a pause took {slowest:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

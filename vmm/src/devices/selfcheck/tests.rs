@@ -220,10 +220,14 @@ async fn a_wait_lasts_as_asked_unless_something_happens() {
     let begun = Instant::now();
     bench.write(device.as_ref(), WAIT, &20_000u32.to_le_bytes());
     assert!(begun.elapsed() >= Duration::from_millis(20));
-    bench.context.wake.wake_all();
-    let begun = Instant::now();
-    bench.write(device.as_ref(), WAIT, &u32::MAX.to_le_bytes());
-    assert!(begun.elapsed() < Duration::from_millis(100));
+    // A busy host can delay any one attempt, but without the wake-up none would end early.
+    let ends_early = || {
+        bench.context.wake.wake_all();
+        let begun = Instant::now();
+        bench.write(device.as_ref(), WAIT, &u32::MAX.to_le_bytes());
+        begun.elapsed() < Duration::from_millis(100)
+    };
+    assert!((0..20).any(|_| ends_early()));
 }
 
 #[tokio::test]

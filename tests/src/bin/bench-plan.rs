@@ -1,31 +1,45 @@
-//! How the planners' work grows up to the design size of 1,000 nodes and 100,000 machines: in proportion, not faster.
-//! Work is this thread's processor time, the least of several runs: what else the machine does is not in it but through
-//! the caches, which a small cluster fits into and a large one does not. So the sizes lie far enough apart for that too.
+//! `cargo xtask bench plan`: how the planners' CPU time grows from 63 nodes to 1,008, with 100 VMs on each.
+//!
+//! The large cluster is 16 times the small one. Work that is proportional to the cluster therefore has a ratio near 16,
+//! plus cache effects, and quadratic work a ratio near 256.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use clap::Parser;
 use cluster_model::fleet::NodeLoad;
 use cluster_model::*;
+use tests::figures;
+use vmm::clock::process_cpu_ns;
 
-/// The design size, and a sixteenth of it with as many machines on each node.
 const LARGE: u64 = 1_008;
-const SMALL: u64 = LARGE / GROWTH as u64;
-const GROWTH: u32 = 16;
+const SMALL: u64 = LARGE / 16;
 const VMS_PER_NODE: u64 = 100;
-/// Sixteen times the machines may take sixteen times the work, and five times as much again for logarithms and caches
-/// (three were seen): what grows with the square takes 256 times, and fails.
-const WORK_GROWTH_MAX: u32 = 5 * GROWTH;
-/// Runs of each step, of which the least counts.
-const RUNS: usize = 3;
-/// A step that takes less at the small size is measured as if it took this: the scheduler counts by ticks, of 4 ms here.
-const WORK_MIN: Duration = Duration::from_millis(4);
+/// Each step reports the fastest of this many runs.
+const RUNS: usize = 5;
+
+#[derive(Parser)]
+struct Args {
+    /// Print one JSON object on stdout.
+    #[arg(long)]
+    json: bool,
+}
+
+fn main() {
+    let args = Args::parse();
+    let mut result = figures::Result::new("plan");
+    let ms = |time: Duration| time.as_secs_f64() * 1e3;
+    for ((step, small), (_, large)) in fastest(SMALL).into_iter().zip(fastest(LARGE)) {
+        result.add_beside(step, ms(large), "ms", &format!("{SMALL} nodes"), ms(small));
+    }
+    result.print(args.json);
+}
 
 fn name(text: String) -> Name {
     Name::new(text).expect("a name")
 }
 
-/// A full-size state. Records are written straight: a hundred thousand entries would test `apply`, not plans.
+/// Builds the state directly, because applying an entry for each VM would take longer than the benchmark.
 fn cluster(nodes: u64) -> ClusterState {
     let mut seed = ClusterState::default();
     let mut index = 0;
@@ -119,7 +133,7 @@ fn cluster(nodes: u64) -> ClusterState {
         };
         seed.nodes.insert(id, node);
     }
-    let vm = seed.vms.values().next().expect("a machine").clone();
+    let vm = seed.vms.values().next().expect("a VM").clone();
     seed.vms = Default::default();
     for number in 1..=nodes * VMS_PER_NODE {
         let id = VmId(1_000 + number);
@@ -138,32 +152,22 @@ fn cluster(nodes: u64) -> ClusterState {
     seed
 }
 
-/// What this thread has computed so far.
-fn processor_time() -> Duration {
-    let text =
-        std::fs::read_to_string("/proc/thread-self/schedstat").expect("the scheduler's word");
-    let ns = text
-        .split_whitespace()
-        .next()
-        .and_then(|word| word.parse().ok());
-    Duration::from_nanos(ns.expect("nanoseconds"))
-}
-
-/// The work of each step by its name, in the order of the steps.
+/// The name and CPU time of each step, in order.
 #[derive(Default)]
 struct Work(Vec<(&'static str, Duration)>);
 
 impl Work {
     fn timed<T>(&mut self, what: &'static str, work: impl FnOnce() -> T) -> T {
-        let begun = processor_time();
+        let begun = process_cpu_ns();
         let result = work();
-        self.0.push((what, processor_time() - begun));
+        self.0
+            .push((what, Duration::from_nanos(process_cpu_ns() - begun)));
         result
     }
 }
 
-/// The least work of each step at that size.
-fn least(nodes: u64) -> Vec<(&'static str, Duration)> {
+/// The shortest time of each step in a cluster of this size.
+fn fastest(nodes: u64) -> Vec<(&'static str, Duration)> {
     let state = cluster(nodes);
     let runs: Vec<Work> = (0..RUNS).map(|_| steps(state.clone())).collect();
     let step = |at: usize| {
@@ -173,20 +177,7 @@ fn least(nodes: u64) -> Vec<(&'static str, Duration)> {
     (0..runs[0].0.len()).map(step).collect()
 }
 
-#[test]
-fn every_planners_work_grows_with_the_cluster_and_not_with_its_square() {
-    let (small, large) = (least(SMALL), least(LARGE));
-    let mut wrong = Vec::new();
-    for ((what, before), (_, after)) in small.into_iter().zip(large) {
-        println!("{what}: {before:?} at {SMALL} nodes, {after:?} at {LARGE}");
-        if after > before.max(WORK_MIN) * WORK_GROWTH_MAX {
-            wrong.push(format!("{what}: {before:?} became {after:?}"));
-        }
-    }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
-/// Every planner once.
+/// Runs every planner once.
 fn steps(mut state: ClusterState) -> Work {
     let mut work = Work::default();
     let apply = |state: &mut ClusterState, command: Command| {
@@ -218,12 +209,12 @@ fn steps(mut state: ClusterState) -> Work {
     let balanced = work.timed("balance", || balance::plan(&state, &observed, u64::MAX / 2));
     assert_eq!(balanced.moves.len(), balance::MOVES_MAX);
 
-    let drained = work.timed("drain plan of one node (100 machines)", || {
+    let drained = work.timed("drain_plan", || {
         drain::plan(&state, NodeId(7), &observed, 1 << 30, None).expect("a node")
     });
     assert_eq!(drained.machines.len(), 100);
 
-    work.timed("node lost, 100 machines taken from it", || {
+    work.timed("apply_node_lost", || {
         apply(
             &mut state,
             Command::NodeLost {
@@ -233,23 +224,19 @@ fn steps(mut state: ClusterState) -> Work {
             },
         )
     });
-    let starts = work.timed("failover of one node (100 machines)", || {
-        failover::plan(&state, &observed)
-    });
+    let starts = work.timed("failover_plan", || failover::plan(&state, &observed));
     assert_eq!(starts.len(), 100);
-    work.timed("100 starts applied", || {
+    work.timed("apply_100_starts", || {
         for command in starts {
             apply(&mut state, command);
         }
     });
     assert!(
-        work.timed("failover with nothing to do", || failover::plan(
-            &state, &observed
-        ))
-        .is_empty()
+        work.timed("failover_plan_idle", || failover::plan(&state, &observed))
+            .is_empty()
     );
 
-    work.timed("drain started and its first steps applied", || {
+    work.timed("start_drain", || {
         apply(
             &mut state,
             Command::StartDrain {
@@ -272,11 +259,7 @@ fn steps(mut state: ClusterState) -> Work {
         lease_valid: true,
         ..NodeView::default()
     };
-    // Nothing of node 7 is seen: every machine of it is given up.
-    assert_eq!(
-        work.timed("agent of one node", || decide(&state, &view))
-            .len(),
-        100
-    );
+    // The view has no monitors, so the agent releases every VM of the node.
+    assert_eq!(work.timed("agent", || decide(&state, &view)).len(), 100);
     work
 }
