@@ -6,6 +6,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clusterctl::local::{LocalCluster, Member, processes_of};
@@ -187,12 +188,19 @@ impl Cluster {
         Ok(())
     }
 
+    /// Kills a node's processes of one program, and waits until they are gone.
+    pub(super) fn kill_program(&self, node: usize, program: &str) {
+        let processes = self.processes(node).into_iter();
+        processes
+            .filter(|(name, _)| name == program)
+            .for_each(|(_, pid)| kill(pid));
+    }
+
     /// Kills the NFS server and waits until it is gone.
     pub(super) fn kill_nfs_server(&self) {
-        while let [pid, ..] = processes_of(&self.local.nfs.folder)[..] {
-            kill(pid);
-            std::thread::yield_now();
-        }
+        processes_of(&self.local.nfs.folder)
+            .into_iter()
+            .for_each(kill);
     }
 }
 
@@ -205,8 +213,21 @@ impl Drop for Cluster {
     }
 }
 
-/// Sends SIGKILL to a process of the cluster.
-pub(super) fn kill(pid: i32) {
+/// Sends SIGKILL to a process of the cluster, and waits until it has released its ports and locks.
+///
+/// A dying process loses its command line earlier than those, so its absence from a listing proves nothing.
+fn kill(pid: i32) {
     // An error means that it has exited already.
     let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
+    let is_running = |thread: fs::DirEntry| {
+        let status = fs::read_to_string(thread.path().join("status"));
+        status.is_ok_and(|status| !status.contains("State:\tZ"))
+    };
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while Instant::now() < deadline
+        && fs::read_dir(format!("/proc/{pid}/task"))
+            .is_ok_and(|threads| threads.flatten().any(is_running))
+    {
+        std::thread::sleep(Duration::from_millis(1));
+    }
 }

@@ -12,7 +12,6 @@ use rand::Rng;
 use serde_json::Value;
 
 use super::client::{CommandError, text};
-use super::cluster::kill;
 use super::world::{LOCAL_VOLUME, NODES, Victim, World, file_names};
 
 /// The volume that can be filled.
@@ -159,23 +158,11 @@ impl World {
                 cluster.local.start_nfs()?;
             }
             Victim::Process("clusterd") => {
+                cluster.kill_program(node, "clusterd");
                 cluster.local.kill_clusterd(node);
-                cluster.client.eventually(|| {
-                    let is_gone = cluster
-                        .processes(node)
-                        .iter()
-                        .all(|(name, _)| name != "clusterd");
-                    ensure!(is_gone, "clusterd survived SIGKILL");
-                    Ok(())
-                })?;
                 cluster.local.start_node(node)?;
             }
-            Victim::Process(program) => {
-                let processes = cluster.processes(node).into_iter();
-                processes
-                    .filter(|(name, _)| name == program)
-                    .for_each(|(_, pid)| kill(pid));
-            }
+            Victim::Process(program) => cluster.kill_program(node, program),
             Victim::Node => {
                 cluster.local.kill_node(node);
                 self.wait_for_failover(NODES[node])?;
