@@ -156,7 +156,7 @@ impl Client {
                 Err(error) if Instant::now() > deadline => {
                     return Err(error.context(format!("still after {:?}", self.patience)));
                 }
-                Err(_) => pause(POLL_INTERVAL)?,
+                Err(error) => pause(POLL_INTERVAL).context(error)?,
             }
         }
     }

@@ -198,6 +198,8 @@ impl World {
                 "a damaged backup verifies ({verifies}) or restores ({restores})"
             )));
         }
+        // The repaired backup must verify, which also clears its damage marker.
+        self.cluster.client.run(&verify)?;
         if restores {
             let mut vm = Vm::new(backup.contents, backup.volumes);
             vm.has_cdrom = backup.has_cdrom;
