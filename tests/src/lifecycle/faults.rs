@@ -12,6 +12,7 @@ use rand::Rng;
 use serde_json::Value;
 
 use super::client::{CommandError, text};
+use super::model::Pending;
 use super::world::{LOCAL_VOLUME, NODES, Victim, World, file_names};
 
 /// The volume that can be filled.
@@ -360,6 +361,9 @@ impl World {
         // The manual says that snapshots do not survive, and that recovery deletes no files.
         for vm in self.model.vms.values_mut() {
             vm.snapshots.clear();
+            if !vm.running {
+                vm.pending.insert(Pending::Recovery);
+            }
         }
         for name in self.vm_names() {
             self.settle_guest(&name)?;

@@ -35,6 +35,8 @@ pub enum Pending {
     NewDisk,
     Resize,
     Revert,
+    /// The cluster was restored, and the VM has not run since.
+    Recovery,
 }
 
 /// Where backups are stored.
@@ -50,6 +52,8 @@ pub struct Backup {
     pub name: String,
     /// The VM's name at that time.
     pub vm: String,
+    /// Retention counts the backups of VMs that had the same name separately.
+    pub uuid: String,
     pub target: Target,
     /// The qcow2 file of each disk.
     pub files: Vec<String>,

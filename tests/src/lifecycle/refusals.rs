@@ -64,6 +64,12 @@ const REFUSALS: &[Refusal] = &[
         applies: |vm| vm.pending.contains(&Pending::NewDisk),
         message: "has no disk that ever held anything",
     },
+    Refusal {
+        page: "disaster-recovery.md",
+        commands: &["vm set", "vm move-storage"],
+        applies: |vm| vm.pending.contains(&Pending::Recovery),
+        message: "another host may",
+    },
 ];
 
 /// The documented refusal that explains why `line` failed for `vm` with `message`.

@@ -1,6 +1,6 @@
 //! Actions on backups: create, restore, verify, damage and prune.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use anyhow::{Context, bail, ensure};
@@ -37,6 +37,22 @@ fn restore_command(backup: &Backup) -> (String, Recovery) {
             Recovery::Continues,
         ),
     }
+}
+
+/// Checks that of one VM's backups, the last `keep` are left, and no older chain.
+fn check_pruned(series: &[&Backup], keep: usize, left: &BTreeSet<String>) -> anyhow::Result<()> {
+    let first_kept = series.len().saturating_sub(keep);
+    let chain_start = series[..=first_kept].iter().rposition(|it| it.is_full);
+    let is_left = |it: &&&Backup| left.contains(&it.name);
+    if let Some(lost) = series[first_kept..].iter().find(|it| !is_left(it)) {
+        bail!(Mismatch(format!("pruning deleted {}", lost.name)));
+    }
+    let stale = series[..chain_start.unwrap_or(0)].iter().find(is_left);
+    ensure!(
+        stale.is_none(),
+        "pruning left {left:?}, with an older chain"
+    );
+    Ok(())
 }
 
 impl World {
@@ -76,6 +92,7 @@ impl World {
             !names.is_empty(),
             "`{line}` succeeded and wrote no manifest"
         );
+        let view = self.cluster.client.query(&format!("vm show {vm}"))?;
         for name in names {
             let path = self.backup_folder(target, vm).join(format!("{name}.json"));
             let manifest: Value = serde_json::from_slice(&fs::read(&path)?)
@@ -84,6 +101,7 @@ impl World {
             let backup = Backup {
                 name,
                 vm: vm.into(),
+                uuid: text(&view["spec"], "uuid").into(),
                 target,
                 files: disks.iter().map(|disk| text(disk, "file").into()).collect(),
                 is_full: disks.iter().all(|disk| text(disk, "based_on").is_empty()),
@@ -230,25 +248,13 @@ impl World {
         ))?;
 
         let left = self.listed_backups(&vm, target)?;
-        let series: Vec<&Backup> = self.series(&vm, target).collect();
-        let first_kept = series.len().saturating_sub(keep);
-        let chain_start = series[..=first_kept]
-            .iter()
-            .rposition(|it| it.is_full)
-            .unwrap_or(0);
-        if let Some(lost) = series[first_kept..]
-            .iter()
-            .find(|it| !left.contains(&it.name))
-        {
-            bail!(Mismatch(format!("pruning deleted {}", lost.name)));
+        let mut by_uuid: BTreeMap<&str, Vec<&Backup>> = BTreeMap::new();
+        for backup in self.series(&vm, target) {
+            by_uuid.entry(&backup.uuid).or_default().push(backup);
         }
-        let stale = series[..chain_start]
-            .iter()
-            .find(|it| left.contains(&it.name));
-        ensure!(
-            stale.is_none(),
-            "pruning left {left:?}, with an older chain"
-        );
+        for series in by_uuid.values() {
+            check_pruned(series, keep, &left)?;
+        }
         let is_in_series = |it: &Backup| it.vm == vm && it.target == target;
         self.model
             .backups
