@@ -1,6 +1,8 @@
 //! API calls for disk exports and VNC connections.
 
-use cluster_model::{Command, LogIndex, Rejection};
+use std::time::Duration;
+
+use cluster_model::{Command, LogIndex, Rejection, VmId};
 use proto::admin::{VmDisksInput, VmDisksOutput, VmExportRequest, VmReply};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -13,6 +15,8 @@ use super::service::{AdminService, Answers, asked, node_named, vm_named};
 
 /// Messages of a program that wait for its disks at most.
 const QUEUE: usize = 4;
+/// How long a client waits for a pending resize. After that it gets the old size, so that a failing resize blocks no rescue.
+const RESIZE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl AdminService {
     pub(super) async fn vm_export(
@@ -55,6 +59,9 @@ impl AdminService {
         if vm.ownership.owner.is_none() {
             return Err(rejected(&state, &Rejection::NotRunning { vm: vm.id }));
         }
+        if what == Served::Disks {
+            self.wait_for_resize(vm.id).await;
+        }
         let (sender, asks) = mpsc::channel(QUEUE);
         let answers = self.backend.serve(principal, (vm.id, what), asks).await?;
         let forward = async move {
@@ -72,5 +79,16 @@ impl AdminService {
             Some(vm.id),
             Box::pin(ReceiverStream::new(answers)),
         ))
+    }
+
+    /// A stopped VM's disks grow just after its export starts, and an NBD client learns their size only when it connects.
+    async fn wait_for_resize(&self, vm: VmId) {
+        let mut states = self.backend.state();
+        let resized = states.wait_for(|state| {
+            state.vms.get(&vm).is_none_or(|vm| {
+                vm.ownership.owner.is_none() || vm.disks.iter().all(|disk| disk.grows_to.is_none())
+            })
+        });
+        let _ = tokio::time::timeout(RESIZE_TIMEOUT, resized).await;
     }
 }

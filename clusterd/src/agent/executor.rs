@@ -182,6 +182,7 @@ impl Executor {
                 let broker = &context.host.broker;
                 match vm.growth() {
                     Some(_) if incoming.is_none() => {
+                        failpoint::reach("agent.before_grow").await?;
                         broker.grow_disks(&self.state, &vm, token).await?;
                     }
                     _ => broker.create_disks(&self.state, &vm, token).await?,

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
@@ -88,6 +89,26 @@ async fn programs_have_the_disks_of_a_machine_that_is_off_and_it_stays_off_meanw
     cluster.start_vm("db").await?;
     let guest = cluster.wait_progress("db").await?;
     ensure!(guest.errors == 0 && guest.found_at_boot > 0, "{guest:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_serves_the_size_of_a_pending_resize() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(super::setup()).await?;
+    let folder = tempfile::tempdir()?;
+    machine(&cluster).await?;
+    cluster.stop("db").await?;
+    let resize = ["vm", "resize", "db", "24MiB", "--disk", "1"];
+    cluster.ctl(&resize).await?.ended(0)?;
+
+    cluster.arm("n1", "agent.before_grow=hold")?;
+    let socket = folder.path().join("db.nbd");
+    let mut connecting = std::pin::pin!(export(&cluster, &socket));
+    let early = tokio::time::timeout(Duration::from_secs(3), &mut connecting).await;
+    ensure!(early.is_err(), "the export did not wait for the resize");
+    cluster.arm("n1", "")?;
+    let (_export, disk) = connecting.await?;
+    ensure!(disk.size_bytes() == 24 << 20);
     Ok(())
 }
 
