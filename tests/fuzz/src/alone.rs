@@ -6,16 +6,16 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use cluster_model::trust::Authority;
 use cluster_model::{ClusterState, Envelope, LogIndex, Name, NodeId, Observed, Reply, VmId};
-use clusterd::admin::soft::Soft;
+use clusterd::admin::soft_state::SoftState;
 use clusterd::admin::{
-    AdminService, Asker, Backend, BackendError, ConsoleChunks, DiskAnswers, DiskParts, Served,
+    AdminService, Backend, BackendError, ConsoleChunks, DiskAnswers, DiskParts, Principal, Served,
     Wanted,
 };
 use clusterd::backup::Backups;
 use clusterd::host::broker::Broker;
-use clusterd::node::{Founded, OldVolume};
+use clusterd::node::{NewCluster, OldVolume};
 use clusterd::raft::RaftStatus;
-use clusterd::trust::{Caller, Papers, Prepared, RecoveryKey, Shown};
+use clusterd::trust::{Caller, Credential, NodeCertificates, Prepared, RecoveryKey};
 use proto::admin::admin_server::Admin;
 use proto::admin::{
     BalanceStatusRequest, LeaseListRequest, MigrationListRequest, NodeCheckReply,
@@ -61,8 +61,8 @@ impl Backend for Alone {
         None
     }
 
-    async fn soft(&self) -> Soft {
-        Soft::default()
+    async fn soft(&self) -> SoftState {
+        SoftState::default()
     }
 
     async fn observed(&self) -> Result<Observed, BackendError> {
@@ -86,7 +86,7 @@ impl Backend for Alone {
         _: bool,
         _: Option<OldVolume>,
         _: &str,
-    ) -> Result<Founded, BackendError> {
+    ) -> Result<NewCluster, BackendError> {
         Err(BackendError::InCluster("c".into()))
     }
 
@@ -94,7 +94,7 @@ impl Backend for Alone {
         Err(BackendError::InCluster("c".into()))
     }
 
-    fn papers(&self) -> Option<Papers> {
+    fn papers(&self) -> Option<NodeCertificates> {
         None
     }
 
@@ -133,13 +133,13 @@ impl Backend for Alone {
         Err(BackendError::Failed("there is no broker".into()))
     }
 
-    async fn node_check(&self, _: &Asker, _: NodeId) -> Result<NodeCheckReply, BackendError> {
+    async fn node_check(&self, _: &Principal, _: NodeId) -> Result<NodeCheckReply, BackendError> {
         Err(BackendError::Failed("there is no host".into()))
     }
 
     async fn disk_parts(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: Wanted,
         _: VmBackupRequest,
     ) -> Result<DiskParts, BackendError> {
@@ -148,7 +148,7 @@ impl Backend for Alone {
 
     async fn console(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: VmId,
         _: mpsc::Receiver<Vec<u8>>,
     ) -> Result<ConsoleChunks, BackendError> {
@@ -157,7 +157,7 @@ impl Backend for Alone {
 
     async fn serve(
         &self,
-        _: &Asker,
+        _: &Principal,
         _: (VmId, Served),
         _: mpsc::Receiver<Vec<u8>>,
     ) -> Result<DiskAnswers, BackendError> {
@@ -177,7 +177,7 @@ impl Alone {
 pub fn local<T>(request: T) -> Request<T> {
     let mut request = Request::new(request);
     request.extensions_mut().insert(Caller {
-        shown: Shown::Local { uid: 0 },
+        shown: Credential::Local { uid: 0 },
         from: "local".into(),
     });
     request

@@ -11,7 +11,7 @@ use cluster_model::{NodeId, NodeRole};
 use clusterd::net::{self, Dialer};
 use clusterd::raft::{self, Machine, Options, RaftHandle, Timing};
 use clusterd::trust::ephemeral::Authority;
-use clusterd::trust::{Door, Judge};
+use clusterd::trust::{Authorizer, TlsListener};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -85,7 +85,7 @@ async fn start_node(folder: &Path, authority: &Authority, id: u64) -> anyhow::Re
         ..Options::new(NodeId(id), folder.join(format!("n{id}")))
     };
     let keeper = authority.keeper(NodeId(id), NodeRole::Voter)?;
-    let door = Door::new(keeper.clone());
+    let door = TlsListener::new(keeper.clone());
     let dialer = Dialer::new(IpAddr::V4(Ipv4Addr::LOCALHOST), keeper);
     let handle = raft::start::<Counter>(options, dialer).await?;
     let (stop, stopped) = oneshot::channel::<()>();
@@ -96,7 +96,7 @@ async fn start_node(folder: &Path, authority: &Authority, id: u64) -> anyhow::Re
             let _ = stopped.await;
         };
         // Whoever has a certificate of this measurement's own authority may say anything.
-        let judge: Judge = Arc::new(|_, _| Ok(()));
+        let judge: Authorizer = Arc::new(|_, _| Ok(()));
         if let Err(error) = net::serve(listener, &door, judge, routes, stopped).await {
             eprintln!("a measured node's server failed: {error}");
         }
