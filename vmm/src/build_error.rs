@@ -3,14 +3,14 @@
 use migration_core::tls::DrawError;
 use storage_disk::disk::OpenError;
 
-use crate::boot::BootError;
-use crate::child::StartError;
-use crate::devices::selfcheck::witness::WitnessError;
-use crate::devices::virtio::net::tap::TapError;
-use crate::kvm::error::KvmError;
-use crate::machine::AssembleError;
+use crate::builtin::boot::BootError;
+use crate::builtin::devices::selfcheck::witness::WitnessError;
+use crate::builtin::kvm::error::KvmError;
+use crate::builtin::machine::AssembleError;
+use crate::qemu::child::StartError;
 use crate::run_log::RunLogError;
 use crate::spec::SpecError;
+use crate::tap::TapError;
 
 /// Why a machine could not be built from its file.
 #[derive(Debug, thiserror::Error)]

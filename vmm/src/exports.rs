@@ -22,18 +22,18 @@ use storage_disk::disk::Ways;
 use tokio::sync::mpsc;
 
 use crate::build_error::BuildError;
+use crate::builtin::machine::AssembleError;
 use crate::clock;
 use crate::confine::{self, ThreadKind, narrow};
 use crate::console::Console;
 use crate::disks::{OtherFiles, open_disks};
-use crate::driver::usage;
 use crate::gate::{Gate, OnLapse};
 use crate::handles::Handles;
-use crate::machine::AssembleError;
 use crate::no_memory::NoMemory;
 use crate::permit::RunPermit;
 use crate::served::{self, Asking};
 use crate::spec::{Measure, ValidatedSpec};
+use crate::usage::usage;
 
 /// What the gate lets go and stops here: requests of programs.
 #[derive(Debug)]

@@ -8,18 +8,18 @@ use cluster_model::state::Boot;
 use migration_core::tls::rdma::Devices;
 use storage_disk::disk::{LocalDisk, LocalFile};
 
-use crate::accelerator::Accelerator;
-use crate::boot::BootError;
-use crate::boot::linux::ImageFile;
 use crate::build_error::BuildError;
-use crate::child::{Started, prepare};
-use crate::devices::selfcheck::witness::Witness;
-use crate::devices::virtio::net::tap::PluggedTap;
+use crate::builtin::accelerator::Accelerator;
+use crate::builtin::boot::BootError;
+use crate::builtin::boot::linux::ImageFile;
+use crate::builtin::devices::selfcheck::witness::Witness;
+use crate::builtin::userfault::UserFaults;
 use crate::disks::arriving_snapshots;
 use crate::handed::Handed;
+use crate::qemu::child::{Started, prepare};
 use crate::run_log::{self, RunLog};
 use crate::spec::ValidatedSpec;
-use crate::userfault::UserFaults;
+use crate::tap::PluggedTap;
 
 /// Everything of the host that a monitor needs and can open once only.
 #[derive(Debug)]

@@ -11,16 +11,16 @@ use std::sync::Arc;
 use anyhow::{Context, ensure};
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
-use vmm::accelerator::Accelerator;
-use vmm::child::{installed, probe};
+use vmm::builtin;
+use vmm::builtin::accelerator::Accelerator;
 use vmm::confine::{self, Cards};
 use vmm::control::Control;
-use vmm::driver;
 use vmm::exports;
 use vmm::handed;
 use vmm::handles::{Handles, folder_of};
 use vmm::monitor::Monitor;
 use vmm::qemu;
+use vmm::qemu::child::{installed, probe};
 use vmm::reserved_ports;
 use vmm::spec::{Measure, ValidatedSpec};
 use vmm::telemetry;
@@ -81,7 +81,7 @@ fn main() -> ExitCode {
         (None, _) if cli.migration_support => {
             return print(serde_json::to_string(
                 &cluster_model::state::MigrationSupport {
-                    post_copy: vmm::userfault::UserFaults::open().is_ok(),
+                    post_copy: vmm::builtin::userfault::UserFaults::open().is_ok(),
                     rdma: migration_core::tls::rdma::look().is_ok(),
                 },
             ));
@@ -209,7 +209,7 @@ async fn run(begun: Begun) -> anyhow::Result<()> {
     let monitor = match handles.qemu.take() {
         Some(qemu) => qemu::start(&spec, qemu, handles, begun.measures).await?,
         None if spec.file().exported => exports::start(&spec, handles, begun.measures).await?,
-        None => driver::start(&spec, handles, begun.measures).await?,
+        None => builtin::start(&spec, handles, begun.measures).await?,
     };
     monitor.receive().await?;
     let server = tonic::transport::Server::builder()

@@ -14,8 +14,10 @@
 mod agent;
 mod build;
 mod care;
+pub mod child;
 mod drives;
 mod guest;
+pub mod nvram;
 mod passport;
 mod received;
 mod saved;
@@ -44,13 +46,13 @@ pub use self::build::start;
 use self::care::Care;
 use self::drives::Drives;
 use self::guest::QemuGuest;
+use self::nvram::Nvram;
 use self::passport::Passport;
 use crate::console::Console;
 use crate::disks::OtherFiles;
-use crate::driver::usage;
 use crate::gate::Gate;
-use crate::nvram::Nvram;
 use crate::spec::Measure;
+use crate::usage::usage;
 use crate::{clock, confine};
 
 /// How often a shutdown request is repeated: a guest that is still booting misses it.

@@ -13,7 +13,7 @@ use nbd::Export;
 use storage_disk::disk::{DiskError, DiskStatistics, DiskStatus, Drained, Extent};
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, watch};
 
-use crate::nvram::Nvram;
+use crate::qemu::nvram::Nvram;
 
 /// Whether those who have the disks may ask, and who is asking.
 #[derive(Debug)]

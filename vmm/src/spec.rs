@@ -18,9 +18,9 @@ use storage_disk::relay::Relay;
 use storage_disk::tls::ClientTls;
 use storage_disk::volume::{DiskPath, VolumeUrl};
 
-use crate::boot;
-use crate::guest;
-use crate::layout::VIRTIO_SLOTS_MAX;
+use crate::builtin::boot;
+use crate::builtin::guest;
+use crate::builtin::layout::VIRTIO_SLOTS_MAX;
 
 /// The largest machine file that is read.
 const FILE_BYTES_MAX: u64 = 1 << 20;

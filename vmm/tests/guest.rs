@@ -13,15 +13,15 @@ use cluster_model::state::{Boot, OnEnd, OnIsolation};
 use common::{kvm, permit};
 use tokio::sync::mpsc;
 use vm_memory::{Bytes, GuestAddress};
-use vmm::devices::MachineEvent;
-use vmm::devices::selfcheck::{GuestReport, SelfCheck, witness};
-use vmm::guest::abi::{
+use vmm::builtin::devices::MachineEvent;
+use vmm::builtin::devices::selfcheck::{GuestReport, SelfCheck, witness};
+use vmm::builtin::guest::abi::{
     BlockContents, ErrorCode, PAGE_BYTES, PAGE_WORDS, Report, WORKING_SET_START, block_slot,
     make_block, part_of, read_block,
 };
-use vmm::guest::{DISK_BLOCKS, record_bytes};
+use vmm::builtin::guest::{DISK_BLOCKS, record_bytes};
+use vmm::builtin::platform::{self, Platform};
 use vmm::handles::Handles;
-use vmm::platform::{self, Platform};
 use vmm::spec::{Incoming, MachineDisk, MachineFile, ValidatedSpec};
 
 const LONG: Duration = Duration::from_secs(120);
@@ -622,7 +622,7 @@ impl Guest {
             .memory()
             .write_slice(&saved.memory, GuestAddress(0))
             .unwrap();
-        let state = vmm::state::MachineState::from_bytes(&saved.state).unwrap();
+        let state = vmm::builtin::state::MachineState::from_bytes(&saved.state).unwrap();
         machine.restore(&state, Duration::ZERO).unwrap();
     }
 }
@@ -795,7 +795,7 @@ async fn parameters_that_are_damaged_end_the_machine() {
     }
     let host = Host::new();
     let mut guest = host.machine(0, false).await;
-    let place = GuestAddress(vmm::guest::PARAMS_ADDRESS + 20);
+    let place = GuestAddress(vmm::builtin::guest::PARAMS_ADDRESS + 20);
     guest
         .platform
         .machine

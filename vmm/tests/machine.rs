@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use common::{COUNTER, counting, kvm, late, margin, permit, waking, with_code};
 use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend, GuestMemoryRegion};
+use vmm::builtin::devices::MachineEvent;
+use vmm::builtin::dirty::DirtyLog;
+use vmm::builtin::machine::SaveError;
 use vmm::clock;
-use vmm::devices::MachineEvent;
-use vmm::dirty::DirtyLog;
-use vmm::machine::SaveError;
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -181,7 +181,7 @@ async fn a_reset_that_nobody_acted_on_goes_where_the_machine_goes() {
 
     let mut second = counting(1, true);
     second.machine.memory().write_slice(&memory, start).unwrap();
-    let state = vmm::state::MachineState::from_bytes(&bytes).unwrap();
+    let state = vmm::builtin::state::MachineState::from_bytes(&bytes).unwrap();
     second.machine.restore(&state, Duration::ZERO).unwrap();
     assert!(second.events.try_recv().is_err(), "not before it runs");
     second.machine.gate().run(permit(LONG)).unwrap();
@@ -231,7 +231,7 @@ async fn a_saved_machine_goes_on_in_another_with_its_clock_ahead() {
         .memory()
         .write_slice(&memory, GuestAddress(0))
         .unwrap();
-    let state = vmm::state::MachineState::from_bytes(&bytes).unwrap();
+    let state = vmm::builtin::state::MachineState::from_bytes(&bytes).unwrap();
     second.machine.restore(&state, Duration::ZERO).unwrap();
     assert!(
         second.machine.vm().clock_ns().unwrap() >= clock_before,
@@ -327,7 +327,8 @@ async fn a_state_is_refused_by_a_machine_of_another_shape() {
     let basic = leaves.iter_mut().find(|leaf| leaf["function"] == 1);
     let features = &mut basic.unwrap()["registers"][3];
     *features = (features.as_u64().unwrap() | 1 << 10).into();
-    let newer = vmm::state::MachineState::from_bytes(newer.to_string().as_bytes()).unwrap();
+    let newer =
+        vmm::builtin::state::MachineState::from_bytes(newer.to_string().as_bytes()).unwrap();
     let refused = target.machine.restore(&newer, Duration::ZERO).unwrap_err();
     assert!(refused.to_string().contains("Edx bit 10"), "{refused}");
 }
@@ -410,7 +411,7 @@ async fn several_vcpus_stop_together_and_application_processors_wait_elsewhere_t
     second.machine.gate().close().unwrap();
     assert_eq!(second.counter.skipped.load(Ordering::SeqCst), 0);
     // Those that nobody woke have stood still: what they were is what they are.
-    let cpu = |state: &vmm::state::MachineState, index: usize| {
+    let cpu = |state: &vmm::builtin::state::MachineState, index: usize| {
         let cpu = serde_json::to_value(&state.cpus[index]).unwrap();
         ["mp_state", "regs", "sregs"].map(|part| cpu[part].clone())
     };

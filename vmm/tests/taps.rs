@@ -5,8 +5,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, unshare};
-use vmm::devices::virtio::net::announce::{MacAddress, rarp};
-use vmm::devices::virtio::net::tap::{PluggedTap, Tap, TapError};
+use vmm::builtin::devices::virtio::net::announce::{MacAddress, rarp};
+use vmm::tap::{PluggedTap, Tap, TapError};
 
 /// Runs `test` on a thread of its own that has a fresh network namespace; says so when the host does not allow it.
 fn in_namespace(name: &'static str, test: impl FnOnce() + Send + 'static) {

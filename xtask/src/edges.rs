@@ -115,12 +115,12 @@ const CONFINED: [Confined; 5] = [
             "clusterd/src/host/watchdog/device.rs",          // watchdog ioctls
             "migration-core/rdma/src/verbs.rs",              // libibverbs, and all below it
             "vmm/src/confine/privileges.rs",                 // capabilities, descriptors
-            "vmm/src/devices/virtio/net/tap.rs",             // a tap's ioctls
-            "vmm/src/devices/virtio/ready.rs",               // descriptors that the runtime watches
-            "vmm/src/kvm.rs",                                // KVM's ioctls, and all below it
-            "vmm/src/memory.rs",                             // `madvise` on the guest's memory
-            "vmm/src/userfault.rs",                          // userfaultfd's system calls
-            "vmm/src/usermode.rs", // a guest's code on threads of this process, and all below it
+            "vmm/src/tap.rs",                                // a tap's ioctls
+            "vmm/src/async_fd.rs",                           // descriptors that the runtime watches
+            "vmm/src/builtin/kvm.rs",                        // KVM's ioctls, and all below it
+            "vmm/src/builtin/memory.rs",                     // `madvise` on the guest's memory
+            "vmm/src/builtin/userfault.rs",                  // userfaultfd's system calls
+            "vmm/src/builtin/usermode.rs", // a guest's code on threads of this process, and all below it
         ],
     },
     Confined {

@@ -26,12 +26,12 @@ use super::tpm::Tpm;
 use super::wires::{self, Complaints, on_runtime};
 use super::{QemuDriver, VIEWERS_MAX, saved};
 use crate::build_error::BuildError;
-use crate::child::{Flash, StartError, Started, StartedTpm};
 use crate::console::Console;
 use crate::disks::{OtherFiles, open_copies, open_disks};
 use crate::gate::{Gate, OnLapse};
 use crate::handles::Handles;
-use crate::nvram::{Nvram, Part, VariableFlash};
+use crate::qemu::child::{Flash, StartError, Started, StartedTpm};
+use crate::qemu::nvram::{Nvram, Part, VariableFlash};
 use crate::served::{self, Asking};
 use crate::spec::{MachineImage, Measure, ValidatedSpec};
 

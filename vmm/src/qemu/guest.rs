@@ -11,13 +11,13 @@ use monitor_core::hypervisor::{Guest, MachineEvent, PauseTimedOut};
 use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc, watch};
 
-use crate::child::Process;
-use crate::child::qmp::{Given, Qmp, QmpError, Said};
 use crate::clock;
 use crate::confine::{ThreadKind, narrow};
-use crate::devices::virtio::net::tap::PluggedTap;
 use crate::permit::RunPermit;
+use crate::qemu::child::Process;
+use crate::qemu::child::qmp::{Given, Qmp, QmpError, Said};
 use crate::served::Asking;
+use crate::tap::PluggedTap;
 
 /// From its start to its first word; on a busy host it has much to load.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(15);

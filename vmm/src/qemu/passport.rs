@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::guest::QemuGuest;
-use crate::child::{cpu_model, installed};
+use crate::qemu::child::{cpu_model, installed};
 
 /// A QEMU as its machine sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

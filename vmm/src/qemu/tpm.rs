@@ -21,7 +21,7 @@ use tokio::net::UnixStream;
 
 use super::wires::on_runtime;
 use crate::handed::receive;
-use crate::nvram::{Nvram, Part};
+use crate::qemu::nvram::{Nvram, Part};
 use crate::served::Asking;
 
 /// More than a command or an answer has; states that move come in several such pieces.

@@ -137,7 +137,7 @@ fn let_in(memory_mib: u64, vcpus: u32, disks: &[u64], nics: usize, boot: &Value)
 
 #[test]
 fn what_the_door_lets_in_at_its_limits_the_monitor_can_be_and_beyond_both_refuse() {
-    use crate::guest::boot_params;
+    use crate::builtin::guest::boot_params;
     use cluster_model::limits;
     let linux = |cmdline: usize| json!({"linux": {"kernel": "/k", "initrd": null, "cmdline": "x".repeat(cmdline)}});
     let guest = |mib: u64| json!({"self-check": {"working_set_mib": mib, "dirty_mib_s": 0}});
@@ -194,10 +194,12 @@ fn what_the_door_lets_in_at_its_limits_the_monitor_can_be_and_beyond_both_refuse
             ..
         }) = checked
         {
-            let disk = disks.first().map(|&bytes| crate::guest::GuestDisk {
-                mmio_address: 1,
-                bytes,
-            });
+            let disk = disks
+                .first()
+                .map(|&bytes| crate::builtin::guest::GuestDisk {
+                    mmio_address: 1,
+                    bytes,
+                });
             let params = boot_params(1, memory_mib, vcpus, working_set_mib.into(), 0, disk, 1);
             assert!(params.is_ok(), "the guest: {what}: {params:?}");
         }

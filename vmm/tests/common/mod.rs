@@ -13,16 +13,16 @@ use cluster_model::ids::{LogIndex, Token, VmId};
 use cluster_model::settings::Settings;
 use tokio::sync::mpsc;
 use vm_memory::{Bytes, GuestAddress};
-use vmm::accelerator::Accelerator;
-use vmm::boot::BootError;
-use vmm::boot::start::{Mode, Start, write_identity_map};
-use vmm::clock;
-use vmm::devices::{
+use vmm::builtin::accelerator::Accelerator;
+use vmm::builtin::boot::BootError;
+use vmm::builtin::boot::start::{Mode, Start, write_identity_map};
+use vmm::builtin::devices::{
     BusDevice, ExitContext, GuestMemory, MachineEvent, Migratable, StateError, decode_state,
     encode_state,
 };
+use vmm::builtin::machine::{Config, DeviceSet, Machine};
+use vmm::clock;
 use vmm::gate::{Lapsed, OnLapse};
-use vmm::machine::{Config, DeviceSet, Machine};
 use vmm::permit::{Expected, Offered, RunPermit};
 
 /// Where the guest counts in memory.

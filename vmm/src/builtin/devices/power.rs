@@ -1,0 +1,101 @@
+//! How a guest says that it wants a reset, or that it has crashed, beside the keyboard controller's way.
+
+use std::sync::Arc;
+
+use super::{BusDevice, DeviceContext, ExitContext, MachineEvent, MachineEvents};
+
+/// Bit 2 of the reset control register, port 0xcf9 (Intel 82371, "RC register"): its rise resets the processors.
+const RESET_CPU: u8 = 1 << 2;
+
+/// The reset control register of a PC's chipset.
+#[derive(Debug)]
+pub struct ResetControl {
+    events: MachineEvents,
+}
+
+impl ResetControl {
+    /// The register; a reset is told to the machine.
+    pub fn new(context: &DeviceContext) -> Arc<Self> {
+        Arc::new(Self {
+            events: context.events.clone(),
+        })
+    }
+}
+
+impl BusDevice for ResetControl {
+    fn read(&self, _: u64, data: &mut [u8], _: &ExitContext<'_>) {
+        data.fill(0);
+    }
+
+    fn write(&self, _: u64, data: &[u8], _: &ExitContext<'_>) {
+        if let [value] = data
+            && value & RESET_CPU != 0
+        {
+            self.events.tell(MachineEvent::Reset);
+        }
+    }
+}
+
+/// The guest has crashed, and nothing in it will bring it up again (QEMU, docs/specs/pvpanic.rst).
+const PANICKED: u8 = 1 << 0;
+/// The guest has crashed, and a second kernel in it takes over: it is left alone.
+const CRASH_LOADED: u8 = 1 << 1;
+
+/// pvpanic: where a guest that has a driver for it says that it crashed.
+#[derive(Debug)]
+pub struct PvPanic {
+    events: MachineEvents,
+}
+
+impl PvPanic {
+    /// The port; a crash is told to the machine.
+    pub fn new(context: &DeviceContext) -> Arc<Self> {
+        Arc::new(Self {
+            events: context.events.clone(),
+        })
+    }
+}
+
+impl BusDevice for PvPanic {
+    fn read(&self, _: u64, data: &mut [u8], _: &ExitContext<'_>) {
+        data.fill(PANICKED | CRASH_LOADED);
+    }
+
+    fn write(&self, _: u64, data: &[u8], _: &ExitContext<'_>) {
+        let [value] = data else {
+            return;
+        };
+        if value & PANICKED != 0 {
+            let event = MachineEvent::Failed("the guest says that it has crashed (pvpanic)".into());
+            self.events.tell(event);
+        } else if value & CRASH_LOADED != 0 {
+            tracing::warn!("the guest has crashed and saves what it can by itself");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::builtin::devices::testing::Bench;
+
+    #[tokio::test]
+    async fn a_reset_and_a_crash_are_told_apart() {
+        let mut bench = Bench::new();
+        let (reset, panic) = (
+            ResetControl::new(&bench.context),
+            PvPanic::new(&bench.context),
+        );
+        bench.write(reset.as_ref(), 0, &[0x02]);
+        bench.write(panic.as_ref(), 0, &[CRASH_LOADED]);
+        assert!(bench.events.try_recv().is_err());
+        bench.write(reset.as_ref(), 0, &[0x06]);
+        assert_eq!(bench.events.try_recv(), Ok(MachineEvent::Reset));
+        assert_eq!(bench.read_byte(panic.as_ref(), 0), 3);
+        bench.write(panic.as_ref(), 0, &[PANICKED]);
+        assert!(matches!(
+            bench.events.try_recv(),
+            Ok(MachineEvent::Failed(why)) if why.contains("crashed")
+        ));
+    }
+}

@@ -1,0 +1,185 @@
+//! Takes memory back that the guest does not use: a memory balloon (virtio 1.2, section 5.5) of which only free page reporting is there
+//! (section 5.5.6.7).
+//!
+//! The guest names pages that are free for a while; the host gets them back, and they count as zero from then on: a migration
+//! names them instead of sending them. The guest may use them again at any time, without asking.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use super::mmio::{Description, Transport, TransportState};
+use super::{FEATURE_INDIRECT, FEATURE_VERSION_1, Tasks};
+use crate::builtin::devices::{
+    BusDevice, DeviceContext, ExitContext, Migratable, StateError, decode_state, encode_state,
+};
+use crate::builtin::memory;
+
+const DEVICE_ID: u32 = 5;
+/// Free pages are reported on a queue of their own. A guest that expects something of the contents of free pages does not take it.
+const FEATURE_REPORTING: u64 = 1 << 5;
+/// Every driver has queues for pages that it gives and takes on request; nobody requests any here.
+const INFLATE: usize = 0;
+const DEFLATE: usize = 1;
+const REPORTING: usize = 2;
+/// Requests that a driver can queue; it waits for each.
+const QUEUE_SIZE_MAX: u16 = 64;
+/// The configuration: pages wanted, pages had, a command that is not used, what free pages hold.
+const CONFIG_BYTES: usize = 16;
+/// The version of the saved state.
+const VERSION: u32 = 1;
+
+/// The device.
+#[derive(Debug)]
+pub struct Balloon {
+    transport: Arc<Transport>,
+    _tasks: Tasks,
+}
+
+impl Balloon {
+    /// The device with its registers at `address` and that interrupt, quiesced.
+    ///
+    /// # Errors
+    /// When a queue cannot be made.
+    pub fn new(
+        context: &DeviceContext,
+        address: u64,
+        irq: u32,
+    ) -> Result<Arc<Balloon>, virtio_queue::Error> {
+        let description = Description {
+            name: "virtio-balloon".into(),
+            device_id: DEVICE_ID,
+            features: FEATURE_VERSION_1 | FEATURE_INDIRECT | FEATURE_REPORTING,
+            queue_sizes: vec![QUEUE_SIZE_MAX; 3],
+            queues_min: 3,
+            // Nothing of it is copied: it is as large as what it names.
+            request_bytes_max: u64::MAX,
+            config: vec![0; CONFIG_BYTES],
+        };
+        let mut tasks = Tasks::default();
+        let transport = Transport::new(context, address, irq, description, &mut tasks)?;
+        for queue in [INFLATE, DEFLATE, REPORTING] {
+            tasks.spawn(&context.runtime, serve(transport.clone(), queue));
+        }
+        Ok(Arc::new(Balloon {
+            transport,
+            _tasks: tasks,
+        }))
+    }
+}
+
+async fn serve(transport: Arc<Transport>, queue: usize) {
+    loop {
+        while let Some(request) = transport.take(queue) {
+            if queue == REPORTING {
+                for (address, bytes) in request.writable.pieces() {
+                    let given = memory::give_back(transport.memory(), address, bytes.into());
+                    if let Err(error) = given {
+                        tracing::debug!(%error, "free memory stays with the guest");
+                    }
+                }
+            }
+            transport.complete(&request, |_| 0);
+        }
+        transport.kicked(queue).await;
+    }
+}
+
+impl BusDevice for Balloon {
+    fn read(&self, offset: u64, data: &mut [u8], _: &ExitContext<'_>) {
+        self.transport.read(offset, data);
+    }
+
+    fn write(&self, offset: u64, data: &[u8], _: &ExitContext<'_>) {
+        self.transport.write(offset, data);
+    }
+}
+
+#[async_trait]
+impl Migratable for Balloon {
+    fn kind(&self) -> String {
+        self.transport.name().into()
+    }
+
+    fn version(&self) -> u32 {
+        VERSION
+    }
+
+    /// Guests that began before monitors had it know nothing of it.
+    fn may_be_absent(&self) -> bool {
+        true
+    }
+
+    fn save(&self) -> Result<Vec<u8>, StateError> {
+        encode_state(&self.kind(), &self.transport.save()?)
+    }
+
+    fn restore(&self, version: u32, state: &[u8]) -> Result<(), StateError> {
+        if version != VERSION {
+            return Err(StateError::Version {
+                kind: self.kind(),
+                found: version,
+                known: VERSION,
+            });
+        }
+        let state: TransportState = decode_state(&self.kind(), state)?;
+        self.transport.restore(&state)
+    }
+
+    async fn quiesce(&self) {
+        self.transport.quiesce().await;
+    }
+
+    fn resume(&self) {
+        self.transport.resume();
+    }
+
+    fn reset(&self) {
+        self.transport.reset();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend, GuestMemoryRegion};
+
+    use super::*;
+    use crate::builtin::devices::testing::Bench;
+    use crate::builtin::devices::virtio::driver::{BUFFERS, Driver};
+    use crate::builtin::layout::PAGE_BYTES;
+
+    #[tokio::test]
+    async fn pages_that_the_guest_reports_free_are_zero_afterwards_and_no_others() {
+        use vm_memory::bitmap::Bitmap;
+        let bench = Bench::new();
+        let balloon = Balloon::new(&bench.context, 0xd000_0000, 5).unwrap();
+        balloon.resume();
+        let memory = balloon.transport.memory().clone();
+        let page = |number: u64| GuestAddress(BUFFERS + number * PAGE_BYTES);
+        for number in 0..6 {
+            memory.write_obj(number + 1, page(number)).unwrap();
+        }
+        // The driver takes its queues before it says that it is ready.
+        let _first = Driver::start(&balloon.transport, FEATURE_REPORTING);
+        let mut driver = Driver::queue(&balloon.transport, REPORTING as u64);
+        let region = memory.iter().next().unwrap();
+        std::ops::Deref::deref(region).bitmap().reset();
+        // Two whole pages, and one that is whole in part only.
+        let bytes = PAGE_BYTES as u32;
+        driver.chain(
+            0,
+            &[(page(1).0, 2 * bytes, true), (page(4).0 + 8, bytes, true)],
+        );
+        driver.offer(0);
+        driver.notify();
+        assert_eq!(driver.wait_used().await, (0, 0));
+        let found = (0..6).map(|number| memory.read_obj::<u64>(page(number)).unwrap());
+        assert_eq!(found.collect::<Vec<_>>(), [1, 0, 0, 4, 5, 6]);
+        let dirty = |number: u64| region.bitmap().dirty_at(page(number).0 as usize);
+        assert!(
+            dirty(1) && dirty(2),
+            "a migration under way sends them again"
+        );
+        assert!(!dirty(0) && !dirty(4));
+    }
+}

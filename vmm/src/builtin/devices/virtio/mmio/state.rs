@@ -1,0 +1,214 @@
+//! The transport's state as it travels with the machine.
+
+use std::sync::atomic::Ordering;
+
+use serde::{Deserialize, Serialize};
+use virtio_queue::{Queue, QueueT};
+
+use super::{Request, Transport, status};
+use crate::builtin::devices::StateError;
+use crate::builtin::devices::virtio::buffers::Buffers;
+
+/// Everything that the driver has set up and what is not acknowledged yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TransportState {
+    /// The status register.
+    pub status: u32,
+    /// Which half of the offered features is shown.
+    pub device_features_select: u32,
+    /// Which half of the accepted features is written.
+    pub driver_features_select: u32,
+    /// The accepted features.
+    pub driver_features: u64,
+    /// The queue that the queue registers mean.
+    pub queue_select: u32,
+    /// Interrupts that the driver has not acknowledged.
+    pub interrupt_status: u32,
+    /// Counts changes of the configuration space.
+    pub config_generation: u32,
+    /// The queues.
+    pub queues: Vec<QueueState>,
+    /// Requests that were taken and not served. A monitor that knows of none refuses a state that has some.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub put_back: Vec<RequestState>,
+}
+
+/// A request that the device took out of its queue, and whose answer the driver waits for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RequestState {
+    /// The queue it came from.
+    pub queue: u16,
+    /// Its first descriptor, by which the driver knows it.
+    pub head: u16,
+    /// What the device reads: guest-physical addresses and bytes.
+    pub readable: Vec<(u64, u32)>,
+    /// What the device writes, likewise.
+    pub writable: Vec<(u64, u32)>,
+}
+
+/// One queue: where its rings lie and how far each side of it was worked through.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct QueueState {
+    /// The largest size offered.
+    pub max_size: u16,
+    /// The size chosen.
+    pub size: u16,
+    /// Whether the driver has set it up.
+    pub ready: bool,
+    /// Guest-physical address of the descriptor table.
+    pub descriptors: u64,
+    /// Guest-physical address of the available ring.
+    pub available: u64,
+    /// Guest-physical address of the used ring.
+    pub used: u64,
+    /// The next request to take.
+    pub next_available: u16,
+    /// The next place in the used ring.
+    pub next_used: u16,
+    /// Whether interrupts and notifications go by index.
+    pub event_index: bool,
+}
+
+impl Transport {
+    /// The state, with nothing half done: every request is in a used ring, still available, or put back.
+    ///
+    /// # Errors
+    /// When it still works.
+    pub fn save(&self) -> Result<TransportState, StateError> {
+        let state = self.lock();
+        if self.running.load(Ordering::SeqCst) || state.in_flight > 0 {
+            return Err(StateError::NotQuiesced {
+                kind: self.name().into(),
+            });
+        }
+        Ok(TransportState {
+            status: state.status,
+            device_features_select: state.device_features_select,
+            driver_features_select: state.driver_features_select,
+            driver_features: state.driver_features,
+            queue_select: state.queue_select,
+            interrupt_status: state.interrupt_status,
+            config_generation: state.config_generation,
+            queues: state.queues.iter().map(save_queue).collect(),
+            put_back: state.put_back.iter().map(save_request).collect(),
+        })
+    }
+
+    /// Takes up a saved state.
+    ///
+    /// # Errors
+    /// When it is not one that a device like this can have saved; nothing has changed then.
+    pub fn restore(&self, saved: &TransportState) -> Result<(), StateError> {
+        let invalid = |reason: String| StateError::Invalid {
+            kind: self.name().into(),
+            reason,
+        };
+        let mut state = self.lock();
+        if self.running.load(Ordering::SeqCst) || state.in_flight > 0 {
+            return Err(StateError::NotQuiesced {
+                kind: self.name().into(),
+            });
+        }
+        if saved.status & !status::ALL != 0 {
+            return Err(invalid(format!("status {:#x}", saved.status)));
+        }
+        let unknown = saved.driver_features & !self.description.features;
+        if saved.status & status::FEATURES_OK != 0 && unknown != 0 {
+            return Err(invalid(format!(
+                "the guest uses features {unknown:#x}, which this monitor does not offer"
+            )));
+        }
+        let known = self.description.queues_min..=state.queues.len();
+        if !known.contains(&saved.queues.len()) {
+            return Err(invalid(format!(
+                "{} queues, not {}",
+                saved.queues.len(),
+                state.queues.len()
+            )));
+        }
+        let mut queues = Vec::with_capacity(saved.queues.len());
+        for (queue, own) in saved.queues.iter().zip(&state.queues) {
+            if queue.max_size != own.max_size() {
+                return Err(invalid(format!(
+                    "a queue of at most {}, not {}",
+                    queue.max_size,
+                    own.max_size()
+                )));
+            }
+            let queue = load_queue(queue).map_err(|error| invalid(error.to_string()))?;
+            if queue.ready() && !queue.is_valid(self.memory.as_ref()) {
+                return Err(invalid("a queue that is not in guest memory".into()));
+            }
+            queues.push(queue);
+        }
+        for own in &state.queues[queues.len()..] {
+            let fresh = Queue::new(own.max_size()).map_err(|error| invalid(error.to_string()))?;
+            queues.push(fresh);
+        }
+        let put_back = saved.put_back.iter().map(|request| {
+            let of = queues.get(usize::from(request.queue));
+            if !of.is_some_and(|queue| queue.ready() && request.head < queue.size()) {
+                return Err(invalid(format!("a request {} of no queue", request.head)));
+            }
+            let pieces = |pieces: &[(u64, u32)]| Buffers::from_pieces(pieces, &self.memory);
+            Ok(Request {
+                readable: pieces(&request.readable).map_err(|error| invalid(error.to_string()))?,
+                writable: pieces(&request.writable).map_err(|error| invalid(error.to_string()))?,
+                queue: request.queue.into(),
+                head: request.head,
+                epoch: state.epoch,
+            })
+        });
+        let put_back = put_back.collect::<Result<_, _>>()?;
+        state.status = saved.status;
+        state.device_features_select = saved.device_features_select;
+        state.driver_features_select = saved.driver_features_select;
+        state.driver_features = saved.driver_features;
+        state.queue_select = saved.queue_select;
+        state.interrupt_status = saved.interrupt_status;
+        state.config_generation = saved.config_generation;
+        state.queues = queues;
+        state.put_back = put_back;
+        Ok(())
+    }
+}
+
+fn save_request(request: &Request) -> RequestState {
+    RequestState {
+        queue: request.queue as u16,
+        head: request.head,
+        readable: request.readable.pieces(),
+        writable: request.writable.pieces(),
+    }
+}
+
+fn save_queue(queue: &Queue) -> QueueState {
+    QueueState {
+        max_size: queue.max_size(),
+        size: queue.size(),
+        ready: queue.ready(),
+        descriptors: queue.desc_table(),
+        available: queue.avail_ring(),
+        used: queue.used_ring(),
+        next_available: queue.next_avail(),
+        next_used: queue.next_used(),
+        event_index: queue.event_idx_enabled(),
+    }
+}
+
+fn load_queue(saved: &QueueState) -> Result<Queue, virtio_queue::Error> {
+    Queue::try_from(virtio_queue::QueueState {
+        max_size: saved.max_size,
+        next_avail: saved.next_available,
+        next_used: saved.next_used,
+        event_idx_enabled: saved.event_index,
+        size: saved.size,
+        ready: saved.ready,
+        desc_table: saved.descriptors,
+        avail_ring: saved.available,
+        used_ring: saved.used,
+    })
+}

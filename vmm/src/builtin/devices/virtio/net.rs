@@ -1,0 +1,370 @@
+//! A network interface on a tap (virtio 1.x, section 5.1): whole frames, no offloads.
+//!
+//! ```text
+//!  tap ── frame ──► receive task ──► queue 0 ──► guest
+//!  tap ◄── frame ── send task ◄───── queue 1 ◄── guest
+//! ```
+//!
+//! A frame that finds no buffer waits in the tap's own queue, and is lost when that is full, as on any network.
+//! The tap's link is up exactly while the device is not quiesced.
+//! Wherever the machine begins to run the device announces it from the tap (see [`announce`]), and asks the guest, who knows all its
+//! addresses, to do the same (section 5.1.6.5.4).
+
+pub mod announce;
+mod state;
+
+// Former path, kept for compatibility.
+#[doc(hidden)]
+pub use crate::tap;
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use async_trait::async_trait;
+
+use super::buffers::REQUEST_BYTES_MAX;
+use super::mmio::{Description, Request, Transport};
+use super::{FEATURE_EVENT_INDEX, FEATURE_INDIRECT, FEATURE_VERSION_1, Tasks};
+use crate::builtin::devices::{BusDevice, DeviceContext, ExitContext, Migratable, StateError};
+use crate::tap::Tap;
+pub use announce::MacAddress;
+
+/// Frames that a driver can queue in each direction.
+pub const QUEUE_SIZE_MAX: u16 = 256;
+
+/// The largest frame: an Ethernet header and 65,535 bytes.
+pub const FRAME_BYTES_MAX: usize = 14 + 65_535;
+
+const RECEIVE: usize = 0;
+const SEND: usize = 1;
+const CONTROL: usize = 2;
+/// Commands that a driver can queue: it waits for each.
+const CONTROL_SIZE_MAX: u16 = 16;
+const DEVICE_ID: u32 = 1;
+const FEATURE_MAC: u64 = 1 << 5;
+const FEATURE_STATUS: u64 = 1 << 16;
+const FEATURE_CONTROL: u64 = 1 << 17;
+const FEATURE_GUEST_ANNOUNCE: u64 = 1 << 21;
+/// Where the status stands in the configuration, behind the address.
+const STATUS_AT: usize = 6;
+const STATUS_LINK_UP: u16 = 1;
+const STATUS_ANNOUNCE: u16 = 2;
+/// The guest says that it has seen [`STATUS_ANNOUNCE`].
+const COMMAND_ANNOUNCED: [u8; 2] = [3, 0];
+const CONTROL_OK: u8 = 0;
+const CONTROL_ERROR: u8 = 1;
+/// Addresses of one interface that are remembered: a guest may have any number, and mostly has two or three.
+const IPV6_MAX: usize = 8;
+/// `struct virtio_net_hdr` with `num_buffers`, which is all zeroes but that count.
+const HEADER_BYTES: usize = 12;
+const HEADER: [u8; HEADER_BYTES] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0];
+
+/// Where the interface lies and what it is called.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NetConfig {
+    /// Its place among the machine's interfaces.
+    pub index: usize,
+    /// Guest-physical address of its registers.
+    pub address: u64,
+    /// Its interrupt.
+    pub irq: u32,
+    /// Its address on the network.
+    pub mac: MacAddress,
+    /// Whether its guest can be asked to announce itself, which every monitor that it may move to has to know.
+    pub guest_announces: bool,
+}
+
+/// The device.
+#[derive(Debug)]
+pub struct Net {
+    transport: Arc<Transport>,
+    port: Arc<Port>,
+    guest_announces: bool,
+    _tasks: Tasks,
+}
+
+/// What the device's tasks share.
+#[derive(Debug)]
+struct Port {
+    tap: Tap,
+    mac: MacAddress,
+    /// The addresses that the guest claimed as its own, for the announcement.
+    claimed: Mutex<Claimed>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Claimed {
+    /// The last one.
+    ipv4: Option<Ipv4Addr>,
+    /// The last first.
+    ipv6: Vec<Ipv6Addr>,
+}
+
+/// Why the interface cannot be made.
+#[derive(Debug, thiserror::Error)]
+pub enum NetError {
+    /// The queues.
+    #[error("a queue cannot be made: {0}")]
+    Queue(#[from] virtio_queue::Error),
+    /// The tap cannot be waited for.
+    #[error("the tap cannot be used: {0}")]
+    Tap(#[from] io::Error),
+}
+
+impl Net {
+    /// The interface on `tap`, quiesced.
+    ///
+    /// # Errors
+    /// See [`NetError`].
+    pub fn new(
+        context: &DeviceContext,
+        config: &NetConfig,
+        tap: Tap,
+    ) -> Result<Arc<Self>, NetError> {
+        let mut space = config.mac.0.to_vec();
+        space.extend(STATUS_LINK_UP.to_le_bytes());
+        let mut features = FEATURE_VERSION_1
+            | FEATURE_INDIRECT
+            | FEATURE_EVENT_INDEX
+            | FEATURE_MAC
+            | FEATURE_STATUS;
+        let mut queue_sizes = vec![QUEUE_SIZE_MAX; 2];
+        if config.guest_announces {
+            features |= FEATURE_CONTROL | FEATURE_GUEST_ANNOUNCE;
+            queue_sizes.push(CONTROL_SIZE_MAX);
+        }
+        let description = Description {
+            name: format!("virtio-net:{}", config.index),
+            device_id: DEVICE_ID,
+            features,
+            queue_sizes,
+            queues_min: CONTROL,
+            request_bytes_max: REQUEST_BYTES_MAX,
+            config: space,
+        };
+        let mut tasks = Tasks::default();
+        let transport =
+            Transport::new(context, config.address, config.irq, description, &mut tasks)?;
+        let port = Arc::new(Port {
+            tap,
+            mac: config.mac,
+            claimed: Mutex::default(),
+        });
+        tasks.spawn(&context.runtime, receive(transport.clone(), port.clone()));
+        tasks.spawn(&context.runtime, send(transport.clone(), port.clone()));
+        if config.guest_announces {
+            tasks.spawn(&context.runtime, control(transport.clone()));
+        }
+        Ok(Arc::new(Self {
+            transport,
+            port,
+            guest_announces: config.guest_announces,
+            _tasks: tasks,
+        }))
+    }
+
+    /// The registers and queues.
+    pub fn transport(&self) -> &Arc<Transport> {
+        &self.transport
+    }
+
+    fn set_link(&self, up: bool) {
+        if let Err(error) = self.port.tap.set_link(up) {
+            tracing::error!(device = self.transport.name(), up, %error, "the tap's link cannot be set");
+        }
+    }
+
+    /// Tells the network where the machine is now: a RARP, and a gratuitous ARP and neighbour advertisements where its addresses are
+    /// known. A guest that can do it itself is asked, each time, since a frame may be lost.
+    ///
+    /// # Errors
+    /// When the tap does not take the frames.
+    pub async fn announce(&self) -> io::Result<()> {
+        let Port { tap, mac, .. } = &*self.port;
+        tap.write(&announce::rarp(*mac)).await?;
+        let claimed = self.port.claimed().clone();
+        if let Some(address) = claimed.ipv4 {
+            tap.write(&announce::gratuitous_arp(*mac, address)).await?;
+        }
+        let wants = FEATURE_CONTROL | FEATURE_GUEST_ANNOUNCE;
+        if self.transport.features() & wants == wants {
+            // It alone knows which addresses it still has.
+            let status = STATUS_LINK_UP | STATUS_ANNOUNCE;
+            self.transport
+                .change_config(STATUS_AT, &status.to_le_bytes(), true);
+            return Ok(());
+        }
+        for address in claimed.ipv6 {
+            let frame = announce::neighbour_advertisement(*mac, address);
+            tap.write(&frame).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Port {
+    fn claimed(&self) -> MutexGuard<'_, Claimed> {
+        self.claimed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Forgets an address that somebody else has now: service addresses go from one machine to another.
+    fn hear(&self, frame: &[u8]) {
+        let Some(from) = frame.get(6..12).and_then(|from| from.try_into().ok()) else {
+            return;
+        };
+        let from = MacAddress(from);
+        if from == self.mac {
+            return;
+        }
+        if let Some(address) = announce::claimed_address(frame, from) {
+            self.claimed().ipv4.take_if(|ours| *ours == address);
+        } else if let Some(address) = announce::claimed_ipv6(frame, from) {
+            self.claimed().ipv6.retain(|ours| *ours != address);
+        }
+    }
+
+    /// Remembers what a frame of the guest's says of its addresses.
+    fn note(&self, frame: &[u8]) {
+        if let Some(address) = announce::claimed_address(frame, self.mac) {
+            self.claimed().ipv4 = Some(address);
+        } else if let Some(address) = announce::claimed_ipv6(frame, self.mac) {
+            let known = &mut self.claimed().ipv6;
+            known.retain(|one| *one != address);
+            known.insert(0, address);
+            known.truncate(IPV6_MAX);
+        }
+    }
+}
+
+/// Brings frames to the guest.
+async fn receive(transport: Arc<Transport>, port: Arc<Port>) {
+    let mut frame = vec![0; FRAME_BYTES_MAX];
+    loop {
+        // A buffer is taken only when there is a frame for it: a quiesced device holds no request.
+        if let Err(error) = port.tap.readable().await {
+            tracing::error!(device = transport.name(), %error, "the tap is gone; nothing is received any more");
+            return;
+        }
+        let Some(request) = transport.take(RECEIVE) else {
+            transport.kicked(RECEIVE).await;
+            continue;
+        };
+        // Exactly one read for the buffer taken; when it fails the buffer goes back empty.
+        let length = port.tap.try_read(&mut frame).unwrap_or(0);
+        port.hear(&frame[..length]);
+        transport.complete(&request, |memory| {
+            let room = request.writable.len().saturating_sub(HEADER_BYTES);
+            if length == 0 || length > room {
+                return 0;
+            }
+            let header = request.writable.write(memory, 0, &HEADER);
+            let payload = request
+                .writable
+                .write(memory, HEADER_BYTES, &frame[..length]);
+            if header.is_ok() && payload.is_ok() {
+                HEADER_BYTES + length
+            } else {
+                0
+            }
+        });
+    }
+}
+
+/// Brings frames to the network.
+async fn send(transport: Arc<Transport>, port: Arc<Port>) {
+    let mut frame = vec![0; HEADER_BYTES + FRAME_BYTES_MAX];
+    loop {
+        let Some(request) = transport.take(SEND) else {
+            transport.kicked(SEND).await;
+            continue;
+        };
+        if let Some(frame) = outgoing(&request, &transport, &mut frame)
+            && transport.is_current(&request)
+        {
+            port.note(frame);
+            if let Err(error) = port.tap.write(frame).await {
+                tracing::debug!(device = transport.name(), %error, "a frame is lost");
+            }
+        }
+        transport.complete(&request, |_| 0);
+    }
+}
+
+/// Takes the driver's commands: the one that there is says that it has announced itself.
+async fn control(transport: Arc<Transport>) {
+    loop {
+        let Some(request) = transport.take(CONTROL) else {
+            transport.kicked(CONTROL).await;
+            continue;
+        };
+        let mut command = [0; 2];
+        let read = request.readable.read(transport.memory(), 0, &mut command);
+        let known = read.is_ok_and(|length| length == 2) && command == COMMAND_ANNOUNCED;
+        if known {
+            transport.change_config(STATUS_AT, &STATUS_LINK_UP.to_le_bytes(), false);
+        }
+        let answer = if known { CONTROL_OK } else { CONTROL_ERROR };
+        transport.complete(&request, |memory| {
+            let written = request.writable.write(memory, 0, &[answer]);
+            usize::from(written.is_ok())
+        });
+    }
+}
+
+/// The frame of a request, without its virtio header; `None` where it is no frame.
+fn outgoing<'a>(request: &Request, transport: &Transport, frame: &'a mut [u8]) -> Option<&'a [u8]> {
+    if request.readable.len() > frame.len() {
+        return None;
+    }
+    let length = request.readable.read(transport.memory(), 0, frame).ok()?;
+    frame
+        .get(HEADER_BYTES..length)
+        .filter(|frame| frame.len() >= announce::ETHERNET_HEADER_BYTES)
+}
+
+impl BusDevice for Net {
+    fn read(&self, offset: u64, data: &mut [u8], _: &ExitContext<'_>) {
+        self.transport.read(offset, data);
+    }
+
+    fn write(&self, offset: u64, data: &[u8], _: &ExitContext<'_>) {
+        self.transport.write(offset, data);
+    }
+}
+
+#[async_trait]
+impl Migratable for Net {
+    fn kind(&self) -> String {
+        self.transport.name().into()
+    }
+
+    fn version(&self) -> u32 {
+        state::VERSION
+    }
+
+    fn save(&self) -> Result<Vec<u8>, StateError> {
+        state::save(self)
+    }
+
+    fn restore(&self, version: u32, state: &[u8]) -> Result<(), StateError> {
+        state::restore(self, version, state)
+    }
+
+    async fn quiesce(&self) {
+        self.transport.quiesce().await;
+        self.set_link(false);
+    }
+
+    fn resume(&self) {
+        self.set_link(true);
+        self.transport.resume();
+    }
+
+    fn reset(&self) {
+        self.transport.reset();
+    }
+}
+
+#[cfg(test)]
+mod tests;

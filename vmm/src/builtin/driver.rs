@@ -1,0 +1,204 @@
+//! What `monitor-core` asks of a machine, on KVM.
+
+mod late;
+mod memory;
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use cluster_model::ids::Token;
+use futures::future::join_all;
+use migration_core::tls::rdma::Devices;
+use migration_core::{HostError, MemorySink, MemorySource, Passage};
+use monitor_core::hypervisor::{
+    Disk, DrainError, GuestReport, HostUsage, Hypervisor, MachineEvent, WatchedDisk,
+};
+use monitor_core::monitor::{Happenings, Monitor};
+use storage_disk::disk::Ways;
+use tokio::task::JoinSet;
+
+use crate::build_error::BuildError;
+use crate::builtin::machine::Machine;
+use crate::builtin::platform::{self, Platform};
+use crate::builtin::state::MachineState;
+use crate::clock;
+use crate::confine;
+use crate::console::Console;
+use crate::gate::Gate;
+use crate::handles::Handles;
+use crate::spec::{Measure, ValidatedSpec};
+use crate::usage::usage;
+
+/// A source that says it has been away for longer says nonsense: a blackout lasts milliseconds.
+const AWAY_MAX: Duration = Duration::from_secs(60);
+
+/// A KVM machine with what its monitor needs of it.
+#[derive(Debug)]
+struct KvmDriver {
+    platform: Platform,
+    /// Slows the guest down, while somebody wants it.
+    slower: Mutex<JoinSet<()>>,
+    /// What confines this process.
+    measures: Vec<Measure>,
+    rdma: Option<Devices>,
+}
+
+/// Builds the machine that `spec` describes and starts to watch over it. `measures` confine this process.
+///
+/// # Errors
+/// See [`BuildError`].
+pub async fn start(
+    spec: &ValidatedSpec,
+    handles: Handles,
+    measures: Vec<Measure>,
+) -> Result<Arc<Monitor>, BuildError> {
+    let happenings = Happenings::default();
+    let rdma = handles.rdma.clone();
+    let (guest, lapsed) = (happenings.guest(), happenings.lapsed());
+    let platform = platform::build(spec, handles, guest, lapsed).await?;
+    tokio::spawn(watch_for_halt(Arc::downgrade(&platform.machine)));
+    let driver = Arc::new(KvmDriver {
+        platform,
+        slower: Mutex::default(),
+        measures,
+        rdma,
+    });
+    Ok(Monitor::start(spec.told(), driver, happenings)?)
+}
+
+/// How often it is looked whether the guest has halted for good.
+const HALT_EVERY: Duration = Duration::from_secs(1);
+
+/// A kernel that finds no way to switch its machine off (there is no ACPI here) says "System halted" and stops every
+/// processor: that is its power-off. Twice in a row, since a processor that is about to be started looks so too.
+async fn watch_for_halt(machine: Weak<Machine>) {
+    let mut halted = false;
+    loop {
+        tokio::time::sleep(HALT_EVERY).await;
+        let Some(machine) = machine.upgrade() else {
+            return;
+        };
+        let was = std::mem::replace(&mut halted, machine.is_halted().await);
+        if was && halted && machine.events().said().is_none() {
+            tracing::info!("every vCPU of the guest is halted for good");
+            machine.events().tell(MachineEvent::ShutDown);
+        }
+    }
+}
+
+#[async_trait]
+impl Hypervisor for KvmDriver {
+    fn gate(&self) -> &Arc<Gate> {
+        self.platform.machine.gate()
+    }
+
+    fn disks(&self) -> &[Arc<WatchedDisk>] {
+        self.platform.machine.disks()
+    }
+
+    fn take_copies(&self) -> Vec<Arc<dyn Disk>> {
+        let copies = self.platform.copies.lock();
+        std::mem::take(&mut *copies.unwrap_or_else(PoisonError::into_inner))
+    }
+
+    async fn open_snapshot(
+        &self,
+        disk: usize,
+        path: &str,
+        token: Token,
+        ways: Option<&Ways>,
+    ) -> Result<Arc<dyn Disk>, HostError> {
+        self.platform.snapshots.open(disk, path, token, ways).await
+    }
+
+    async fn disk_has_grown(&self, disk: usize) -> Result<(), HostError> {
+        if let Some(block) = self.platform.blocks.get(disk) {
+            block.has_grown();
+        }
+        Ok(())
+    }
+
+    fn console(&self) -> &Arc<Console> {
+        &self.platform.console
+    }
+
+    async fn drain(&self, timeout: Duration) -> Result<(), DrainError> {
+        self.platform.machine.drain(timeout).await
+    }
+
+    fn save(&self) -> Result<Vec<u8>, HostError> {
+        Ok(self.platform.machine.save()?.to_bytes())
+    }
+
+    fn restore(&self, state: &[u8], passage: &Passage) -> Result<(), HostError> {
+        let state = MachineState::from_bytes(state)?;
+        let away_ns = passage.elapsed_ns(state.saved_at_ns, clock::monotonic_ns());
+        let away = Duration::from_nanos(away_ns).min(AWAY_MAX);
+        Ok(self.platform.machine.restore(&state, away)?)
+    }
+
+    fn asked(&self) -> Option<MachineEvent> {
+        self.platform.machine.events().said()
+    }
+
+    fn reset(&self) -> Result<(), HostError> {
+        Ok(self.platform.reset()?)
+    }
+
+    fn source(&self) -> Arc<dyn MemorySource> {
+        Arc::new(memory::Sent::new(self.platform.machine.clone()))
+    }
+
+    fn sink(&self) -> Arc<dyn MemorySink> {
+        let faults = self.platform.user_faults.clone();
+        Arc::new(memory::Received::new(self.platform.machine.clone(), faults))
+    }
+
+    fn slow_down(&self, percent: u8) {
+        let slower = self.slower.lock();
+        let mut slower = slower.unwrap_or_else(|poisoned| poisoned.into_inner());
+        // What it had is ended with it.
+        *slower = JoinSet::new();
+        if percent != 0 {
+            let machine = self.platform.machine.clone();
+            slower.spawn(async move { machine.slow_down(percent).await });
+        }
+    }
+
+    async fn announce(&self) {
+        join_all(self.platform.nics.iter().map(|nic| async move {
+            if let Err(error) = nic.announce().await {
+                tracing::warn!(%error, "the network was not told where the machine is now");
+            }
+        }))
+        .await;
+    }
+
+    fn guest_report(&self) -> Option<GuestReport> {
+        let report = self.platform.selfcheck.as_ref()?.report();
+        let last = report.last?;
+        Some(GuestReport {
+            steps: last.steps,
+            flushed: last.flushed,
+            memory_checks: last.memory_checks,
+            disk_checks: last.disk_checks,
+            errors: report.errors(),
+            error: report.error().unwrap_or_default(),
+            longest_gap_ns: last.gap_ever_ns,
+            found_at_boot: report.found_at_boot().unwrap_or(0),
+        })
+    }
+
+    fn usage(&self) -> HostUsage {
+        usage(self.platform.memory_counts.as_ref())
+    }
+
+    fn rdma(&self) -> Option<&Devices> {
+        self.rdma.as_ref()
+    }
+
+    fn measures(&self) -> Vec<Measure> {
+        confine::as_they_hold(&self.measures)
+    }
+}

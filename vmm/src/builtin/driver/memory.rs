@@ -1,0 +1,153 @@
+//! The guest's memory as the migration engine sees it: its pages, and KVM's log of those that were written.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use migration_core::{HostError, LatePages, MemorySink, MemorySource, PAGE_SIZE, Region};
+use vm_memory::bitmap::Bitmap;
+use vm_memory::{Address, Bytes, GuestAddress, GuestMemoryBackend, GuestMemoryRegion};
+
+use super::late::Late;
+use crate::builtin::devices::GuestMemory;
+use crate::builtin::dirty::DirtyLog;
+use crate::builtin::machine::Machine;
+use crate::builtin::userfault::UserFaults;
+
+/// What one attempt sends.
+pub(super) struct Sent {
+    machine: Arc<Machine>,
+    log: Mutex<Option<DirtyLog>>,
+}
+
+/// What arrives.
+pub(super) struct Received {
+    machine: Arc<Machine>,
+    faults: Option<Arc<UserFaults>>,
+}
+
+/// The guest's memory as the engine counts it.
+fn regions(memory: &GuestMemory) -> Vec<Region> {
+    memory
+        .iter()
+        .map(|region| Region {
+            guest_address: region.start_addr().raw_value(),
+            pages: region.len() / PAGE_SIZE as u64,
+        })
+        .collect()
+}
+
+/// The guest's address of a page; the engine names no page outside the regions.
+fn address(memory: &GuestMemory, region: usize, page: u64) -> Result<GuestAddress, HostError> {
+    let region = memory.iter().nth(region).ok_or("there is no such region")?;
+    let offset = page
+        .checked_mul(PAGE_SIZE as u64)
+        .filter(|offset| *offset <= region.len());
+    Ok(region
+        .start_addr()
+        .unchecked_add(offset.ok_or("there is no such page")?))
+}
+
+impl Sent {
+    pub(super) fn new(machine: Arc<Machine>) -> Sent {
+        Sent {
+            machine,
+            log: Mutex::default(),
+        }
+    }
+
+    fn log(&self) -> MutexGuard<'_, Option<DirtyLog>> {
+        self.log
+            .lock()
+            .unwrap_or_else(|poisoned| poisoned.into_inner())
+    }
+
+    fn with_log<T>(
+        &self,
+        work: impl FnOnce(&DirtyLog) -> Result<T, HostError>,
+    ) -> Result<T, HostError> {
+        work(self.log().as_ref().ok_or("dirty logging is off")?)
+    }
+}
+
+impl MemorySource for Sent {
+    fn regions(&self) -> Vec<Region> {
+        regions(self.machine.memory())
+    }
+
+    fn start_dirty_log(&self) -> Result<(), HostError> {
+        *self.log() = Some(DirtyLog::begin(self.machine.vm().clone())?);
+        Ok(())
+    }
+
+    fn harvest_dirty(&self, region: usize) -> Result<Vec<u64>, HostError> {
+        self.with_log(|log| Ok(log.fetch(region as u32)?))
+    }
+
+    fn clear_dirty(&self, region: usize, first_page: u64, bits: &[u64]) -> Result<(), HostError> {
+        self.with_log(|log| Ok(log.clear(region as u32, first_page, bits)?))
+    }
+
+    fn read_pages(
+        &self,
+        region: usize,
+        first_page: u64,
+        buffer: &mut [u8],
+    ) -> Result<(), HostError> {
+        let memory = self.machine.memory();
+        Ok(memory.read_slice(buffer, address(memory, region, first_page)?)?)
+    }
+
+    fn stop_dirty_log(&self) -> Result<(), HostError> {
+        *self.log() = None;
+        Ok(())
+    }
+}
+
+impl Received {
+    pub(super) fn new(machine: Arc<Machine>, faults: Option<Arc<UserFaults>>) -> Received {
+        Received { machine, faults }
+    }
+
+    /// Whether something was received for a page before.
+    fn was_written(&self, region: usize, page: u64) -> bool {
+        let region = self.machine.memory().iter().nth(region);
+        let offset = page.saturating_mul(PAGE_SIZE as u64) as usize;
+        region.is_none_or(|region| region.bitmap().dirty_at(offset))
+    }
+}
+
+impl MemorySink for Received {
+    fn regions(&self) -> Vec<Region> {
+        regions(self.machine.memory())
+    }
+
+    fn late_pages(&self) -> Option<Arc<dyn LatePages>> {
+        let faults = self.faults.clone()?;
+        Some(Arc::new(Late::new(self.machine.clone(), faults)))
+    }
+
+    fn write_pages(&self, region: usize, first_page: u64, data: &[u8]) -> Result<(), HostError> {
+        let memory = self.machine.memory();
+        Ok(memory.write_slice(data, address(memory, region, first_page)?)?)
+    }
+
+    fn arrived_pages(
+        &self,
+        region: usize,
+        first_page: u64,
+        buffer: &mut [u8],
+    ) -> Result<(), HostError> {
+        let memory = self.machine.memory();
+        Ok(memory.read_slice(buffer, address(memory, region, first_page)?)?)
+    }
+
+    fn zero_pages(&self, region: usize, first_page: u64, count: u64) -> Result<(), HostError> {
+        const ZEROES: [u8; PAGE_SIZE] = [0; PAGE_SIZE];
+        for page in first_page..first_page.saturating_add(count) {
+            // A page of a new machine that nobody wrote is zero, and takes no memory of the host.
+            if self.was_written(region, page) {
+                self.write_pages(region, page, &ZEROES)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,477 @@
+//! One machine's hardware put together: memory, vCPUs, devices, the gate; saved and restored as a whole.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_model::cpu::CpuFeatures;
+use futures::future::{join_all, try_join_all};
+use monitor_core::hypervisor::{Guest, PauseTimedOut};
+use storage_disk::disk::watched::WatchedDisk;
+use storage_disk::disk::{Disk, DrainError};
+use tokio::sync::mpsc;
+
+use crate::builtin::accelerator::{Accelerator, MakeVmError, Vm};
+use crate::builtin::boot::BootError;
+use crate::builtin::boot::start::{self, Start};
+use crate::builtin::devices::{
+    DeviceContext, GuestMemory, MachineEvent, MachineEvents, Migratable, StateError, WakeHub,
+};
+use crate::builtin::kvm::cpu::{CpuState, HostCpu, RestoreCpuError};
+use crate::builtin::kvm::error::KvmError;
+use crate::builtin::kvm::vm::{RestoreVmError, VmState};
+use crate::builtin::memory::{self, MemoryError};
+use crate::builtin::state::{DeviceState, Hex, MachineState, ReadStateError, STATE_VERSION};
+use crate::builtin::vcpu::{Buses, Vcpus};
+use crate::clock;
+use crate::confine::{ThreadKind, narrow};
+use crate::gate::{Gate, Lapsed, OnLapse};
+use crate::permit::RunPermit;
+use crate::run_log::RunLog;
+
+/// What a machine consists of.
+#[derive(Debug)]
+pub struct Config {
+    /// What executes the guest.
+    pub accelerator: Accelerator,
+    /// Memory, MiB.
+    pub memory_mib: u64,
+    /// Virtual processors.
+    pub vcpus: u32,
+    /// What the guest is told of them.
+    pub cpu: CpuFeatures,
+    /// Opened disks.
+    pub disks: Vec<Arc<WatchedDisk>>,
+    /// What follows when the lease runs out.
+    pub on_lapse: OnLapse,
+    /// Where its vCPUs write down when they executed, if a test asks for it.
+    pub run_log: Option<Arc<RunLog>>,
+}
+
+/// The devices of a machine, built.
+#[derive(Default)]
+pub struct DeviceSet {
+    /// Where the guest reaches them.
+    pub buses: Buses,
+    /// Those with a state, in an order that every monitor of this machine has.
+    pub migratable: Vec<Arc<dyn Migratable>>,
+}
+
+/// A machine. It does not run until its gate is given a permit.
+pub struct Machine {
+    vm: Arc<Vm>,
+    gate: Arc<Gate>,
+    guest: Arc<KvmGuest>,
+    host: HostCpu,
+    disks: Vec<Arc<WatchedDisk>>,
+    memory_mib: u64,
+    fresh: Fresh,
+}
+
+/// What KVM's parts were like before the first instruction: a reset puts them back to it.
+struct Fresh {
+    cpus: Vec<CpuState>,
+    vm: VmState,
+}
+
+/// What the gate lets go and stops: vCPUs, and the devices that work for them.
+struct KvmGuest {
+    vcpus: Vcpus,
+    devices: Vec<Arc<dyn Migratable>>,
+    events: MachineEvents,
+}
+
+impl std::fmt::Debug for KvmGuest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("KvmGuest")
+            .field("vcpus", &self.vcpus)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Guest for KvmGuest {
+    fn let_go(&self, _: &RunPermit) -> u64 {
+        for device in &self.devices {
+            device.resume();
+        }
+        let now_ns = clock::monotonic_ns();
+        self.vcpus.let_go();
+        self.events.repeat();
+        now_ns
+    }
+
+    fn pause(&self, timeout: Duration) -> Result<u64, PauseTimedOut> {
+        self.vcpus.pause(timeout)
+    }
+
+    fn set_deadline(&self, deadline_ns: u64) {
+        self.vcpus.set_deadline(deadline_ns);
+    }
+
+    fn lease_thread_begins(&self) {
+        narrow(ThreadKind::Lease);
+    }
+}
+
+impl std::fmt::Debug for Machine {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Machine")
+            .field("memory_mib", &self.memory_mib)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Why a machine could not be built.
+#[derive(Debug, thiserror::Error)]
+pub enum AssembleError {
+    /// No memory.
+    #[error(transparent)]
+    Memory(#[from] MemoryError),
+    /// No virtual machine.
+    #[error(transparent)]
+    Vm(#[from] MakeVmError),
+    /// KVM refused.
+    #[error(transparent)]
+    Kvm(#[from] KvmError),
+    /// What it should boot cannot be loaded.
+    #[error(transparent)]
+    Boot(#[from] BootError),
+    /// A device could not be built.
+    #[error("cannot build the machine's devices: {0}")]
+    Devices(Box<dyn std::error::Error + Send + Sync>),
+    /// The host has no threads or timers left.
+    #[error("the host refuses a thread or a timer: {0}")]
+    Host(#[from] io::Error),
+}
+
+/// Why a machine could not be saved.
+#[derive(Debug, thiserror::Error)]
+pub enum SaveError {
+    /// It runs.
+    #[error("the machine's vCPUs are not stopped")]
+    Running,
+    /// KVM does not say.
+    #[error(transparent)]
+    Kvm(#[from] KvmError),
+    /// A device cannot be saved.
+    #[error(transparent)]
+    Device(#[from] StateError),
+}
+
+/// Why a state could not be put into a machine.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// It does not read as one.
+    #[error(transparent)]
+    Read(#[from] ReadStateError),
+    /// It is another machine's.
+    #[error("the saved machine has {what} {saved}, and this one {here}")]
+    OtherMachine {
+        /// What differs.
+        what: &'static str,
+        /// As saved.
+        saved: String,
+        /// Here.
+        here: String,
+    },
+    /// The VM's part.
+    #[error(transparent)]
+    Vm(#[from] RestoreVmError),
+    /// A vCPU's part.
+    #[error("cannot restore vCPU {index}: {source}")]
+    Cpu {
+        /// Which.
+        index: usize,
+        /// Why.
+        source: RestoreCpuError,
+    },
+    /// A device's part.
+    #[error(transparent)]
+    Device(#[from] StateError),
+    /// The machine is ending.
+    #[error("the machine's vCPUs have ended")]
+    Gone,
+}
+
+/// Why a machine could not be reset.
+#[derive(Debug, thiserror::Error)]
+pub enum ResetError {
+    /// It runs.
+    #[error("the machine's vCPUs are not stopped")]
+    Running,
+    /// The machine is ending.
+    #[error("the machine's vCPUs have ended")]
+    Gone,
+    /// Its memory cannot be cleared.
+    #[error("cannot clear the guest's memory: {0}")]
+    Memory(#[from] io::Error),
+    /// What it boots cannot be loaded again.
+    #[error(transparent)]
+    Boot(#[from] BootError),
+    /// A vCPU's part.
+    #[error("cannot reset vCPU {index}: {source}")]
+    Cpu {
+        /// Which.
+        index: usize,
+        /// Why.
+        source: RestoreCpuError,
+    },
+    /// The VM's part.
+    #[error(transparent)]
+    Vm(#[from] RestoreVmError),
+}
+
+impl Machine {
+    /// Builds a machine: `attach` builds the devices, `load` puts into memory what it boots, given
+    /// the TSC's rate in kHz; without `load` it waits for a saved state.
+    ///
+    /// # Errors
+    /// See [`AssembleError`].
+    pub fn assemble(
+        config: Config,
+        events: mpsc::Sender<MachineEvent>,
+        attach: impl FnOnce(
+            &DeviceContext,
+        ) -> Result<DeviceSet, Box<dyn std::error::Error + Send + Sync>>,
+        load: Option<impl FnOnce(&GuestMemory, u64) -> Result<Start, BootError>>,
+        lapsed: impl Fn(Lapsed) + Send + 'static,
+    ) -> Result<Machine, AssembleError> {
+        let memory = memory::allocate(config.memory_mib, config.accelerator.backing())?;
+        let vm = Arc::new(config.accelerator.make_vm(memory.clone())?);
+        let host = vm.host_cpu()?;
+        let mut vcpus = (0..config.vcpus)
+            .map(|index| vm.create_vcpu(index, config.vcpus, &config.cpu))
+            .collect::<Result<Vec<_>, _>>()?;
+        let wake = Arc::new(WakeHub::default());
+        let events = MachineEvents::new(events);
+        let context = DeviceContext {
+            memory: memory.clone(),
+            interrupts: vm.interrupts(),
+            notify: vm.notifications(),
+            wake: wake.clone(),
+            runtime: tokio::runtime::Handle::current(),
+            events: events.clone(),
+        };
+        let devices = attach(&context).map_err(AssembleError::Devices)?;
+        let fresh = Fresh {
+            cpus: vcpus
+                .iter()
+                .map(|vcpu| vcpu.save(&host))
+                .collect::<Result<_, _>>()?,
+            vm: vm.save()?,
+        };
+        if let (Some(load), Some(first)) = (load, vcpus.first()) {
+            let start = load(&memory, first.tsc_khz()?)?;
+            start::prepare(&memory, &start)?;
+            for (index, vcpu) in (0..).zip(&mut vcpus) {
+                vcpu.enter(index, &start)?;
+            }
+        }
+        let run_log = config.run_log.as_ref();
+        let vcpus = Vcpus::start(vcpus, &devices.buses, wake, events.clone(), run_log)?;
+        let guest = Arc::new(KvmGuest {
+            vcpus,
+            devices: devices.migratable,
+            events,
+        });
+        let disks = config
+            .disks
+            .iter()
+            .map(|disk| disk.clone() as Arc<dyn Disk>);
+        let gate = Gate::new(guest.clone(), disks.collect(), config.on_lapse, lapsed)?;
+        Ok(Machine {
+            vm,
+            gate,
+            guest,
+            host,
+            disks: config.disks,
+            memory_mib: config.memory_mib,
+            fresh,
+        })
+    }
+
+    /// The VM.
+    pub fn vm(&self) -> &Arc<Vm> {
+        &self.vm
+    }
+
+    /// The gate.
+    pub fn gate(&self) -> &Arc<Gate> {
+        &self.gate
+    }
+
+    /// What the guest and the devices have asked of the machine.
+    pub fn events(&self) -> &MachineEvents {
+        &self.guest.events
+    }
+
+    /// Whether every vCPU is parked.
+    pub fn is_parked(&self) -> bool {
+        self.guest.vcpus.are_parked()
+    }
+
+    /// The disks.
+    pub fn disks(&self) -> &[Arc<WatchedDisk>] {
+        &self.disks
+    }
+
+    /// The guest's memory.
+    pub fn memory(&self) -> &GuestMemory {
+        self.vm.memory()
+    }
+
+    /// With the vCPUs stopped: devices take no new work and complete what they took, the disks
+    /// complete all I/O and commit it. The caller then holds them, if the machine is still stopped.
+    ///
+    /// # Errors
+    /// When a disk does not drain.
+    pub async fn drain(&self, timeout: Duration) -> Result<(), DrainError> {
+        let all = async {
+            join_all(self.guest.devices.iter().map(|device| device.quiesce())).await;
+            try_join_all(self.disks.iter().map(|disk| disk.drain(timeout))).await
+        };
+        tokio::time::timeout(timeout, all)
+            .await
+            .map_err(|_| DrainError::TimedOut(timeout))??;
+        Ok(())
+    }
+
+    /// Saves everything but the memory, of a machine whose vCPUs are stopped and which is drained.
+    ///
+    /// # Errors
+    /// See [`SaveError`].
+    pub fn save(&self) -> Result<MachineState, SaveError> {
+        let vcpus = &self.guest.vcpus;
+        if !vcpus.are_parked() {
+            return Err(SaveError::Running);
+        }
+        let mut cpus = Vec::with_capacity(vcpus.count());
+        for index in 0..vcpus.count() {
+            let host = self.host.clone();
+            let saved = vcpus.on_vcpu(index, move |vcpu| vcpu.save(&host));
+            cpus.push(saved.ok_or(SaveError::Running)??);
+        }
+        let mut devices = Vec::with_capacity(self.guest.devices.len());
+        for device in &self.guest.devices {
+            let (kind, version) = (device.kind(), device.version());
+            devices.push(DeviceState {
+                kind,
+                version,
+                state: Hex(device.save()?),
+            });
+        }
+        Ok(MachineState {
+            version: STATE_VERSION,
+            memory_mib: self.memory_mib,
+            cpus,
+            vm: self.vm.save()?,
+            devices,
+            saved_at_ns: clock::monotonic_ns(),
+            ended: self.guest.events.said(),
+        })
+    }
+
+    /// Puts a saved state into a machine that never ran; the guest's clocks go on by the time that it was `away`.
+    ///
+    /// # Errors
+    /// See [`RestoreError`]. After one the machine is of no use.
+    pub fn restore(&self, state: &MachineState, away: Duration) -> Result<(), RestoreError> {
+        let differs = |what, saved: String, here: String| {
+            if saved == here {
+                Ok(())
+            } else {
+                Err(RestoreError::OtherMachine { what, saved, here })
+            }
+        };
+        let vcpus = &self.guest.vcpus;
+        let kinds = |kinds: Vec<String>| format!("[{}]", kinds.join(", "));
+        let came = |kind: &str| state.devices.iter().any(|device| device.kind == kind);
+        let devices = self.guest.devices.iter();
+        let devices = devices.filter(|device| !device.may_be_absent() || came(&device.kind()));
+        let devices: Vec<_> = devices.collect();
+        differs(
+            "memory, MiB",
+            state.memory_mib.to_string(),
+            self.memory_mib.to_string(),
+        )?;
+        differs(
+            "vCPUs",
+            state.cpus.len().to_string(),
+            vcpus.count().to_string(),
+        )?;
+        differs(
+            "devices",
+            kinds(
+                state
+                    .devices
+                    .iter()
+                    .map(|device| device.kind.clone())
+                    .collect(),
+            ),
+            kinds(devices.iter().map(|device| device.kind()).collect()),
+        )?;
+        let elapsed_ns = away.as_nanos() as u64;
+        for (index, saved) in state.cpus.iter().enumerate() {
+            let (host, saved) = (self.host.clone(), saved.clone());
+            let restored = vcpus.on_vcpu(index, move |vcpu| {
+                vcpu.restore(&saved, elapsed_ns, &host, index == 0)
+            });
+            restored
+                .ok_or(RestoreError::Gone)?
+                .map_err(|source| RestoreError::Cpu { index, source })?;
+        }
+        self.vm.restore(&state.vm, elapsed_ns)?;
+        for (device, saved) in devices.into_iter().zip(&state.devices) {
+            device.restore(saved.version, &saved.state.0)?;
+        }
+        self.guest.events.restore(state.ended.clone());
+        Ok(())
+    }
+
+    /// Puts a stopped machine back to before its first instruction; `load` puts into its memory what it boots, as in
+    /// [`Machine::assemble`]. What its guest still had under way in a device is answered to nobody.
+    ///
+    /// # Errors
+    /// See [`ResetError`]. After one the machine is of no use.
+    pub fn reset(
+        &self,
+        load: impl FnOnce(&GuestMemory, u64) -> Result<Start, BootError>,
+    ) -> Result<(), ResetError> {
+        let vcpus = &self.guest.vcpus;
+        if !vcpus.are_parked() {
+            return Err(ResetError::Running);
+        }
+        // The devices first: what they took from the guest's memory after this they throw away.
+        for device in &self.guest.devices {
+            device.reset();
+        }
+        memory::clear(self.memory())?;
+        let khz = vcpus.on_vcpu(0, |vcpu| vcpu.tsc_khz());
+        let khz = khz.ok_or(ResetError::Gone)?.map_err(BootError::from)?;
+        let start = load(self.memory(), khz)?;
+        start::prepare(self.memory(), &start)?;
+        for (index, fresh) in self.fresh.cpus.iter().enumerate() {
+            let (host, fresh) = (self.host.clone(), fresh.clone());
+            let reset = vcpus.on_vcpu(index, move |vcpu| {
+                vcpu.reset(&fresh, &host)
+                    .map_err(|source| ResetError::Cpu { index, source })?;
+                Ok::<_, ResetError>(vcpu.enter(index as u64, &start)?)
+            });
+            reset.ok_or(ResetError::Gone)??;
+        }
+        self.vm.reset(&self.fresh.vm)?;
+        self.guest.events.forget();
+        Ok(())
+    }
+
+    /// Has the vCPUs rest for `percent` of the time, until the future is dropped.
+    pub async fn slow_down(&self, percent: u8) {
+        self.guest.vcpus.slow_down(percent).await;
+    }
+
+    /// Whether every vCPU has stopped for good: halted, with interrupts off. That is how a kernel ends that knows no
+    /// way to switch its machine off. Asks the vCPUs, which go on as they were.
+    pub async fn is_halted(&self) -> bool {
+        self.guest.vcpus.are_halted().await
+    }
+}

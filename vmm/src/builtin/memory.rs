@@ -1,0 +1,237 @@
+//! The guest's memory, with huge pages where the host gives them. `unsafe` for `madvise`.
+#![allow(unsafe_code)]
+
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use vm_memory::bitmap::{AtomicBitmap, Bitmap};
+use vm_memory::{
+    FileOffset, GuestAddress, GuestMemoryBackend, GuestMemoryMmap, GuestMemoryRegion,
+    GuestRegionMmap, MmapRegion,
+};
+
+use crate::builtin::devices::GuestMemory;
+use crate::builtin::layout::{HIGH_RAM_START, LOW_RAM_END, PAGE_BYTES};
+
+/// Why the guest's memory could not be had.
+#[derive(Debug, thiserror::Error)]
+pub enum MemoryError {
+    /// The host refused the memfd.
+    #[error("cannot reserve {mib} MiB of guest memory: {source}")]
+    Reserve {
+        /// How much was asked for.
+        mib: u64,
+        /// Why not.
+        source: io::Error,
+    },
+    /// The host refused the mapping.
+    #[error("cannot map {mib} MiB of guest memory: {reason}")]
+    Map {
+        /// How much was asked for.
+        mib: u64,
+        /// Why not.
+        reason: String,
+    },
+}
+
+/// The regions of a guest with `bytes` of memory: first address and length.
+pub fn regions(bytes: u64) -> Vec<(u64, u64)> {
+    if bytes <= LOW_RAM_END {
+        vec![(0, bytes)]
+    } else {
+        vec![(0, LOW_RAM_END), (HIGH_RAM_START, bytes - LOW_RAM_END)]
+    }
+}
+
+/// What guest memory is made of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Backing {
+    /// This process's own memory: in huge pages where the host has any, which most hosts give to nothing else. A guest in small pages
+    /// is slower, and the making of a destination costs seconds a GiB.
+    Own,
+    /// A memfd, which can be mapped a second time.
+    Shared,
+}
+
+/// Reserves and maps `mib` MiB; pages are filled in as they are touched.
+///
+/// # Errors
+/// See [`MemoryError`].
+pub fn allocate(mib: u64, backing: Backing) -> Result<GuestMemory, MemoryError> {
+    let ranges = regions(mib << 20);
+    let memory = match backing {
+        Backing::Own => own(&ranges),
+        Backing::Shared => {
+            let reserve = |source: io::Error| MemoryError::Reserve { mib, source };
+            let descriptor = memfd_create(c"guest-memory", MFdFlags::MFD_CLOEXEC)
+                .map_err(|error| reserve(error.into()))?;
+            let file = File::from(descriptor);
+            file.set_len(mib << 20).map_err(reserve)?;
+            shared(&ranges, Arc::new(file))
+        }
+    };
+    let memory = memory.map_err(|reason| MemoryError::Map { mib, reason })?;
+    for region in memory.iter() {
+        // Not in anybody's core dump.
+        if let Err(error) = advise(region.as_ptr(), region.len() as usize, libc::MADV_DONTDUMP) {
+            tracing::debug!(%error, "guest memory would be in a core dump");
+        }
+        // Refused where the host has no huge pages for it; small pages serve as well.
+        if let Err(error) = advise(region.as_ptr(), region.len() as usize, libc::MADV_HUGEPAGE) {
+            tracing::debug!(%error, "no huge pages for guest memory");
+        }
+    }
+    Ok(Arc::new(memory))
+}
+
+fn own(ranges: &[(u64, u64)]) -> Result<GuestMemoryMmap<AtomicBitmap>, String> {
+    let regions = ranges.iter().map(|&(start, length)| {
+        let mapping = aligned(length as usize).map_err(|error| error.to_string())?;
+        GuestRegionMmap::new(mapping, GuestAddress(start))
+            .ok_or_else(|| "it goes beyond all addresses".to_owned())
+    });
+    let regions = regions.collect::<Result<Vec<_>, _>>()?;
+    GuestMemoryMmap::from_regions(regions).map_err(|error| error.to_string())
+}
+
+/// A mapping that begins where a huge page does, as guest-physical memory does: else the processor's tables for the guest cannot use it.
+/// Kernels from 6.7 on do that by themselves. Older ones put each mapping right below the last one, so that a small one before it
+/// brings it into its place.
+fn aligned(length: usize) -> Result<MmapRegion<AtomicBitmap>, vm_memory::mmap::MmapRegionError> {
+    const HUGE_PAGE_BYTES: usize = 2 << 20;
+    let mapping = MmapRegion::new(length)?;
+    let excess = mapping.as_ptr() as usize % HUGE_PAGE_BYTES;
+    if excess == 0 || length < HUGE_PAGE_BYTES {
+        return Ok(mapping);
+    }
+    drop(mapping);
+    let _filler = MmapRegion::<()>::new(excess)?;
+    MmapRegion::new(length)
+}
+
+fn shared(ranges: &[(u64, u64)], file: Arc<File>) -> Result<GuestMemoryMmap<AtomicBitmap>, String> {
+    let mut offset = 0;
+    let ranges = ranges.iter().map(|&(start, length)| {
+        let place = FileOffset::from_arc(file.clone(), offset);
+        offset += length;
+        (GuestAddress(start), length as usize, Some(place))
+    });
+    let ranges: Vec<_> = ranges.collect();
+    GuestMemoryMmap::from_ranges_with_files(ranges).map_err(|error| error.to_string())
+}
+
+/// Makes all of it zero and gives its pages back to the host. Each page counts as written by a device, so that a
+/// migration under way sends it again.
+///
+/// # Errors
+/// When the host refuses.
+pub fn clear(memory: &GuestMemory) -> io::Result<()> {
+    for region in memory.iter() {
+        advise(region.as_ptr(), region.len() as usize, unused(region))?;
+        region.bitmap().mark_dirty(0, region.len() as usize);
+    }
+    Ok(())
+}
+
+/// Gives whole pages back to the host that the guest does not use; they are zero from then on. Each counts as written by a device, so that a
+/// migration under way knows of it.
+///
+/// # Errors
+/// When the host refuses, or it is no memory.
+pub fn give_back(memory: &GuestMemory, address: u64, bytes: u64) -> io::Result<()> {
+    let first = address.next_multiple_of(PAGE_BYTES);
+    let end = (address + bytes) & !(PAGE_BYTES - 1);
+    let region = memory.find_region(GuestAddress(first));
+    let region = region.ok_or(io::ErrorKind::InvalidInput)?;
+    let start = first - region.start_addr().0;
+    let pages = end.saturating_sub(first).min(region.len() - start) / PAGE_BYTES;
+    if pages == 0 {
+        return Ok(());
+    }
+    // Within the mapping, as was just compared.
+    let at = region.as_ptr().wrapping_add(start as usize);
+    let bytes = (pages * PAGE_BYTES) as usize;
+    advise(at, bytes, unused(region))?;
+    region.bitmap().mark_dirty(start as usize, bytes);
+    Ok(())
+}
+
+/// The advice that makes pages zero for whoever has them mapped, KVM too: of a memfd because it has a hole there.
+fn unused(region: &GuestRegionMmap<AtomicBitmap>) -> libc::c_int {
+    match region.file_offset() {
+        Some(_) => libc::MADV_REMOVE,
+        None => libc::MADV_DONTNEED,
+    }
+}
+
+/// Drops pages of one region: whoever touches one finds zeroes, or waits where missing pages are waited for
+/// ([`crate::builtin::userfault`]).
+///
+/// # Errors
+/// When the host refuses, or there are no such pages.
+pub fn forget(memory: &GuestMemory, region: usize, first_page: u64, pages: u64) -> io::Result<()> {
+    let region = memory.iter().nth(region);
+    let (start, bytes) = (first_page * PAGE_BYTES, pages * PAGE_BYTES);
+    let region = region.filter(|region| start + bytes <= region.len());
+    let region = region.ok_or(io::ErrorKind::InvalidInput)?;
+    // Within the mapping, as was just compared.
+    let first = region.as_ptr().wrapping_add(start as usize);
+    advise(first, bytes as usize, unused(region))
+}
+
+fn advise(start: *mut u8, length: usize, advice: libc::c_int) -> io::Result<()> {
+    // SAFETY: the range is a mapping, or whole pages of one, that `GuestMemoryMmap` owns and keeps mapped while its caller borrows it; the
+    // advice keeps the mapping, and its contents are only ever reached through volatile accesses.
+    let answer = unsafe { libc::madvise(start.cast(), length, advice) };
+    if answer == 0 {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_beyond_the_devices_goes_on_above_four_gib() {
+        assert_eq!(regions(64 << 20), [(0, 64 << 20)]);
+        assert_eq!(regions(LOW_RAM_END), [(0, LOW_RAM_END)]);
+        assert_eq!(
+            regions(4 << 30),
+            [(0, LOW_RAM_END), (1 << 32, (4 << 30) - LOW_RAM_END)]
+        );
+    }
+
+    #[test]
+    fn memory_is_zero_and_a_write_marks_its_page() {
+        for backing in [Backing::Own, Backing::Shared] {
+            is_zero_and_a_write_marks_its_page(backing);
+        }
+    }
+
+    #[test]
+    fn memory_begins_where_a_huge_page_does() {
+        // Whatever lies about.
+        let _small: Vec<_> = (0..5).map(|_| allocate(1, Backing::Own)).collect();
+        let memory = allocate(6, Backing::Own).unwrap();
+        let region = memory.iter().next().unwrap();
+        assert_eq!(region.as_ptr() as usize % (2 << 20), 0);
+    }
+
+    fn is_zero_and_a_write_marks_its_page(backing: Backing) {
+        use vm_memory::Bytes;
+        let memory = allocate(4, backing).unwrap();
+        assert_eq!(memory.read_obj::<u64>(GuestAddress(0x1234)).unwrap(), 0);
+        memory.write_obj(7u64, GuestAddress(0x3000)).unwrap();
+        let region = memory.iter().next().unwrap();
+        assert!(region.bitmap().dirty_at(0x3000));
+        assert!(!region.bitmap().dirty_at(0x4000));
+        clear(&memory).unwrap();
+        assert_eq!(memory.read_obj::<u64>(GuestAddress(0x3000)).unwrap(), 0);
+        assert!(region.bitmap().dirty_at(0x4000), "it may have changed");
+    }
+}

@@ -1,0 +1,306 @@
+//! A machine's QEMU, and its swtpm: started while this process has its rights, and let go when it has given them up.
+//!
+//! ```text
+//!  started ─► confines itself ─► says how far ─► waits ···· firmware and NVRAM are read from the volumes ···► executes its program
+//! ```
+//! They inherit connections and files in memory, and open nothing else of the machine's.
+
+mod arguments;
+mod cpu_models;
+mod firmware;
+pub mod installed;
+mod not_installed;
+pub mod probe;
+mod process;
+pub mod qmp;
+mod seed;
+mod slots;
+
+use std::ffi::CStr;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use cluster_model::state::{Bus, Firmware, Pc};
+use nix::fcntl::{FcntlArg, FdFlag, fcntl};
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use proto::machine_file::MachineQemu;
+
+pub use self::arguments::cpu_model;
+use self::arguments::{Inherited, Line};
+pub use self::installed::Flash;
+use self::installed::{NotInstalled, VSOCK};
+pub use self::process::Process;
+use crate::confine::child::{Launch, Waiting};
+use crate::spec::ValidatedSpec;
+use crate::tap::PluggedTap;
+
+/// Where swtpm has its state, in its own root: a folder that AppArmor's profile for it allows.
+const TPM_STATE: &str = "/tmp/tpm";
+
+/// Why there is no QEMU.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The host lacks something.
+    #[error(transparent)]
+    NotInstalled(#[from] NotInstalled),
+    /// The host has no processes or descriptors left.
+    #[error("QEMU cannot be started: {0}")]
+    Host(#[from] io::Error),
+    /// It was written by an older `clusterd`.
+    #[error("the machine file names no QEMU: let `clusterd` and its monitors be of one release")]
+    NotNamed,
+    /// The bridge would drop the guest's largest frames.
+    #[error(
+        "the VM's NIC has MTU {needed}, but bridge {bridge} has MTU {found}: raise it on the uplink, then run `ip link set {bridge} mtu {needed}`"
+    )]
+    Mtu {
+        /// The bridge.
+        bridge: String,
+        /// The NIC's MTU.
+        needed: u16,
+        /// The bridge's MTU.
+        found: u16,
+    },
+}
+
+/// A QEMU that waits to be let go, and our ends of its connections.
+#[derive(Debug)]
+pub struct Started {
+    /// It.
+    pub process: Process,
+    /// Where it is let go, and says what goes wrong.
+    pub waiting: Waiting,
+    /// All that its guest can tell of how it was started: a machine goes on only where that is the same.
+    pub hardware: Vec<String>,
+    /// Its monitor.
+    pub qmp: UnixStream,
+    /// Its serial port.
+    pub serial: UnixStream,
+    /// The port of its guest's agent.
+    pub agent: UnixStream,
+    /// Where it asks for each disk, by the disk's number.
+    pub disks: Vec<(usize, UnixStream)>,
+    /// And for each CD.
+    pub cdroms: Vec<UnixStream>,
+    /// And for the variables of UEFI.
+    pub variables: Option<UnixStream>,
+    /// Where it will find the firmware's code.
+    pub code: File,
+    /// The host's UEFI, where the machine has no other.
+    pub flash: Option<Flash>,
+    /// Its TPM.
+    pub tpm: Option<StartedTpm>,
+    /// Its network interfaces, which it has too.
+    pub taps: Vec<PluggedTap>,
+}
+
+/// A swtpm that waits to be let go.
+#[derive(Debug)]
+pub struct StartedTpm {
+    /// Where it is let go, and says what goes wrong.
+    pub waiting: Waiting,
+    /// All that it remembers.
+    pub state: File,
+    /// Its control channel.
+    pub swtpm: UnixStream,
+    /// What QEMU takes for that.
+    pub qemu: UnixStream,
+}
+
+/// What is kept open for the next child until it has it.
+#[derive(Default)]
+struct Lent(Vec<OwnedFd>);
+
+impl Lent {
+    fn lend(&mut self, file: impl AsFd) -> io::Result<RawFd> {
+        let copy = file.as_fd().try_clone_to_owned()?;
+        fcntl(&copy, FcntlArg::F_SETFD(FdFlag::empty()))?;
+        let number = copy.as_raw_fd();
+        self.0.push(copy);
+        Ok(number)
+    }
+
+    /// A connection: our end, and the number of the other.
+    fn pair(&mut self) -> io::Result<(UnixStream, RawFd)> {
+        let (near, far) = UnixStream::pair()?;
+        Ok((near, self.lend(far)?))
+    }
+}
+
+/// Starts QEMU for a machine that boots from its disk. `folder` is the monitor's own.
+///
+/// # Errors
+/// See [`StartError`].
+pub fn prepare(
+    spec: &ValidatedSpec,
+    folder: &Path,
+    taps: &mut Vec<PluggedTap>,
+) -> Result<Option<Started>, StartError> {
+    let file = spec.file();
+    let Some(pc) = file.boot.pc().filter(|_| !file.exported) else {
+        return Ok(None);
+    };
+    let qemu = file.qemu.as_ref().ok_or(StartError::NotNamed)?;
+    for (nic, tap) in file.nics.iter().zip(taps.iter()) {
+        if let Some(needed) = nic.mtu.filter(|needed| *needed > tap.mtu()) {
+            return Err(StartError::Mtu {
+                bridge: nic.bridge.clone(),
+                needed,
+                found: tap.mtu(),
+            });
+        }
+    }
+    Starter {
+        spec,
+        pc,
+        qemu,
+        folder,
+    }
+    .start(std::mem::take(taps))
+    .map(Some)
+}
+
+struct Starter<'s> {
+    spec: &'s ValidatedSpec,
+    pc: &'s Pc,
+    qemu: &'s MachineQemu,
+    folder: &'s Path,
+}
+
+impl Starter<'_> {
+    fn start(&self, taps: Vec<PluggedTap>) -> Result<Started, StartError> {
+        let (file, pc) = (self.spec.file(), self.pc);
+        let program = installed::qemu(&self.qemu.program)?;
+        let is_uefi = pc.firmware != Firmware::Bios;
+        let flash = (is_uefi && self.qemu.firmware.is_none())
+            .then(|| firmware::load(pc))
+            .transpose()?;
+        // Before anything is lent to QEMU: swtpm would inherit it too.
+        let (tpm, far_tpm) = pc.tpm.then(|| self.start_tpm()).transpose()?.unzip();
+        let mut lent = Lent::default();
+        let (qmp, serial, agent) = (lent.pair()?, lent.pair()?, lent.pair()?);
+        let (variables, far_variables) = is_uefi.then(|| lent.pair()).transpose()?.unzip();
+        let seen = (0..file.disks.len()).filter(|number| file.disks[*number].bus != Bus::Nvram);
+        let (disks, far_disks): (Vec<_>, _) = seen
+            .clone()
+            .map(|_| lent.pair())
+            .collect::<io::Result<_>>()?;
+        let (cdroms, far_cdroms) = file
+            .wishes
+            .cdroms
+            .iter()
+            .map(|_| lent.pair())
+            .collect::<io::Result<_>>()?;
+        let code = self.in_memory(c"firmware", &[])?;
+        let vsock = pc
+            .vsock
+            .then(|| File::options().read(true).write(true).open(VSOCK))
+            .transpose();
+        let vsock = vsock.map_err(|_| NotInstalled::Vsock)?;
+        let inherited = Inherited {
+            qmp: qmp.1,
+            serial: serial.1,
+            agent: agent.1,
+            code: lent.lend(&code)?,
+            variables: far_variables,
+            disks: far_disks,
+            cdroms: far_cdroms,
+            taps: taps
+                .iter()
+                .map(|tap| lent.lend(tap.file()))
+                .collect::<Result<_, _>>()?,
+            seed: self.seed()?.map(|seed| lent.lend(seed)).transpose()?,
+            tpm: far_tpm.map(|far| lent.lend(far)).transpose()?,
+            vsock: vsock.map(|device| lent.lend(device)).transpose()?,
+        };
+        let Line {
+            arguments,
+            hardware,
+        } = Line::of(file, pc, self.qemu, &inherited);
+        let (pid, waiting) = Launch {
+            kvm: self.qemu.kvm,
+            ..self.launch(program, arguments)
+        }
+        .spawn("qemu")?;
+        Ok(Started {
+            process: Process::youngest(pid),
+            waiting,
+            hardware,
+            qmp: qmp.0,
+            serial: serial.0,
+            agent: agent.0,
+            disks: seen.zip(disks).collect(),
+            cdroms,
+            variables,
+            code,
+            flash,
+            tpm,
+            taps,
+        })
+    }
+
+    /// Answers QEMU's end of its control channel too.
+    fn start_tpm(&self) -> Result<(StartedTpm, UnixStream), StartError> {
+        let mut lent = Lent::default();
+        let nameless = self.in_memory(c"tpm", &[])?;
+        let ((swtpm, far), link) = (lent.pair()?, lent.lend(&nameless)?);
+        let line = format!("socket --tpm2 --ctrl type=unixio,clientfd={far} --tpmstate");
+        let arguments = line.split(' ').map(str::to_owned).collect();
+        let launch = Launch {
+            written: Some(TPM_STATE.into()),
+            ..self.launch(installed::swtpm()?, arguments)
+        };
+        let (_, mut waiting) = launch.spawn("swtpm")?;
+        // Newer ones follow no link to their state: it has a name wherever they have a root to keep it in.
+        let named =
+            process::of_youngest(&format!("root{TPM_STATE}")).filter(|_| waiting.has_root());
+        let (state, path) =
+            match named.map(|path| File::options().read(true).write(true).open(path)) {
+                Some(Ok(named)) => (named, TPM_STATE.to_owned()),
+                _ => (nameless, format!("/proc/self/fd/{link}")),
+            };
+        waiting.last_argument = format!("backend-uri=file://{path}");
+        let (qemu, far) = UnixStream::pair()?;
+        Ok((
+            StartedTpm {
+                waiting,
+                state,
+                swtpm,
+                qemu,
+            },
+            far,
+        ))
+    }
+
+    fn launch(&self, program: PathBuf, arguments: Vec<String>) -> Launch {
+        Launch {
+            program,
+            arguments,
+            kvm: false,
+            written: None,
+            uid: self.spec.file().confinement.uid,
+            folder: self.folder.to_owned(),
+        }
+    }
+
+    /// The disk that cloud-init looks for.
+    fn seed(&self) -> io::Result<Option<File>> {
+        let (file, Some(told)) = (self.spec.file(), &self.pc.cloud_init) else {
+            return Ok(None);
+        };
+        let disk = seed::disk(told, &arguments::identity(file), &file.vm_name)?;
+        self.in_memory(c"cloud-init", &disk).map(Some)
+    }
+
+    /// A file of the machine's user that is gone with its descriptors.
+    fn in_memory(&self, name: &CStr, content: &[u8]) -> io::Result<File> {
+        let mut file = File::from(memfd_create(name, MFdFlags::MFD_CLOEXEC)?);
+        file.write_all(content)?;
+        let user = self.spec.file().confinement.uid;
+        std::os::unix::fs::fchown(&file, user, user)?;
+        Ok(file)
+    }
+}

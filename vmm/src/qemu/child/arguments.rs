@@ -1,0 +1,442 @@
+//! What QEMU is told on its command line: a pure function of the machine file and of the descriptors that it inherits.
+//!
+//! Every device has an address of its own on the PCI bus, so a guest finds each where it was, whatever comes and goes beside it:
+//!
+//! ```text
+//!  01 screen  02 random numbers  03 USB  04 balloon  05 agent  06 SCSI  07 vsock
+//!  08–0f network interfaces   10–17 virtio disks   18 cloud-init   19 SATA disks 4–9
+//!  1a bridge for virtio disks 8–31   1b–1e SATA disks 10–31   1f SATA disks 0–3, CD drives
+//! ```
+//! A change that a guest can observe belongs to a new [`HardwareRevision`].
+
+use std::collections::BTreeSet;
+use std::os::fd::RawFd;
+
+use cluster_model::limits::{CDROMS, XAPIC_VCPUS_MAX};
+use cluster_model::state::{Bus, Firmware, HardwareRevision, NicModel, Os, Pc, VmUuid};
+use proto::machine_file::{MachineFile, MachineQemu};
+
+use super::slots;
+
+const FIRST_CARD: usize = 0x08;
+
+/// Queues of a virtio storage device. QEMU's default is one per vCPU, which takes 16,000 descriptors in the largest VM.
+const QUEUES_MAX: u32 = 4;
+
+/// Above this much memory, the 40 address bits of an emulated CPU may not cover the PCI window too.
+const NARROW_MEMORY_MIB_MAX: u64 = 512 << 10;
+
+/// Of a disk with 16 heads and 63 sectors a track, as PCs have them.
+const CYLINDER_BYTES: u64 = 16 * 63 * 512;
+const CYLINDERS_MAX: u64 = 16_383;
+
+/// What Windows does better with when it believes that it runs on Hyper-V, as far as a machine can move with it
+/// (docs/system/i386/hyperv.rst of QEMU).
+const ENLIGHTENMENTS: &str = ",hv-relaxed=on,hv-vapic=on,hv-spinlocks=0x1fff,hv-vpindex=on,hv-runtime=on,hv-time=on,hv-synic=on,hv-stimer=on,hv-tlbflush=on,hv-ipi=on";
+
+/// What QEMU inherits, by the descriptors' numbers.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Inherited {
+    pub qmp: RawFd,
+    pub serial: RawFd,
+    pub agent: RawFd,
+    /// A file with the firmware's code.
+    pub code: RawFd,
+    /// An NBD export of the variables of UEFI, one for each disk that the guest sees, and one for each CD.
+    pub variables: Option<RawFd>,
+    pub disks: Vec<RawFd>,
+    pub cdroms: Vec<RawFd>,
+    pub taps: Vec<RawFd>,
+    /// A file with the disk that cloud-init looks for.
+    pub seed: Option<RawFd>,
+    /// swtpm's control channel.
+    pub tpm: Option<RawFd>,
+    pub vsock: Option<RawFd>,
+}
+
+/// The command line of a machine that waits to be let go.
+#[derive(Debug, Default)]
+pub(super) struct Line {
+    pub arguments: Vec<String>,
+    /// What of it must be the same wherever the machine goes on.
+    pub hardware: Vec<String>,
+}
+
+impl Line {
+    pub(super) fn of(
+        file: &MachineFile,
+        pc: &Pc,
+        qemu: &MachineQemu,
+        inherited: &Inherited,
+    ) -> Line {
+        let mut line = Line::default();
+        let flags = ["-S", "-nodefaults", "-no-user-config", "-only-migratable"];
+        line.arguments.extend(flags.map(str::to_owned));
+        line.board(file, pc, qemu);
+        line.firmware(pc, qemu, inherited);
+        line.devices(file, inherited);
+        line.drives(file, pc, inherited);
+        line.cards(file, inherited);
+        line.host("-chardev", format!("socket,id=qmp,fd={}", inherited.qmp));
+        line.host("-mon", "chardev=qmp,mode=control");
+        // What the guest asks for by itself is carried out by the monitor, which knows of the machine's policies.
+        line.host("-action", "reboot=shutdown,shutdown=pause,panic=pause");
+        line.host(
+            "-sandbox",
+            "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny",
+        );
+        line.host("-name", &file.vm_name);
+        if file.incoming.is_some() || qemu.memory.is_some() {
+            line.host("-incoming", "defer");
+        }
+        line
+    }
+
+    /// What may be another in each process that runs the machine.
+    fn host(&mut self, option: &str, value: impl Into<String>) {
+        self.arguments.extend([option.to_owned(), value.into()]);
+    }
+
+    fn guest(&mut self, option: &str, value: impl Into<String>) {
+        let value = value.into();
+        self.hardware.push(format!("{option} {value}"));
+        self.host(option, value);
+    }
+
+    /// A device, and what of it may be another in each process.
+    fn device(&mut self, device: &str, here: &str) {
+        self.hardware.push(format!("-device {device}"));
+        self.host("-device", format!("{device}{here}"));
+    }
+
+    fn export(&mut self, node: &str, socket: RawFd, more: &str) {
+        self.host(
+            "-blockdev",
+            format!("driver=nbd,node-name={node},server.type=fd,server.str={socket}{more}"),
+        );
+    }
+
+    fn board(&mut self, file: &MachineFile, pc: &Pc, qemu: &MachineQemu) {
+        let kind = pc.machine_type.as_deref().unwrap_or("q35");
+        // Left to QEMU, it would follow what each host's KVM has. Without it an emulated processor does not reach a text screen.
+        let smm = if pc.firmware == Firmware::UefiSecure || !qemu.kvm {
+            "on"
+        } else {
+            "off"
+        };
+        let hpet = if pc.has_hpet() { "on" } else { "off" };
+        self.guest(
+            "-machine",
+            format!("{kind},smm={smm},hpet={hpet},vmport=off"),
+        );
+        // What it has translated stays within the machine's allowance of memory.
+        self.host("-accel", if qemu.kvm { "kvm" } else { "tcg,tb-size=128" });
+        self.guest("-cpu", cpu(file, pc, qemu));
+        if file.vcpus > XAPIC_VCPUS_MAX {
+            // SMBIOS 2 counts cores in one byte. Interrupts reach high APIC IDs by remapping, which needs the I/O APIC in QEMU.
+            self.guest(
+                "-machine",
+                "smbios-entry-point-type=64,kernel-irqchip=split",
+            );
+            self.device("intel-iommu,intremap=on,eim=on", "");
+        }
+        // Windows is licensed by the socket.
+        self.guest(
+            "-smp",
+            format!("{0},sockets=1,cores={0},threads=1", file.vcpus),
+        );
+        self.guest("-m", format!("{}M", file.memory_mib));
+        self.guest("-uuid", identity(file));
+        if pc.hardware_revision >= HardwareRevision::V2 {
+            // The value is not compared: a guest that resumes from a snapshot gets a new one, and QEMU notifies it.
+            let guid = qemu.generation_id.map(|id| format!(",guid={id}"));
+            self.device("vmgenid", &guid.unwrap_or_default());
+        }
+        let base = if pc.local_time { "localtime" } else { "utc" };
+        let drift = if pc.is_windows() { "slew" } else { "none" };
+        self.guest("-rtc", format!("base={base},driftfix={drift}"));
+        // A guest that sleeps would be woken by others than its permit.
+        self.guest("-global", "ICH9-LPC.disable_s3=1");
+        self.guest("-global", "ICH9-LPC.disable_s4=1");
+    }
+
+    fn firmware(&mut self, pc: &Pc, qemu: &MachineQemu, inherited: &Inherited) {
+        let code = format!("/proc/self/fd/{}", inherited.code);
+        match inherited.variables {
+            Some(variables) => {
+                self.host(
+                    "-blockdev",
+                    format!("driver=file,node-name=code,filename={code},read-only=on,locking=off"),
+                );
+                self.export("variables", variables, "");
+                self.guest("-machine", "pflash0=code,pflash1=variables");
+            }
+            None if qemu.firmware.is_some() => self.host("-bios", code),
+            None => {}
+        }
+        if pc.firmware == Firmware::UefiSecure {
+            // Only the firmware writes its keys.
+            self.guest("-global", "driver=cfi.pflash01,property=secure,value=on");
+        }
+        if let Some(tpm) = inherited.tpm {
+            self.host("-chardev", format!("socket,id=swtpm,fd={tpm}"));
+            self.host("-tpmdev", "emulator,id=tpm,chardev=swtpm");
+            self.device("tpm-crb,tpmdev=tpm", "");
+        }
+    }
+
+    fn devices(&mut self, file: &MachineFile, inherited: &Inherited) {
+        self.host("-display", "none");
+        self.host("-vnc", "none,share=force-shared");
+        self.host(
+            "-chardev",
+            format!("socket,id=serial,fd={}", inherited.serial),
+        );
+        self.guest("-serial", "chardev:serial");
+        self.host(
+            "-chardev",
+            format!("socket,id=agent,fd={}", inherited.agent),
+        );
+        for device in [
+            "VGA,addr=0x1",
+            "virtio-rng-pci,addr=0x2",
+            "qemu-xhci,addr=0x3,p2=1,p3=1",
+            "usb-tablet",
+            "virtio-balloon-pci,addr=0x4,deflate-on-oom=on,free-page-reporting=on",
+            "virtio-serial-pci,addr=0x5,max_ports=2",
+            "virtserialport,chardev=agent,name=org.qemu.guest_agent.0",
+        ] {
+            self.device(device, "");
+        }
+        if let Some(vsock) = inherited.vsock {
+            // The first three are the host's own (vsock(7)); no machine has so low a number.
+            let address = (file.vm_id.0 % u64::from(u32::MAX)).max(3);
+            self.device(
+                &format!("vhost-vsock-pci,addr=0x7,guest-cid={address}"),
+                &format!(",vhostfd={vsock}"),
+            );
+        }
+    }
+
+    fn drives(&mut self, file: &MachineFile, pc: &Pc, inherited: &Inherited) {
+        let seen = file
+            .disks
+            .iter()
+            .enumerate()
+            .filter(|(_, disk)| disk.bus != Bus::Nvram);
+        let seen = seen.map(|(number, disk)| (number, disk, disk.slot.map_or(number, usize::from)));
+        // Kernels of cloud images know no AHCI, and installers of other systems no virtio.
+        let cdroms_on_scsi = pc.os == Os::Linux;
+        let needed = seen
+            .clone()
+            .filter_map(|(_, disk, slot)| slots::disk(disk.bus, slot).1);
+        let mut controllers: BTreeSet<String> = needed.collect();
+        let queues = |property: &str| match pc.hardware_revision {
+            HardwareRevision::V1 => String::new(),
+            HardwareRevision::V2 => format!(",{property}={}", file.vcpus.min(QUEUES_MAX)),
+        };
+        if controllers.remove(slots::SCSI) || cdroms_on_scsi {
+            self.device(&format!("{}{}", slots::SCSI, queues("num_queues")), "");
+        }
+        for controller in &controllers {
+            self.device(controller, "");
+        }
+        for ((number, disk, slot), socket) in seen.zip(&inherited.disks) {
+            self.export(&format!("nbd{number}"), *socket, ",discard=unmap");
+            self.host(
+                "-blockdev",
+                format!("driver=raw,node-name=disk{number},file=nbd{number},discard=unmap"),
+            );
+            let (mut kind, _) = slots::disk(disk.bus, slot);
+            if disk.bus == Bus::Virtio {
+                kind += &queues("num-queues");
+            }
+            // Told its geometry, QEMU does not look for one on a disk that it may not read yet. Cylinders come with a disk that grows.
+            let cylinders = (disk.size_bytes / CYLINDER_BYTES).clamp(1, CYLINDERS_MAX);
+            let order = CDROMS + number;
+            // Its exports wait where others fail; QEMU is never to stop a guest, and have it go on, by itself.
+            self.device(
+                &format!("{kind},drive=disk{number},bootindex={order},serial=disk-{slot},werror=report,rerror=report,heads=16,secs=63"),
+                &format!(",cyls={cylinders}"),
+            );
+        }
+        for number in 0..CDROMS {
+            let kind = slots::cdrom(number, cdroms_on_scsi);
+            let order = number
+                + if pc.cdrom_first {
+                    0
+                } else {
+                    CDROMS + pc.hardware_revision.disks_max()
+                };
+            let medium = inherited.cdroms.get(number).map(|socket| {
+                self.export(&format!("cd{number}"), *socket, ",read-only=on");
+                format!(",drive=cd{number}")
+            });
+            self.device(
+                &format!("{kind},id=cdrom{number},bootindex={order}"),
+                &medium.unwrap_or_default(),
+            );
+        }
+        if let Some(seed) = inherited.seed {
+            self.host("-blockdev", format!("driver=file,node-name=seed,filename=/proc/self/fd/{seed},read-only=on,locking=off"));
+            let address = slots::seed(controllers.contains(slots::BRIDGE));
+            let queues = queues("num-queues");
+            self.device(&format!("virtio-blk-pci,drive=seed,{address}{queues},serial=cloud-init,cyls=2,heads=16,secs=63"), "");
+        }
+    }
+
+    fn cards(&mut self, file: &MachineFile, inherited: &Inherited) {
+        for (number, (tap, nic)) in inherited.taps.iter().zip(&file.nics).enumerate() {
+            self.host("-netdev", format!("tap,id=net{number},fd={tap}"));
+            let address = FIRST_CARD + nic.slot.map_or(number, usize::from);
+            let kind = match nic.model {
+                NicModel::Virtio => "virtio-net-pci",
+                NicModel::E1000e => "e1000e",
+            };
+            let mtu = nic.mtu.map(|mtu| format!(",host_mtu={mtu}"));
+            self.device(
+                &format!(
+                    "{kind},netdev=net{number},mac={},addr={address:#x},romfile={}",
+                    nic.mac,
+                    mtu.unwrap_or_default()
+                ),
+                "",
+            );
+        }
+    }
+}
+
+/// The value of `-cpu`.
+fn cpu(file: &MachineFile, pc: &Pc, qemu: &MachineQemu) -> String {
+    let mut cpu = cpu_model(qemu).to_owned();
+    let extras = &qemu.cpu_extras;
+    if qemu.cpu.is_some() {
+        cpu += ",enforce=on";
+        cpu.extend(extras.flags.iter().map(|flag| format!(",{flag}=on")));
+    }
+    if pc.is_windows() && qemu.kvm {
+        cpu += ENLIGHTENMENTS;
+    }
+    if extras.phys_bits != 0 {
+        // Placement admits only hosts with at least this many, so the limit is the width everywhere.
+        cpu += &format!(
+            ",host-phys-bits=on,host-phys-bits-limit={}",
+            extras.phys_bits
+        );
+    } else if !qemu.kvm
+        && pc.hardware_revision >= HardwareRevision::V2
+        && file.memory_mib > NARROW_MEMORY_MIB_MAX
+    {
+        cpu += ",phys-bits=42";
+    }
+    if file.vcpus > XAPIC_VCPUS_MAX {
+        cpu += ",x2apic=on";
+    }
+    cpu
+}
+
+/// What QEMU calls the machine's processor.
+pub fn cpu_model(qemu: &MachineQemu) -> &str {
+    qemu.cpu.as_deref().unwrap_or("max")
+}
+
+/// The guest's UUID and cloud-init instance ID.
+pub(super) fn identity(file: &MachineFile) -> String {
+    let recorded = file.qemu.as_ref().and_then(|qemu| qemu.uuid);
+    recorded.unwrap_or(VmUuid::derived(file.vm_id)).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn windows() -> MachineFile {
+        let disk = |bus, slot| json!({"volume": "dir:/v", "path": "0.raw", "cluster_id": "c", "broker_uid": 60000, "fence_class": "none", "size_bytes": 1 << 20, "bus": bus, "slot": slot});
+        let file = json!({
+            "version": 4, "vm_id": 7, "vm_name": "web", "node_id": 2, "node_uid": 60002, "token": 12, "memory_mib": 512, "vcpus": 2,
+            "boot": {"disk": {"firmware": "uefi-secure", "os": "windows-11", "tpm": true, "vsock": true, "local_time": true, "machine_type": "pc-q35-7.2"}},
+            "qemu": {"program": "qemu", "kvm": true, "cpu": "EPYC-v3"},
+            "disks": [disk("sata", 0), disk("virtio", 2), disk("scsi", 3), disk("sata", 5), disk("nvram", 0)],
+            "nics": [{"tap": "tap0", "bridge": "br0", "mac": "52:54:00:12:34:56", "model": "e1000e", "slot": 1}],
+        });
+        serde_json::from_value(file).unwrap()
+    }
+
+    fn hardware(file: &MachineFile, number: RawFd, cdroms: usize) -> Vec<String> {
+        let some = Some(number);
+        let inherited = Inherited {
+            qmp: number,
+            serial: number,
+            agent: number,
+            code: number,
+            variables: some,
+            seed: some,
+            tpm: some,
+            vsock: some,
+            disks: vec![number; 4],
+            cdroms: vec![number; cdroms],
+            taps: vec![number],
+        };
+        Line::of(
+            file,
+            file.boot.pc().unwrap(),
+            file.qemu.as_ref().unwrap(),
+            &inherited,
+        )
+        .hardware
+    }
+
+    /// Whoever changes it keeps machines that run from moving to nodes that have the change, and snapshots' memory from going on.
+    #[test]
+    fn what_a_guest_finds_is_what_it_always_found() {
+        let found = hardware(&windows(), 3, 1).join("\n");
+        assert!(
+            found == include_str!("../../../tests/levels/2/pc.txt").trim_end(),
+            "\n{found}\n"
+        );
+    }
+
+    fn linux(hardware_revision: HardwareRevision) -> MachineFile {
+        let pc = Pc {
+            hardware_revision,
+            machine_type: Some("pc-q35-7.2".into()),
+            ..Pc::default()
+        };
+        MachineFile {
+            boot: cluster_model::Boot::Disk(Box::new(pc)),
+            ..windows()
+        }
+    }
+
+    #[test]
+    fn linux_keeps_its_hpet_at_revision_1() {
+        assert!(hardware(&linux(HardwareRevision::V1), 3, 1)[0].contains("hpet=on"));
+    }
+
+    #[test]
+    fn revision_2_does_not_change() {
+        let mut file = linux(HardwareRevision::V2);
+        file.vcpus = 256;
+        for (disk, slot) in file.disks.iter_mut().zip([0, 30, 8, 31]) {
+            disk.slot = Some(slot);
+        }
+        (file.nics[0].model, file.nics[0].mtu) = (NicModel::Virtio, Some(9000));
+        let extras = &mut file.qemu.as_mut().unwrap().cpu_extras;
+        (extras.flags, extras.phys_bits) = (["amd-ssbd".to_owned()].into(), 46);
+        let found = hardware(&file, 3, 1).join("\n");
+        assert!(
+            found == include_str!("../../../tests/levels/3/pc.txt").trim_end(),
+            "\n{found}\n"
+        );
+    }
+
+    #[test]
+    fn descriptors_names_cds_and_larger_disks_make_no_other_hardware() {
+        let mut later = windows();
+        later.vm_name = "www".into();
+        later.disks[0].size_bytes *= 4;
+        assert_eq!(hardware(&later, 9, 0), hardware(&windows(), 3, 2));
+    }
+}
