@@ -13,9 +13,32 @@ use cluster_model::ids::Token;
 use cluster_model::state::Pc;
 use tokio::time::Instant;
 
-use super::{Monitor, StopError};
+use super::{Monitor, NotForUs, blocking};
 use crate::gate::Standstill;
-use crate::phase::{Event, Phase};
+use crate::hypervisor::{DrainError, PauseTimedOut};
+use crate::phase::{Event, NotNow, Phase};
+
+/// How long a stop waits for the disks.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Why a stop did not complete.
+#[derive(Debug, thiserror::Error)]
+pub enum StopError {
+    /// An older token.
+    #[error(transparent)]
+    NotForUs(#[from] NotForUs),
+    /// The phase does not allow it.
+    #[error(transparent)]
+    NotNow(#[from] NotNow),
+    /// A vCPU does not stop.
+    #[error(transparent)]
+    Pause(#[from] PauseTimedOut),
+    /// The disks do not complete their I/O.
+    #[error(
+        "the vCPUs are stopped, the disks do not drain: {0}; force the stop to leave unflushed writes behind"
+    )]
+    Drain(#[from] DrainError),
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shutdown {
@@ -150,5 +173,39 @@ impl Monitor {
         self.shut_down(phase, force).await?;
         self.step(Event::ShutDown)?;
         Ok(())
+    }
+
+    /// Stops vCPUs; drains where the lease still lets the machine write.
+    pub(super) async fn shut_down(&self, phase: Phase, force: bool) -> Result<(), StopError> {
+        let gate = self.machine.gate().clone();
+        let drains = phase.is_running() && !force;
+        if !drains {
+            self.lock().undrained = true;
+            blocking(move || gate.close()).await?;
+            return Ok(());
+        }
+        blocking(move || gate.stop_vcpus()).await?;
+        let drained = self.machine.drain(STOP_TIMEOUT).await;
+        self.machine.gate().hold();
+        Ok(drained?)
+    }
+
+    /// Ends the process, unless the caller's token is older than any seen.
+    ///
+    /// # Errors
+    /// When it is.
+    pub fn quit(&self, token: Token, reason: &str) -> Result<(), NotForUs> {
+        self.check_call(token, None, false)?;
+        tracing::info!(%token, reason, "told to quit");
+        self.ended.cancel();
+        Ok(())
+    }
+
+    /// Closes the gate for good, at the end of the process.
+    pub async fn end(&self) {
+        let gate = self.machine.gate().clone();
+        if let Err(error) = blocking(move || gate.close()).await {
+            tracing::error!(%error, "the machine ends with its process");
+        }
     }
 }

@@ -3,12 +3,15 @@
 use std::sync::atomic::Ordering;
 
 use cluster_model::ids::{LogIndex, VmId};
-use cluster_model::state::{Pressed, Wish};
+use cluster_model::state::{OnEnd, Pressed, Wish};
 use proto::machine_file::MachineWishes;
 
-use crate::hypervisor::Disk;
+use crate::gate::GateRefused;
+use crate::hypervisor::{Disk, MachineEvent};
+use crate::permit::Offered;
 use crate::testing::{self, FakeMachine, TOKEN, VM, told};
 
+use super::events::REBOOTS_MAX;
 use super::*;
 
 /// A lease that no test outlives.

@@ -9,7 +9,7 @@ use proto::monitor as wire;
 use super::super::tests::{LEASE_NS, deadline, permit, rebooted, running, running_until, until};
 use super::super::*;
 use super::source::Source;
-use crate::hypervisor::Disk;
+use crate::hypervisor::{Disk, MachineEvent};
 use crate::testing;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,267 @@
+//! Handles the events that nobody requested: lease expiry, guest shutdown or reset, and disk state changes.
+//!
+//! One task handles them in order, and holds the monitor's `operation` lock for each.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cluster_model::state::OnEnd;
+use tokio::sync::mpsc;
+
+use super::{Monitor, State, blocking};
+use crate::gate::Lapsed;
+use crate::hypervisor::{DiskState, MachineEvent};
+use crate::phase::{Event, GuestEnd, Phase};
+
+/// Events of the guest, the disks and the deadline not looked at yet; a sender beyond it has said enough.
+const HAPPENINGS_MAX: usize = 64;
+
+/// Reboots within [`REBOOTS_WITHIN`] that an installation may need; a guest that does more of them never comes up, and
+/// counts as crashed.
+pub(super) const REBOOTS_MAX: usize = 10;
+const REBOOTS_WITHIN: Duration = Duration::from_secs(60);
+
+/// Something that happened to the machine by itself.
+#[derive(Debug)]
+enum Happening {
+    Lapsed(Lapsed),
+    Guest,
+    Disk(usize),
+}
+
+/// Where what happens to a machine by itself is told; made before the machine, and then given to its monitor.
+#[derive(Debug)]
+pub struct Happenings {
+    happened: mpsc::Sender<Happening>,
+    happenings: mpsc::Receiver<Happening>,
+    guest_says: mpsc::Sender<MachineEvent>,
+    guest: mpsc::Receiver<MachineEvent>,
+}
+
+impl Default for Happenings {
+    fn default() -> Happenings {
+        let (happened, happenings) = mpsc::channel(HAPPENINGS_MAX);
+        let (guest_says, guest) = mpsc::channel(HAPPENINGS_MAX);
+        Happenings {
+            happened,
+            happenings,
+            guest_says,
+            guest,
+        }
+    }
+}
+
+impl Happenings {
+    /// Where the guest and the devices say what they want of the machine.
+    pub fn guest(&self) -> mpsc::Sender<MachineEvent> {
+        self.guest_says.clone()
+    }
+
+    /// What the gate calls, from its own thread, when it has closed by itself.
+    pub fn lapsed(&self) -> impl Fn(Lapsed) + Send + 'static {
+        let happened = self.happened.clone();
+        move |lapsed| {
+            if happened.blocking_send(Happening::Lapsed(lapsed)).is_err() {
+                tracing::debug!("the lease lapsed as the monitor ended");
+            }
+        }
+    }
+
+    /// Starts the tasks that deliver these events, and the disks' state changes, to `monitor`.
+    pub(super) fn forward_to(self, monitor: &Arc<Monitor>) {
+        let Happenings {
+            happened,
+            happenings,
+            guest_says: _,
+            mut guest,
+        } = self;
+        for (index, disk) in monitor.machine.disks().iter().enumerate() {
+            let (mut watch, happened) = (disk.watch(), happened.clone());
+            tokio::spawn(async move {
+                while watch.changed().await.is_ok() {
+                    if happened.send(Happening::Disk(index)).await.is_err() {
+                        return;
+                    }
+                }
+            });
+        }
+        tokio::spawn(async move {
+            while guest.recv().await.is_some() {
+                if happened.send(Happening::Guest).await.is_err() {
+                    return;
+                }
+            }
+        });
+        tokio::spawn(attend(Arc::downgrade(monitor), happenings));
+    }
+}
+
+impl Monitor {
+    /// Takes up what happened by itself.
+    async fn happened(&self, happening: Happening) {
+        let _operation = self.operation.lock().await;
+        match happening {
+            Happening::Lapsed(lapsed) => {
+                // A permit may have opened the gate again since.
+                if self.machine.gate().is_open() {
+                    return;
+                }
+                if let Err(error) = lapsed.stopped {
+                    if !self.lock().misses_memory() {
+                        self.fail(&format!("the lease ran out and {error}"));
+                        return;
+                    }
+                    // It waits for a page, in the kernel or in a device, and finds the deadline when that has come.
+                    tracing::warn!(%error, "a vCPU waits for memory");
+                }
+                tracing::warn!("the lease ran out: frozen");
+                if let Err(error) = self.step(Event::LeaseLapsed) {
+                    tracing::error!(%error, "a lapse in a phase that knows none");
+                }
+            }
+            // What was said may be of a life that is over by now: only what the guest still asks for is acted on.
+            Happening::Guest => {
+                if let Some(event) = self.machine.asked() {
+                    self.guest_ended(event).await;
+                }
+            }
+            Happening::Disk(index) => self.disk_changed(index),
+        }
+    }
+
+    async fn guest_ended(&self, event: MachineEvent) {
+        let phase = self.lock().phase;
+        match (phase.guest_end(), event) {
+            (GuestEnd::Over, _) => {}
+            // The machine remembers it, saves it, and says it again when the guest is let go.
+            (GuestEnd::WhereItRunsNext, event) => {
+                tracing::info!(?event, %phase, "what the guest asked for waits for the cutover's end");
+            }
+            (GuestEnd::Now, MachineEvent::Failed(reason)) => {
+                self.freeze(Event::Failed);
+                self.fail(&reason);
+            }
+            (GuestEnd::Now, MachineEvent::Reset) if self.told.on_reboot == OnEnd::Restart => {
+                self.guest_reset(phase).await;
+            }
+            (GuestEnd::Now, MachineEvent::ShutDown | MachineEvent::Reset) => {
+                self.guest_shut_down(phase).await;
+            }
+        }
+    }
+
+    /// The guest begins anew where it is, under the permit that it has; one that is frozen begins when it thaws.
+    pub(super) async fn guest_reset(&self, phase: Phase) {
+        if self.lock().reboots_too_often() {
+            self.freeze(Event::Failed);
+            self.fail(&format!(
+                "the guest reboots again and again: {REBOOTS_MAX} times within {} s",
+                REBOOTS_WITHIN.as_secs()
+            ));
+            return;
+        }
+        let gate = self.machine.gate().clone();
+        let misses_memory = self.lock().misses_memory();
+        let permit = match blocking(move || gate.stop_vcpus()).await {
+            Ok((permit, _)) => permit,
+            Err(error) => return self.fail(&format!("the guest asked for a reset, and {error}")),
+        };
+        let machine = self.machine.clone();
+        // What is still on its way belongs to the guest as it was.
+        let reset = match misses_memory {
+            true => Err("not all of its memory is here".into()),
+            false => blocking(move || machine.reset()).await,
+        };
+        if let Err(error) = reset {
+            tracing::warn!(
+                error = &*error,
+                "the guest cannot reboot here; it is to be started anew"
+            );
+            self.lock().to_restart = true;
+            return self.guest_shut_down(phase).await;
+        }
+        self.lock().reboots += 1;
+        tracing::info!("the guest reboots");
+        if let Some(permit) = permit
+            && let Err(error) = self.machine.gate().run(permit)
+        {
+            tracing::warn!(%error, "frozen as its guest was to reboot");
+            self.machine.gate().hold();
+            if let Err(error) = self.step(Event::LeaseLapsed) {
+                tracing::error!(%error, "a lapse in a phase that knows none");
+            }
+        }
+        self.tell();
+    }
+
+    async fn guest_shut_down(&self, phase: Phase) {
+        if phase.after(Event::ShutDown).is_err() {
+            return;
+        }
+        tracing::info!("the guest has shut down");
+        if let Err(error) = self.shut_down(phase, false).await {
+            self.fail(&format!("the guest has shut down, and {error}"));
+        } else if let Err(error) = self.step(Event::ShutDown) {
+            tracing::error!(%error, "a shutdown in a phase that knows none");
+        }
+    }
+
+    fn disk_changed(&self, index: usize) {
+        let Some(disk) = self.machine.disks().get(index) else {
+            return;
+        };
+        let state = disk.watch().borrow().state.clone();
+        match state {
+            DiskState::Ready => self.tell(),
+            DiskState::Reconnecting { error } => {
+                tracing::warn!(
+                    index,
+                    error,
+                    "a disk's server cannot be reached; its requests wait"
+                );
+            }
+            DiskState::Stalled { reason, .. } => {
+                tracing::warn!(
+                    index,
+                    reason,
+                    "a disk's server cannot do what is asked; its requests wait"
+                );
+            }
+            DiskState::NeedsRekey {
+                reason,
+                writes_unanswered,
+            } => {
+                tracing::warn!(index, %reason, writes_unanswered, "a disk wants a re-key");
+                let counts = !matches!(self.lock().phase, Phase::Incoming | Phase::Complete);
+                if counts {
+                    self.freeze(Event::DiskRefused);
+                }
+            }
+            DiskState::Failed { reason } => {
+                self.freeze(Event::Failed);
+                self.fail(&format!("disk {index} has failed: {reason}"));
+            }
+        }
+    }
+}
+
+impl State {
+    /// Counts a reboot, and answers whether it is one too many for a guest that works.
+    fn reboots_too_often(&mut self) -> bool {
+        let now = Instant::now();
+        self.rebooted_at
+            .retain(|at| now.duration_since(*at) < REBOOTS_WITHIN);
+        self.rebooted_at.push_back(now);
+        self.rebooted_at.len() > REBOOTS_MAX
+    }
+}
+
+/// Takes up what happens, in order, until the monitor is gone.
+async fn attend(monitor: std::sync::Weak<Monitor>, mut happenings: mpsc::Receiver<Happening>) {
+    while let Some(happening) = happenings.recv().await {
+        let Some(monitor) = monitor.upgrade() else {
+            return;
+        };
+        monitor.happened(happening).await;
+    }
+}
