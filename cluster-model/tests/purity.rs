@@ -90,7 +90,7 @@ fn sources_of_the_model() -> Vec<PathBuf> {
 }
 
 /// The half of `migration-core` that decides, below its `src`: what it is told, and what it makes of it.
-const POLICY: [&str; 4] = ["policy.rs", "pace.rs", "pages.rs", "stats.rs"];
+const POLICY: [&str; 4] = ["policy.rs", "rate_limit.rs", "pages.rs", "stats.rs"];
 
 fn sources_of_the_policy() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../migration-core/src");

@@ -10,9 +10,9 @@
 //! Where it breaks, the next one begins with what was not confirmed. Pieces of one disk arrive in the order in which they
 //! were read, so the last one read is the one that stays.
 
+mod receive;
 mod send;
-mod slow;
-mod take;
+mod throttle;
 
 use std::sync::Arc;
 
@@ -24,8 +24,8 @@ use tokio::sync::{mpsc, watch};
 use crate::error::HostError;
 use crate::wire::{FrameReader, FrameWriter};
 
+pub use receive::take_disks;
 pub use send::copy_disks;
-pub use take::take_disks;
 
 /// A disk where it is now.
 #[async_trait]

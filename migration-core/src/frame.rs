@@ -13,18 +13,18 @@
 //! payloads hold is agreed in *Hello* and *Accepted*, which only ever grow at their end.
 
 mod disks;
-mod left;
 mod pages;
 mod payload;
+mod remaining;
 mod totals;
 
 pub use disks::{Blank, Blocks, Disks, flush_number, numbered};
-pub use left::Left;
 pub use pages::{BatchBuilder, PageRun, decode_pages, decode_zero, encode_zero, push_run};
 pub use payload::{
     DeviceStateChunk, Hello, Offer, RoundMark, Setup, accepted, decode_accepted, decode_error,
     encode_error,
 };
+pub use remaining::RemainingPages;
 pub use totals::{ChannelTotals, Final};
 
 use crate::error::FrameError;
@@ -119,7 +119,7 @@ kinds! {
     /// then zstd.
     Changes = 12, "Changes", PAYLOAD_BYTES_MAX;
     /// A piece of the list of pages that are left to go after the cutover. Both directions.
-    Left = 13, "Left", 8 + left::LEFT_WORDS_MAX * 8;
+    RemainingPages = 13, "Left", 8 + remaining::LEFT_WORDS_MAX * 8;
     /// A piece of the stream in which a hypervisor sends its machine's memory itself.
     Stream = 14, "Stream", STREAM_BYTES_MAX;
     /// Answer to Hello: the version to speak and the capabilities to use; what follows is ignored, as there.

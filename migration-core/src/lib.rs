@@ -36,6 +36,7 @@
 
 mod capabilities;
 mod clock;
+mod compression;
 mod delta;
 mod disks;
 mod error;
@@ -45,11 +46,10 @@ pub mod fuzzing;
 mod machine;
 mod net;
 mod options;
-mod pace;
-mod pack;
 mod pages;
 pub mod policy;
 mod post_copy;
+mod rate_limit;
 mod receive;
 mod send;
 mod stats;
@@ -65,18 +65,25 @@ pub use disks::{
 pub use error::{FrameError, HostError, ReceiveError, SendError};
 pub use frame::STREAM_BYTES_MAX;
 pub use machine::{
-    LatePages, MachineSink, MachineSource, MemorySink, MemorySource, MigrationSink,
-    MigrationSource, OwnStream, Passage, Streamed,
+    MachineSink, MachineSource, MemorySink, MemorySource, MigrationSink, MigrationSource,
+    OwnStream, PostCopyPages, Streamed, TransferTimes,
 };
 pub use net::{Acceptor, BoxStream, Connector, Stream, TcpAcceptor, TcpConnector};
-pub use options::{Cap, Credentials, ReceiveOptions, SendOptions, Ticket};
+pub use options::{BandwidthCap, Credentials, ReceiveOptions, SendOptions, Ticket};
 pub use pages::{CHUNK_PAGES, PAGE_SIZE, Region};
 pub use policy::{FIXED_US, Policy, PostCopy};
 pub use post_copy::{Fetching, Serving};
 pub use receive::{Received, receive};
 pub use send::{SendFailed, Sent, send};
 pub use stats::{
-    ReceiveStage, ReceiveStatus, Rest, RoundStats, SendStage, SendStatus, SendTimings,
+    PostCopyStatus, ReceiveStage, ReceiveStatus, RoundStats, SendStage, SendStatus, SendTimings,
+};
+
+// Former names, kept for compatibility.
+#[doc(hidden)]
+pub use self::{
+    BandwidthCap as Cap, PostCopyPages as LatePages, PostCopyStatus as Rest,
+    TransferTimes as Passage,
 };
 
 /// The oldest and the newest version of the stream that this engine speaks.

@@ -160,7 +160,7 @@ pub trait MemorySink: Send + Sync + 'static {
     }
 
     /// How the machine can run before all of its memory is there; `None`: it cannot.
-    fn late_pages(&self) -> Option<Arc<dyn LatePages>> {
+    fn late_pages(&self) -> Option<Arc<dyn PostCopyPages>> {
         None
     }
 
@@ -172,10 +172,10 @@ pub trait MemorySink: Send + Sync + 'static {
     }
 }
 
-/// Memory whose pages may come late: whoever touches one that is missing waits for it (userfaultfd(2)).
+/// Memory whose pages may arrive after the guest has resumed. A thread that touches a missing page waits for it (userfaultfd(2)).
 ///
-/// Pages are named as in [`MemorySink`].
-pub trait LatePages: Send + Sync + 'static {
+/// Pages are addressed as in [`MemorySink`].
+pub trait PostCopyPages: Send + Sync + 'static {
     /// From now on whoever touches one of the pages that are set waits; what was there of them is dropped. Sets the bits of others
     /// whose contents are dropped with them. Called once, before the device state is loaded.
     fn await_pages(&self, missing: &mut [Vec<u64>]) -> Result<(), HostError>;
@@ -193,17 +193,17 @@ pub trait LatePages: Send + Sync + 'static {
     fn all_there(&self) -> Result<(), HostError>;
 }
 
-/// When a machine left and when it came, each by the clock of the host where that was: how long it has been away is
-/// told without comparing two hosts' clocks.
+/// When a VM left its source and reached its destination, each by that host's clock, so that the elapsed time can be
+/// computed without comparing two hosts' clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Passage {
+pub struct TransferTimes {
     /// CLOCK_MONOTONIC of the source when it sent the last of it, ns.
     pub sent_ns: u64,
     /// CLOCK_MONOTONIC here when that had come, ns.
     pub received_ns: u64,
 }
 
-impl Passage {
+impl TransferTimes {
     /// How long it is since the source's clock said `since_ns`, when ours says `now_ns`. The last message's way over the
     /// network, which neither clock sees, is not in it.
     pub fn elapsed_ns(&self, since_ns: u64, now_ns: u64) -> u64 {
@@ -222,7 +222,11 @@ pub trait MachineSink: Send + Sync + 'static {
 
     /// Loads the device state, after all memory has arrived and verified. It must check everything
     /// it can and must not let the machine run: *Complete* is said only when this returns `Ok`.
-    async fn load_device_state(&self, state: Vec<u8>, passage: Passage) -> Result<(), HostError>;
+    async fn load_device_state(
+        &self,
+        state: Vec<u8>,
+        passage: TransferTimes,
+    ) -> Result<(), HostError>;
 }
 
 /// Everything [`send`](crate::send) needs.
@@ -241,13 +245,13 @@ mod tests {
     fn how_long_a_machine_was_away_does_not_depend_on_how_far_the_clocks_are_apart() {
         // Stopped for 3 ms there and 2 ms here; the other host's clock began an age earlier, or later.
         for (there_ns, here_ns) in [(1_000_000_000, 5), (5, 1_000_000_000), (7, 7)] {
-            let passage = Passage {
+            let passage = TransferTimes {
                 sent_ns: there_ns + 3_000_000,
                 received_ns: here_ns,
             };
             assert_eq!(passage.elapsed_ns(there_ns, here_ns + 2_000_000), 5_000_000);
         }
         // A source that says nonsense makes no time.
-        assert_eq!(Passage::default().elapsed_ns(u64::MAX, 0), 0);
+        assert_eq!(TransferTimes::default().elapsed_ns(u64::MAX, 0), 0);
     }
 }

@@ -48,15 +48,15 @@ pub struct Credentials {
     pub ticket: Ticket,
 }
 
-/// The most that is sent, bytes a second over all channels, in the blackout too; 0: no cap. Clones are the same one, and it may
-/// change at any moment.
+/// The bandwidth limit in bytes per second over all channels, including during the downtime; 0 means no limit. Clones share
+/// the value, which may change at any time.
 #[derive(Clone, Debug, Default)]
-pub struct Cap(Arc<AtomicU64>);
+pub struct BandwidthCap(Arc<AtomicU64>);
 
-impl Cap {
+impl BandwidthCap {
     /// One of `bytes_s`.
-    pub fn new(bytes_s: u64) -> Cap {
-        Cap(Arc::new(AtomicU64::new(bytes_s)))
+    pub fn new(bytes_s: u64) -> BandwidthCap {
+        BandwidthCap(Arc::new(AtomicU64::new(bytes_s)))
     }
 
     /// What it is now.
@@ -80,7 +80,7 @@ pub struct SendOptions {
     /// What the blackout costs beyond copying, microseconds: measured by the caller, or the default's guess.
     pub fixed_us: u64,
     /// The most that is sent.
-    pub cap: Cap,
+    pub cap: BandwidthCap,
     /// What this side can do; [`Capabilities::OURS`] unless a test knows better.
     pub capabilities: Capabilities,
     /// What the destination must be able to do, or nothing is sent.
@@ -107,7 +107,7 @@ impl Default for SendOptions {
             channels: 1,
             policy: Policy::default(),
             fixed_us: FIXED_US,
-            cap: Cap::default(),
+            cap: BandwidthCap::default(),
             capabilities: Capabilities::OURS,
             required: Capabilities::NONE,
             heartbeat: Duration::from_millis(200),

@@ -11,22 +11,22 @@
 //! *Complete* needs nothing more of the source: from the moment that *Final* has verified, its death
 //! changes nothing here.
 
+pub(crate) mod admission;
 mod channel;
-pub(crate) mod door;
 mod intake;
 
 use crate::capabilities::Capabilities;
 use crate::clock::monotonic_ns;
 use crate::error::ReceiveError;
 use crate::frame::{ChannelTotals, Frame, Kind, encode_error};
-use crate::machine::{MigrationSink, Passage};
+use crate::machine::{MigrationSink, TransferTimes};
 use crate::net::Acceptor;
 use crate::options::{Credentials, ReceiveOptions};
 use crate::pages::{PAGE_SIZE, total_pages};
 use crate::post_copy::{Fetch, Fetching};
 use crate::stats::{ReceiveStage, ReceiveStatus};
+use admission::Admitted;
 use channel::{Channel, Report};
-use door::Admitted;
 use intake::{Arrived, Whole};
 pub(crate) use intake::{Intake, Shared};
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,7 +84,7 @@ pub async fn receive<S: MigrationSink + ?Sized>(
     if !sink.takes_stream() {
         options.capabilities = options.capabilities.except(Capabilities::STREAM);
     }
-    let door = door::keep(
+    let door = admission::keep(
         Arc::clone(&acceptor),
         credentials,
         options.clone(),
@@ -425,7 +425,7 @@ impl<S: MigrationSink + ?Sized> Driver<S> {
         }
         let sink = Arc::clone(&self.sink);
         // A task of its own, so that a cancel never leaves it half done.
-        let passage = Passage {
+        let passage = TransferTimes {
             sent_ns: last.timings.final_sent_ns,
             received_ns: at_ns,
         };

@@ -8,19 +8,20 @@
 //!                              never stopped         stopped           until the log says abort
 //! ```
 
-mod attend;
 mod channel;
 mod copy;
-mod leave;
 mod meter;
 mod path;
 mod portions;
-mod rejoin;
+mod post_copy;
+mod reconnect;
 mod scan;
 mod stream;
+mod wait;
 
 use crate::capabilities::{Agreed, Capabilities};
 use crate::clock::monotonic_ns;
+use crate::compression::BatchCompressor;
 use crate::disks::CopyStage;
 use crate::error::{FrameError, HostError, SendError};
 use crate::frame::{
@@ -30,11 +31,10 @@ use crate::frame::{
 use crate::machine::{MigrationSource, OwnStream};
 use crate::net::Connector;
 use crate::options::{CHANNELS_MAX, Credentials, SendOptions};
-use crate::pace::Pace;
-use crate::pack::Packer;
 use crate::pages::{PAGE_SIZE, Region, count_set, total_pages};
 use crate::policy::{PostCopy, Progress, StopReason, Verdict, judge, predict, slow_down};
 use crate::post_copy::Serving;
+use crate::rate_limit::RateLimiter;
 use crate::stats::{RoundStats, SendStage, SendStatus};
 pub(crate) use channel::open;
 use channel::{Channel, Common, Counters, EVENTS_MAX, Heard, Outgoing};
@@ -181,7 +181,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         let (sender, heard) = mpsc::channel(EVENTS_MAX);
         let (alive, ended) = mpsc::channel(1);
         let now_ns = monotonic_ns();
-        let pace = Pace::new(options.cap.clone(), now_ns);
+        let pace = RateLimiter::new(options.cap.clone(), now_ns);
         let regions: Arc<[Region]> = source.regions().into();
         status.send_modify(|status| {
             *status = SendStatus::default();
@@ -292,7 +292,11 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
             let (halves, agreed) = self.attend(opening).await??;
             self.agree(number, agreed)?;
             let packs = agreed.capabilities.has(Capabilities::PACKED);
-            let packer = if packs { Packer::new().ok() } else { None };
+            let packer = if packs {
+                BatchCompressor::new().ok()
+            } else {
+                None
+            };
             let opened = channel::start(number, halves, &self.common, packer, &mut self.tasks);
             self.channels.push(opened);
         }

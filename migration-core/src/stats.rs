@@ -126,10 +126,10 @@ pub enum ReceiveStage {
     Failed,
 }
 
-/// How much of a machine's memory is where it runs.
+/// Whether all of a VM's memory has reached the destination.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Rest {
+pub enum PostCopyStatus {
     /// All.
     #[default]
     Whole,
@@ -161,7 +161,7 @@ pub struct ReceiveStatus {
     /// CLOCK_MONOTONIC here of when all was verified and loaded, 0 before.
     pub complete_ns: u64,
     /// How much of the memory is there, from before `Complete` on.
-    pub rest: Rest,
+    pub rest: PostCopyStatus,
     /// What is missing, bytes.
     pub missing_bytes: u64,
     /// The source's stamps, on the source's clock; known from *Final* on (`complete_ns` stays 0).

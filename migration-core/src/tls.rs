@@ -24,7 +24,7 @@ mod identity;
 pub mod rdma;
 mod verify;
 
-pub use identity::{DrawError, Fingerprint, Identity};
+pub use identity::{Fingerprint, Identity, IdentityError};
 
 use crate::net::{Acceptor, BoxStream, Connector};
 use async_trait::async_trait;
@@ -42,6 +42,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 use tokio_rustls::TlsStream;
 use verify::{PinnedDestination, PinnedSource};
+
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::IdentityError as DrawError;
 
 /// What is spoken inside, so that a TLS port of something else is never taken for this one.
 pub const ALPN: &[u8] = b"baton-memory/1";

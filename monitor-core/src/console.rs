@@ -6,6 +6,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::watch;
 
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::ConsoleWriter as Typist;
+
 /// Output kept for those who look later, in bytes.
 pub const CONSOLE_RING_BYTES: usize = 64 << 10;
 
@@ -118,9 +122,9 @@ impl Console {
     }
 }
 
-/// One who types on a console, beside others: knows how much of it the port has taken.
+/// One client's input to a console. Tracks how much of it the serial port has consumed.
 #[derive(Debug)]
-pub struct Typist {
+pub struct ConsoleWriter {
     console: Arc<Console>,
     /// What found no room yet.
     waiting: VecDeque<u8>,
@@ -129,10 +133,10 @@ pub struct Typist {
     taken: u64,
 }
 
-impl Typist {
+impl ConsoleWriter {
     /// Somebody who has typed nothing yet.
-    pub fn new(console: Arc<Console>) -> Typist {
-        Typist {
+    pub fn new(console: Arc<Console>) -> ConsoleWriter {
+        ConsoleWriter {
             console,
             waiting: VecDeque::new(),
             typed: VecDeque::new(),
@@ -197,7 +201,10 @@ mod tests {
     #[test]
     fn what_finds_no_room_waits_and_each_hears_of_its_own_bytes() {
         let console = Arc::new(Console::default());
-        let mut typists = [Typist::new(console.clone()), Typist::new(console.clone())];
+        let mut typists = [
+            ConsoleWriter::new(console.clone()),
+            ConsoleWriter::new(console.clone()),
+        ];
         let [first, second] = &mut typists;
         let long = vec![b'x'; CONSOLE_INPUT_BYTES_MAX + 5];
         first.press(b"ab");

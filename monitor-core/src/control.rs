@@ -11,7 +11,7 @@ use cluster_model::ids::{LogIndex, MigrationId, SnapshotId, Token, VmId};
 use cluster_model::snapshots::SNAPSHOTS_MAX;
 use futures::{Stream, StreamExt};
 use migration_core::tls::Fingerprint;
-use migration_core::{Cap, Capabilities, PostCopy, SendOptions, Ticket};
+use migration_core::{BandwidthCap, Capabilities, PostCopy, SendOptions, Ticket};
 use proto::monitor as wire;
 use proto::monitor::monitor_server;
 use storage_disk::relay::Relay;
@@ -21,19 +21,19 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::console::Typist;
+use crate::console::ConsoleWriter;
 use crate::gate::GateRefused;
 use crate::monitor::{
-    CancelError, ExpectError, FINGERPRINT_BYTES, KeepError, KeptSnapshot, Monitor,
-    MonitorRekeyError, NewDeadline, NotForUs, RunError, SendRefused, SendRequest, StopError, Turn,
-    WishError,
+    ActionError, ActiveSnapshot, CallRejected, CancelError, ExpectError, FINGERPRINT_BYTES,
+    Monitor, MonitorRekeyError, NewDeadline, RunError, SendRefused, SendRequest, SnapshotError,
+    StopError, WatchedState,
 };
 use crate::permit::{Offered, PermitRefused};
 
 /// A watcher hears at least so often.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
-/// The shortest time between two statuses that tell of nothing but progress. What a node acts upon ([`Turn`]) is told at
+/// The shortest time between two statuses that tell of nothing but progress. What a node acts upon ([`WatchedState`]) is told at
 /// once: in a cutover two such turns may lie closer together than this, and the guest stands still meanwhile.
 const WATCH_LEAST: Duration = Duration::from_millis(5);
 
@@ -179,7 +179,7 @@ impl monitor_server::Monitor for Control {
         if let Some(timeout_s) = request.freeze_timeout_s {
             monitor.set_freeze_timeout(Duration::from_secs(timeout_s.into()));
         }
-        let parse = |snapshot: wire::KeptSnapshot| KeptSnapshot {
+        let parse = |snapshot: wire::ActiveSnapshot| ActiveSnapshot {
             id: SnapshotId(snapshot.id),
             keeps: match snapshot.changes_only {
                 true => Keeps::Changes,
@@ -188,8 +188,8 @@ impl monitor_server::Monitor for Control {
             files: snapshot.files,
             memory: snapshot.memory,
         };
-        let snapshots: Vec<KeptSnapshot> = request.snapshots.into_iter().map(parse).collect();
-        let retired: Vec<KeptSnapshot> = request.retired.into_iter().map(parse).collect();
+        let snapshots: Vec<ActiveSnapshot> = request.snapshots.into_iter().map(parse).collect();
+        let retired: Vec<ActiveSnapshot> = request.retired.into_iter().map(parse).collect();
         let decided = (request.entry, request.before.map(SnapshotId));
         let grown = request.grown.into_iter();
         let grown: Vec<_> = grown
@@ -360,22 +360,22 @@ async fn watch(monitor: Arc<Monitor>, send: mpsc::Sender<Result<wire::MonitorSta
     loop {
         changes.borrow_and_update();
         // Before the status, so that a turn between the two is told twice rather than late.
-        let told = monitor.turn();
+        let reported = monitor.watched_state();
         if send.send(Ok(monitor.status())).await.is_err() {
             return;
         }
         tokio::select! {
-            () = due(&monitor, &mut changes, told) => {}
+            () = due(&monitor, &mut changes, reported) => {}
             () = send.closed() => return,
         }
     }
 }
 
-/// Waits until a watcher that was told of `told` just now is to hear again.
-async fn due(monitor: &Monitor, changes: &mut watch::Receiver<u64>, told: Turn) {
+/// Waits until a watcher that was told of `reported` just now is to hear again.
+async fn due(monitor: &Monitor, changes: &mut watch::Receiver<u64>, reported: WatchedState) {
     let told_at = Instant::now();
     let mut due_at = told_at + WATCH_EVERY;
-    while monitor.turn() == told {
+    while monitor.watched_state() == reported {
         tokio::select! {
             biased;
             () = tokio::time::sleep_until(due_at) => return,
@@ -393,9 +393,9 @@ async fn console(
     send: mpsc::Sender<Result<wire::ConsoleOutput, Status>>,
 ) {
     let console = monitor.console().clone();
-    let mut typist = Typist::new(console.clone());
+    let mut typist = ConsoleWriter::new(console.clone());
     let (mut written, mut taken) = (console.watch_output(), console.watch_taken());
-    let (mut position, mut told) = (0, None);
+    let (mut position, mut reported) = (0, None);
     let mut typing = true;
     loop {
         written.borrow_and_update();
@@ -406,7 +406,7 @@ async fn console(
         let (data, end) = console.output_from(position);
         position = end - data.len() as u64;
         // The first message also says that this monitor counts.
-        let count = (reached != told && data.is_empty()).then_some(&[][..]);
+        let count = (reached != reported && data.is_empty()).then_some(&[][..]);
         for chunk in data.chunks(CONSOLE_CHUNK_BYTES).chain(count) {
             let output = wire::ConsoleOutput {
                 data: chunk.to_vec(),
@@ -417,7 +417,7 @@ async fn console(
             if send.send(Ok(output)).await.is_err() {
                 return;
             }
-            told = reached;
+            reported = reached;
         }
         if ends {
             return;
@@ -484,7 +484,7 @@ impl TryFrom<&wire::SendMigrationRequest> for SendRequest {
         let mut options = SendOptions {
             channels: u16::try_from(asked.channels.max(1))
                 .map_err(|_| malformed(format!("{} channels are too many", asked.channels)))?,
-            cap: Cap::new(asked.bandwidth_max_bytes_s),
+            cap: BandwidthCap::new(asked.bandwidth_max_bytes_s),
             ..SendOptions::default()
         };
         if asked.downtime_max_ms != 0 {
@@ -559,13 +559,13 @@ impl From<RunError> for Status {
     }
 }
 
-impl From<NotForUs> for Status {
-    fn from(error: NotForUs) -> Status {
+impl From<CallRejected> for Status {
+    fn from(error: CallRejected) -> Status {
         match &error {
-            NotForUs::OlderToken { .. } | NotForUs::EarlierLife(_) => {
+            CallRejected::OlderToken { .. } | CallRejected::EarlierLife(_) => {
                 Status::permission_denied(error.to_string())
             }
-            NotForUs::OtherMonitor | NotForUs::NotRekeyed { .. } => refused(error),
+            CallRejected::OtherMonitor | CallRejected::NotRekeyed { .. } => refused(error),
         }
     }
 }
@@ -580,26 +580,26 @@ impl From<MonitorRekeyError> for Status {
     }
 }
 
-impl From<WishError> for Status {
-    fn from(error: WishError) -> Status {
+impl From<ActionError> for Status {
+    fn from(error: ActionError) -> Status {
         match error {
-            WishError::NotForUs(error) => error.into(),
-            WishError::NotRunning(_) | WishError::Pause(_) => refused(error),
+            ActionError::NotForUs(error) => error.into(),
+            ActionError::NotRunning(_) | ActionError::Pause(_) => refused(error),
         }
     }
 }
 
-impl From<KeepError> for Status {
-    fn from(error: KeepError) -> Status {
+impl From<SnapshotError> for Status {
+    fn from(error: SnapshotError) -> Status {
         match error {
-            KeepError::NotForUs(error) => error.into(),
-            KeepError::Open { .. }
-            | KeepError::Size { .. }
-            | KeepError::Late
-            | KeepError::Saving
-            | KeepError::Growth(_)
-            | KeepError::NotRunning(_) => refused(error),
-            KeepError::StorageWaits => Status::aborted(error.to_string()),
+            SnapshotError::NotForUs(error) => error.into(),
+            SnapshotError::Open { .. }
+            | SnapshotError::Size { .. }
+            | SnapshotError::Late
+            | SnapshotError::Saving
+            | SnapshotError::Growth(_)
+            | SnapshotError::NotRunning(_) => refused(error),
+            SnapshotError::StorageWaits => Status::aborted(error.to_string()),
         }
     }
 }
@@ -646,12 +646,12 @@ impl From<StopError> for Status {
 mod tests {
     use super::*;
     use crate::phase::Event;
-    use crate::testing::{self, told};
+    use crate::testing::{self, config};
 
     /// The clock stands still but for waiting, so that what is told without waiting is told at the same instant.
     #[tokio::test(start_paused = true)]
     async fn what_a_node_acts_upon_is_told_at_once_and_progress_now_and_then() {
-        let (monitor, _machine) = testing::monitor(told(None));
+        let (monitor, _machine) = testing::monitor(config(None));
         let (send, mut statuses) = mpsc::channel(64);
         tokio::spawn(super::watch(monitor.clone(), send));
         let first = statuses.recv().await.unwrap().unwrap();
@@ -671,7 +671,7 @@ mod tests {
         }
 
         for _ in 0..100 {
-            monitor.tell();
+            monitor.notify();
             tokio::task::yield_now().await;
         }
         assert!(statuses.try_recv().is_err(), "progress is not told at once");

@@ -31,6 +31,10 @@ use crate::clock;
 use crate::guest::{Disk, Guest, PauseTimedOut};
 use crate::permit::RunPermit;
 
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::PauseReason as Standstill;
+
 /// How long vCPUs may take to stop: hundreds of times what is usual, and less than the smallest margin between a freeze
 /// and a loss, so that a monitor that cannot stop its guest says so before another node may run it.
 pub const PAUSE_TIMEOUT: Duration = Duration::from_millis(400);
@@ -50,9 +54,9 @@ pub enum OnLapse {
     RunUntilFenced,
 }
 
-/// Why a guest stands still behind a gate that is open. To leases and migrations it runs.
+/// Why a guest is paused although its gate is open. Leases and migrations treat it as running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standstill {
+pub enum PauseReason {
     /// Somebody has paused it.
     Paused = 1,
     /// Its memory is being saved.
@@ -65,7 +69,7 @@ pub struct Gate {
     disks: Vec<Arc<dyn Disk>>,
     on_lapse: OnLapse,
     fuse: Mutex<Fuse>,
-    /// A bit for each [`Standstill`]; changed with the fuse locked.
+    /// A bit for each [`PauseReason`]; changed with the fuse locked.
     standstills: AtomicU8,
     timer: Arc<TimerFd>,
 }
@@ -160,14 +164,14 @@ impl Gate {
 
     /// Whether a user has paused the guest.
     pub fn is_paused(&self) -> bool {
-        self.standstills.load(Ordering::SeqCst) & Standstill::Paused as u8 != 0
+        self.standstills.load(Ordering::SeqCst) & PauseReason::Paused as u8 != 0
     }
 
     /// Has the guest stand still for that reason, or no longer. It goes on under the permit of an open gate, or with the next.
     ///
     /// # Errors
     /// When a vCPU does not stop in time.
-    pub fn set_standstill(&self, why: Standstill, holds: bool) -> Result<(), PauseTimedOut> {
+    pub fn set_standstill(&self, why: PauseReason, holds: bool) -> Result<(), PauseTimedOut> {
         let fuse = self.lock();
         let stood = self.stands_still();
         match holds {

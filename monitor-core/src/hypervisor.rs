@@ -13,11 +13,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use cluster_model::ids::Token;
 use migration_core::tls::rdma::Devices;
-use migration_core::{HostError, MemorySink, MemorySource, Passage};
+use migration_core::{HostError, MemorySink, MemorySource, TransferTimes};
 use nbd::Export;
 use proto::machine_file::{MachineWishes, Measure};
 use serde::{Deserialize, Serialize};
-use storage_disk::disk::Ways;
+use storage_disk::disk::StorageRoutes;
 use tokio::io::DuplexStream;
 
 use crate::console::Console;
@@ -26,6 +26,10 @@ use crate::gate::Gate;
 pub use crate::guest::{
     Disk, DiskState, DrainError, Guest, PauseTimedOut, RekeyError, WatchedDisk,
 };
+
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::HypervisorReport as Tidings;
 
 /// One machine, built, that does not run until its gate is given a permit.
 #[async_trait]
@@ -51,7 +55,7 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         disk: usize,
         path: &str,
         token: Token,
-        ways: Option<&Ways>,
+        ways: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError>;
 
     /// Tells the guest that one of its disks is larger than it was.
@@ -63,7 +67,7 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     }
 
     /// From now on the servers of what it reads beside its disks are reached so.
-    fn take_ways(&self, _ways: &Ways) {}
+    fn take_ways(&self, _ways: &StorageRoutes) {}
 
     /// Has its CD drives and its balloon be as they are wanted, where it has any.
     ///
@@ -111,8 +115,8 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     }
 
     /// What was last heard from its hypervisor and from the agent in its guest.
-    fn tidings(&self) -> Tidings {
-        Tidings::default()
+    fn tidings(&self) -> HypervisorReport {
+        HypervisorReport::default()
     }
 
     /// Its disks, where programs have them and there is no guest.
@@ -145,7 +149,7 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// When it is not this machine's, or damaged. The machine is of no use then.
-    fn restore(&self, state: &[u8], passage: &Passage) -> Result<(), HostError>;
+    fn restore(&self, state: &[u8], passage: &TransferTimes) -> Result<(), HostError>;
 
     /// Waits until the machine can be let go again after an attempt to send it: a hypervisor that sends it by itself may still be about that.
     async fn settled(&self) {}
@@ -199,13 +203,13 @@ pub enum MachineEvent {
     Failed(String),
 }
 
-/// A reason in [`Tidings::move_blocked`] that lasts only as long as the VM is paused.
+/// A reason in [`HypervisorReport::move_blocked`] that lasts only as long as the VM is paused.
 pub const SENT_WHILE_PAUSED: &str =
     "QEMU has sent it once since it was paused, and does not again: resume it first";
 
-/// What a hypervisor and the agent in its guest say.
+/// The latest information from the hypervisor and the guest agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tidings {
+pub struct HypervisorReport {
     /// The guest's IP addresses; `None`: no agent answers.
     pub addresses: Option<Vec<std::net::IpAddr>>,
     /// Why the machine would not be sent.

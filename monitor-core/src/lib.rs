@@ -21,10 +21,11 @@
 pub use cluster_model::fuse::permit;
 pub use cluster_model::phase;
 
-pub mod apart;
 pub mod clock;
+pub mod config;
 pub mod console;
 pub mod control;
+pub mod dedicated_runtime;
 pub mod gate;
 mod guest;
 pub mod hypervisor;
@@ -33,4 +34,7 @@ pub mod run_log;
 pub mod telemetry;
 #[cfg(test)]
 mod testing;
-pub mod told;
+
+// Former names, kept for compatibility.
+#[doc(hidden)]
+pub use self::{config as told, dedicated_runtime as apart};

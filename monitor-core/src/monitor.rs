@@ -12,6 +12,7 @@
 //! begins; the state's own lock is held for moments only and never across an await. The promise of
 //! *quiet* alone takes just the state's lock, because it may neither wait nor fail.
 
+mod actions;
 mod events;
 mod lease;
 mod migration;
@@ -19,17 +20,16 @@ mod run;
 mod shutdown;
 mod snapshots;
 mod status;
-mod wishes;
 
-pub use events::Happenings;
-pub use lease::{MonitorRekeyError, NewDeadline, NotForUs};
+pub use actions::ActionError;
+pub use events::EventChannels;
+pub use lease::{CallRejected, MonitorRekeyError, NewDeadline};
 pub use migration::{CancelError, ExpectError, IncomingError, SendRefused, SendRequest};
 pub(crate) use migration::{FINGERPRINT_BYTES, MovedSnapshotFile};
 pub use run::RunError;
 pub use shutdown::StopError;
-pub use snapshots::{KeepError, KeptSnapshot};
+pub use snapshots::{ActiveSnapshot, SnapshotError};
 pub use status::wire_phase;
-pub use wishes::WishError;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -38,25 +38,32 @@ use std::time::{Duration, Instant};
 use cluster_model::ids::{LogIndex, MigrationId, SnapshotId, Token};
 use cluster_model::state::Quiesce;
 use migration_core::Serving;
-use migration_core::tls::{DrawError, Identity};
-use storage_disk::disk::Ways;
+use migration_core::tls::{Identity, IdentityError};
+use storage_disk::disk::StorageRoutes;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use self::shutdown::Shutdown;
 use crate::clock;
+use crate::config::MonitorConfig;
 use crate::console::Console;
-use crate::gate::Standstill;
+use crate::gate::PauseReason;
 use crate::hypervisor::{DiskState, Hypervisor};
 use crate::permit::RunPermit;
 use crate::phase::{Event, NotNow, Phase};
-use crate::told::Told;
+
+// Former names, kept for compatibility.
+#[doc(hidden)]
+pub use self::{
+    ActionError as WishError, ActiveSnapshot as KeptSnapshot, CallRejected as NotForUs,
+    EventChannels as Happenings, SnapshotError as KeepError,
+};
 
 /// One machine's monitor.
 #[derive(Debug)]
 pub struct Monitor {
-    told: Told,
+    config: MonitorConfig,
     machine: Arc<dyn Hypervisor>,
     nonce: u64,
     /// Who it is on memory channels: of this process alone, and of no use to anybody once it has ended.
@@ -88,7 +95,7 @@ struct State {
     /// Puts disks in their place that come along.
     taking: Option<JoinHandle<()>>,
     /// How the servers of its disks are reached, if anybody has said so.
-    ways: Option<Ways>,
+    ways: Option<StorageRoutes>,
     /// What the log had when it was decided which snapshots its disks keep up.
     snapshots_by: u64,
     /// The snapshot for which its memory is being saved, and the last for which it was.
@@ -116,9 +123,9 @@ struct State {
     to_restart: bool,
 }
 
-/// What whoever watches a monitor acts upon; what else changes in its status is progress.
+/// The part of the status that watchers act on. Any other change is only progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Turn {
+pub(crate) struct WatchedState {
     phase: Phase,
     said_quiet: bool,
     disk_token: Token,
@@ -129,16 +136,16 @@ pub(crate) struct Turn {
 }
 
 impl Monitor {
-    /// Starts to watch over `machine`, which tells `happenings` what happens to it.
+    /// Starts to watch over `machine`, which tells `events` what happens to it.
     ///
     /// # Errors
     /// When it would have nobody to be on its memory channels.
     pub fn start(
-        told: Told,
+        config: MonitorConfig,
         machine: Arc<dyn Hypervisor>,
-        happenings: Happenings,
-    ) -> Result<Arc<Monitor>, DrawError> {
-        let phase = if told.incoming.is_some() {
+        events: EventChannels,
+    ) -> Result<Arc<Monitor>, IdentityError> {
+        let phase = if config.incoming.is_some() {
             Phase::Incoming
         } else {
             Phase::Ready
@@ -146,8 +153,8 @@ impl Monitor {
         let state = State {
             phase,
             failure: String::new(),
-            highest_token: told.token,
-            disk_token: told.token,
+            highest_token: config.token,
+            disk_token: config.token,
             said_quiet: false,
             cutover_permit: None,
             incoming_addresses: Vec::new(),
@@ -159,7 +166,7 @@ impl Monitor {
             saving: None,
             saved: None,
             tried: None,
-            wishes_heard: told.wishes.since,
+            wishes_heard: config.wishes.since,
             could_not: String::new(),
             stop_asked: false,
             undrained: false,
@@ -173,19 +180,19 @@ impl Monitor {
         // Its gate is closed: there is nothing that could fail to stop.
         let _ = machine
             .gate()
-            .set_standstill(Standstill::Paused, told.wishes.paused);
+            .set_standstill(PauseReason::Paused, config.wishes.paused);
         let monitor = Arc::new(Monitor {
             nonce: draw_nonce(),
             identity: Identity::draw()?,
             machine,
-            told,
+            config,
             state: Mutex::new(state),
             operation: tokio::sync::Mutex::default(),
             wishing: tokio::sync::Mutex::default(),
             changed: watch::Sender::new(0),
             ended: CancellationToken::new(),
         });
-        happenings.forward_to(&monitor);
+        events.forward_to(&monitor);
         Ok(monitor)
     }
 
@@ -215,11 +222,11 @@ impl Monitor {
         &self.ended
     }
 
-    /// What a watcher would act upon now.
-    pub(crate) fn turn(&self) -> Turn {
+    /// Returns the current [`WatchedState`].
+    pub(crate) fn watched_state(&self) -> WatchedState {
         let state = self.lock();
         let migration = state.migration.as_ref();
-        Turn {
+        WatchedState {
             phase: state.phase,
             said_quiet: state.said_quiet,
             disk_token: state.disk_token,
@@ -230,7 +237,7 @@ impl Monitor {
         }
     }
 
-    pub(crate) fn tell(&self) {
+    pub(crate) fn notify(&self) {
         self.changed.send_modify(|count| *count += 1);
     }
 
@@ -248,7 +255,7 @@ impl Monitor {
         if before != after {
             tracing::info!(%before, %after, %event, "phase");
         }
-        self.tell();
+        self.notify();
         Ok(after)
     }
 
@@ -265,9 +272,9 @@ impl Monitor {
     ///
     /// # Errors
     /// When the call is not for this monitor.
-    pub fn take_ways(&self, nonce: u64, ways: &Ways) -> Result<(), NotForUs> {
+    pub fn take_ways(&self, nonce: u64, ways: &StorageRoutes) -> Result<(), CallRejected> {
         if nonce != self.nonce {
-            return Err(NotForUs::OtherMonitor);
+            return Err(CallRejected::OtherMonitor);
         }
         self.lock().ways = Some(ways.clone());
         self.machine.take_ways(ways);

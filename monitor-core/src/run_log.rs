@@ -23,6 +23,10 @@ use std::time::Duration;
 
 use cluster_model::ids::VmId;
 
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::RunInterval as Spell;
+
 /// The variable that asks for it; any value will do.
 pub const VARIABLE: &str = "BATON_RUN_LOG";
 
@@ -197,9 +201,9 @@ impl VcpuRunLog {
     }
 }
 
-/// Execution without a longer gap.
+/// A period of execution without a gap longer than [`MERGED`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Spell {
+pub struct RunInterval {
     /// Counts the spells of its vCPU, from 0.
     pub number: u64,
     /// When it began.
@@ -216,7 +220,7 @@ pub struct Spell {
     pub at_deadline: bool,
 }
 
-impl Spell {
+impl RunInterval {
     /// Whether the guest was being executed when the file was read, or the monitor killed.
     pub fn is_inside(&self) -> bool {
         self.entered_ns > self.left_ns
@@ -229,7 +233,7 @@ pub struct Runs {
     /// Which machine's.
     pub vm: u64,
     /// For each vCPU the spells that are still there, in their order.
-    pub vcpus: Vec<Vec<Spell>>,
+    pub vcpus: Vec<Vec<RunInterval>>,
 }
 
 /// Reads a file, which its monitor may be writing.
@@ -253,7 +257,7 @@ pub fn read(path: &Path) -> io::Result<Runs> {
     })
 }
 
-fn spells(file: &File, vcpu: u32) -> io::Result<Vec<Spell>> {
+fn spells(file: &File, vcpu: u32) -> io::Result<Vec<RunInterval>> {
     let base = base(vcpu);
     let count = |file| Ok::<u64, io::Error>(words(file, base, 1)?[0]);
     let begun = count(file)?;
@@ -263,7 +267,7 @@ fn spells(file: &File, vcpu: u32) -> io::Result<Vec<Spell>> {
     let spell = |number: u64| {
         let at = (number % SPELLS * SPELL_WORDS) as usize;
         let word = |word: u64| ring[at + word as usize];
-        Spell {
+        RunInterval {
             number,
             began_ns: word(BEGAN),
             entered_ns: word(ENTERED),
@@ -324,7 +328,7 @@ mod tests {
         let runs = read(&path).unwrap();
         assert_eq!((runs.vm, runs.vcpus.len()), (7, 2));
         assert!(runs.vcpus[0].is_empty());
-        let spell = |number, began: u64, entered: u64, left: u64| Spell {
+        let spell = |number, began: u64, entered: u64, left: u64| RunInterval {
             number,
             began_ns: began * MS,
             entered_ns: entered * MS,

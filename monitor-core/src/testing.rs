@@ -8,21 +8,23 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cluster_model::ids::{MigrationId, Token, VmId};
 use cluster_model::state::OnEnd;
-use migration_core::{HostError, MemorySink, MemorySource, PAGE_SIZE, Passage, Region, Ticket};
+use migration_core::{
+    HostError, MemorySink, MemorySource, PAGE_SIZE, Region, Ticket, TransferTimes,
+};
 use proto::machine_file::Measure;
-use storage_disk::disk::{DiskError, DiskStatistics, DiskStatus, Drained, Ways};
+use storage_disk::disk::{DiskError, DiskStatistics, DiskStatus, Drained, StorageRoutes};
 use tokio::sync::{mpsc, watch};
 
 use crate::clock;
+use crate::config::{Incoming, MonitorConfig};
 use crate::console::Console;
 use crate::gate::{Gate, OnLapse};
 use crate::hypervisor::{
     Disk, DiskState, DrainError, Guest, GuestReport, HostUsage, Hypervisor, MachineEvent,
     PauseTimedOut, RekeyError, WatchedDisk,
 };
-use crate::monitor::{Happenings, Monitor};
+use crate::monitor::{EventChannels, Monitor};
 use crate::permit::RunPermit;
-use crate::told::{Incoming, Told};
 
 /// The machine's number.
 pub const VM: VmId = VmId(1);
@@ -260,7 +262,7 @@ impl Hypervisor for FakeMachine {
         _: usize,
         _: &str,
         _: Token,
-        _: Option<&Ways>,
+        _: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError> {
         Err("this machine's disk has no volume".into())
     }
@@ -277,7 +279,7 @@ impl Hypervisor for FakeMachine {
         Ok(format!("{:?}", self.guest.said.lock().unwrap()).into_bytes())
     }
 
-    fn restore(&self, state: &[u8], _: &Passage) -> Result<(), HostError> {
+    fn restore(&self, state: &[u8], _: &TransferTimes) -> Result<(), HostError> {
         match state {
             b"None" => Ok(()),
             b"Some(Reset)" => {
@@ -329,8 +331,8 @@ impl Hypervisor for FakeMachine {
 }
 
 /// What a machine is told to be; `incoming` is the migration that it is to arrive by.
-pub fn told(incoming: Option<(MigrationId, Ticket)>) -> Told {
-    Told {
+pub fn config(incoming: Option<(MigrationId, Ticket)>) -> MonitorConfig {
+    MonitorConfig {
         vm: VM,
         vm_name: "fake".into(),
         token: TOKEN,
@@ -345,12 +347,12 @@ pub fn told(incoming: Option<(MigrationId, Ticket)>) -> Told {
 }
 
 /// A monitor of a fake machine, whose guest has not run yet.
-pub fn monitor(told: Told) -> (Arc<Monitor>, Arc<FakeMachine>) {
-    let happenings = Happenings::default();
+pub fn monitor(config: MonitorConfig) -> (Arc<Monitor>, Arc<FakeMachine>) {
+    let events = EventChannels::default();
     let guest = Arc::new(FakeGuest {
         runs: AtomicBool::new(false),
         let_go: AtomicU64::new(0),
-        says: happenings.guest(),
+        says: events.guest(),
         said: Mutex::default(),
     });
     let disk = Arc::new(FakeDisk::default());
@@ -359,7 +361,7 @@ pub fn monitor(told: Told) -> (Arc<Monitor>, Arc<FakeMachine>) {
         guest.clone(),
         vec![disks[0].clone()],
         OnLapse::Freeze,
-        happenings.lapsed(),
+        events.lapsed(),
     );
     let machine = Arc::new(FakeMachine {
         gate: gate.unwrap(),
@@ -371,6 +373,6 @@ pub fn monitor(told: Told) -> (Arc<Monitor>, Arc<FakeMachine>) {
         announced: watch::Sender::new(0),
         cannot_reset: AtomicBool::new(false),
     });
-    let monitor = Monitor::start(told, machine.clone(), happenings).unwrap();
+    let monitor = Monitor::start(config, machine.clone(), events).unwrap();
     (monitor, machine)
 }

@@ -12,7 +12,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use storage_disk::fence::{DISK_MODE, claimant, create_file, data_credential};
 use storage_disk::nfs::client::SetAttributes;
 use storage_disk::nfs::{Credential, FileHandle, NfsClient, NfsError, Stable, Status};
-use storage_disk::store::{Sides, VolumeError};
+use storage_disk::store::{ConnectionPair, VolumeError};
 
 /// How strong a volume's fence is; the strongest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,7 +95,10 @@ pub fn certify_device(is_unique: bool) -> Certificate {
 ///
 /// # Errors
 /// When not even a file to try with can be made; all else is in the certificate.
-pub async fn certify_export(sides: &Sides, flood_rounds: u32) -> Result<Certificate, VolumeError> {
+pub async fn certify_export(
+    sides: &ConnectionPair,
+    flood_rounds: u32,
+) -> Result<Certificate, VolumeError> {
     let (owner, holder) = (&sides.owner_side, &sides.holder_side);
     certify(owner, holder, sides.broker_uid, flood_rounds)
         .await

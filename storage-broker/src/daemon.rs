@@ -22,7 +22,7 @@ use crate::{images, snapshots};
 use storage_disk::dialer::Dialer;
 use storage_disk::nfs::FileHandle;
 use storage_disk::relay::parse_ticket;
-use storage_disk::store::{Adopted, Doomed, NewDisk, Source, Store, VolumeError, VolumeRef};
+use storage_disk::store::{Adopted, DiskToDelete, NewDisk, Source, Store, VolumeError, VolumeRef};
 use storage_disk::volume::VolumeUrl;
 
 /// Tickets of one request at most: a volume and a node each.
@@ -314,7 +314,7 @@ impl Broker for BrokerService {
                 "which file it is to be is missing: look at it first (StatDisks)",
             )
         })?;
-        let disk = Doomed {
+        let disk = DiskToDelete {
             path,
             file: (!file.is_empty()).then(|| FileHandle(file.into())),
             token: token(request.token)?,

@@ -7,7 +7,7 @@
 //! While the storage server does not answer, clients wait. The fence goes by the token alone: a machine that runs under the
 //! same one is not kept out.
 
-mod door;
+mod listener;
 
 use std::io;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ use storage_disk::disk::{
 use storage_disk::store::{Store, VolumeError, VolumeRef};
 use storage_disk::volume::{DiskPath, VolumeUrl};
 
-use door::Door;
+use listener::ExportListener;
 
 /// Whom the storage server takes us for, unless somebody says otherwise. It goes by the token, not by this.
 pub const STRANGER_UID: u32 = 65_533;
@@ -205,7 +205,7 @@ pub async fn export(
         call_timeout: CALL_TIMEOUT,
     };
     let disk = open_disk(&spec, &Dialer::default()).await?;
-    let door = Door::open(&args).await?;
+    let door = ExportListener::open(&args).await?;
     ready(door.address());
     let exports = [Export {
         name: args.disk.to_string(),

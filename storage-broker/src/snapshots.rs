@@ -10,7 +10,9 @@ use cluster_model::ids::SnapshotId;
 use futures::{StreamExt, TryStreamExt};
 use proto::broker as wire;
 use storage_disk::dialer::Dialer;
-use storage_disk::snapshot::{BLOCK_BYTES, KeepingDisk, Kept, Merge, SnapshotView, Through};
+use storage_disk::snapshot::{
+    BLOCK_BYTES, CowDisk, Merge, SnapshotLayer, SnapshotView, SnapshotWriter,
+};
 use storage_disk::store::Store;
 use tonic::{Code, Status};
 
@@ -37,21 +39,21 @@ const FILES_MAX: usize = 256;
 async fn through(
     opener: &Opener<'_>,
     files: &[wire::SnapshotFile],
-) -> Result<Vec<Through>, Status> {
+) -> Result<Vec<SnapshotLayer>, Status> {
     if files.len() > FILES_MAX {
         return Err(Status::invalid_argument("too many files"));
     }
     futures::future::try_join_all(files.iter().map(|file| open(opener, file))).await
 }
 
-async fn open(opener: &Opener<'_>, file: &wire::SnapshotFile) -> Result<Through, Status> {
+async fn open(opener: &Opener<'_>, file: &wire::SnapshotFile) -> Result<SnapshotLayer, Status> {
     let opened = opener.open(&file.path, None).await;
     // A merge may have removed it since the caller read the log; the caller then tries again without it.
     let opened = opened.map_err(|status| match status.code() {
         Code::NotFound => Status::unavailable(status.message()),
         _ => status,
     });
-    Ok(Through {
+    Ok(SnapshotLayer {
         file: opened?,
         disk_bytes: file.disk_bytes,
     })
@@ -195,11 +197,16 @@ pub(crate) async fn revert(
                 false => Keeps::Contents,
             };
             let opened = opener.open(&file.path, Some(under)).await?;
-            kept.push(Kept::new(SnapshotId(file.id), keeps, opened, now_bytes));
+            kept.push(SnapshotWriter::new(
+                SnapshotId(file.id),
+                keeps,
+                opened,
+                now_bytes,
+            ));
         }
         let through = self::through(&opener, &request.through).await?;
         let view = SnapshotView::new(through, disk.clone(), request.disk_bytes);
-        let keeping = KeepingDisk::new(disk, kept);
+        let keeping = CowDisk::new(disk, kept);
         let until = Instant::now() + WORK_FOR;
         let mut next = Some(request.offset);
         while let Some(offset) = next

@@ -15,7 +15,7 @@ use common::{Daemon, client_tls, file, server_tls, volume};
 use nfs_server::{Config, Server, TlsArgs};
 use proto::broker as wire;
 use storage_disk::dialer::Dialer;
-use storage_disk::disk::{Disk, DiskSpec, DiskState, Ways, open_disk};
+use storage_disk::disk::{Disk, DiskSpec, DiskState, StorageRoutes, open_disk};
 use storage_disk::relay::Relay;
 use storage_disk::volume::VolumeUrl;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -95,7 +95,7 @@ impl Scene {
         self.relay.client.relay(request).await.unwrap().into_inner()
     }
 
-    fn through(&self, offer: &wire::RelayReply, ticket: &str) -> (Ways, wire::Relay) {
+    fn through(&self, offer: &wire::RelayReply, ticket: &str) -> (StorageRoutes, wire::Relay) {
         let address = SocketAddr::new(RELAY, offer.port as u16).to_string();
         let relay = Relay::parse(&address, &offer.certificate, ticket).unwrap();
         let told = wire::Relay {
@@ -191,7 +191,7 @@ async fn switching(tls: bool) {
     let (written, stop) = (Arc::<AtomicU64>::default(), Arc::<AtomicU64>::default());
     let writing = tokio::spawn(write_on(disk.clone(), written.clone(), stop.clone()));
     for turn in 0..20 {
-        let direct = Ways::new();
+        let direct = StorageRoutes::new();
         disk.take_ways(if turn % 2 == 0 { &through } else { &direct });
         let now = written.load(Ordering::SeqCst);
         soon("writes on the new way", more(&written, now + 5)).await;
@@ -270,7 +270,7 @@ async fn a_disk_whose_way_is_cut_in_silence_goes_on_through_another_node_under_a
         .await
         .unwrap();
     scene.cut.send_replace(false);
-    disk.take_ways(&Ways::new());
+    disk.take_ways(&StorageRoutes::new());
     disk.flush().await.unwrap();
     let read = soon("a read on the direct way", disk.read(0, BLOCK as u32)).await;
     assert_eq!(read.unwrap()[..], vec![3; BLOCK as usize][..]);
@@ -291,6 +291,6 @@ async fn who_is_not_admitted_any_more_is_cut_off_and_told_why() {
     let mut status = disk.watch();
     let refused = |status: &storage_disk::disk::DiskStatus| matches!(&status.state, DiskState::Reconnecting { error } if error.contains("does not know this ticket"));
     soon("a refusal", status.wait_for(refused)).await.unwrap();
-    disk.take_ways(&Ways::new());
+    disk.take_ways(&StorageRoutes::new());
     soon("the direct way", disk.flush()).await.unwrap();
 }

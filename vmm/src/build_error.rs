@@ -1,6 +1,6 @@
 //! Why there is no machine, or no monitor of it.
 
-use migration_core::tls::DrawError;
+use migration_core::tls::IdentityError;
 use storage_disk::disk::OpenError;
 
 use crate::builtin::boot::BootError;
@@ -68,5 +68,5 @@ pub enum BuildError {
     RunLog(#[from] RunLogError),
     /// It would have nobody to be on its memory channels.
     #[error(transparent)]
-    Identity(#[from] DrawError),
+    Identity(#[from] IdentityError),
 }

@@ -11,10 +11,10 @@
 //! or watch the lease take a narrower seccomp filter on top. What takes no privilege is done in any case; what
 //! the host refuses is told as a [`Measure`] that does not hold.
 
-mod cards;
 pub mod child;
 mod files;
 mod privileges;
+mod rdma_devices;
 mod root;
 mod syscalls;
 
@@ -25,9 +25,13 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::spec::{Measure, ValidatedSpec};
 
-pub use cards::Cards;
+pub use rdma_devices::RdmaDevices;
 pub(crate) use syscalls::TUNSETCARRIER;
 pub use syscalls::ThreadKind;
+
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::RdmaDevices as Cards;
 
 /// The measure that filters system calls.
 const SECCOMP: &str = "seccomp";
@@ -71,7 +75,7 @@ pub fn close_inherited() {
 pub fn enter(
     spec: &ValidatedSpec,
     folder: &Path,
-    cards: &Cards,
+    cards: &RdmaDevices,
     child: Option<u32>,
 ) -> Result<Vec<Measure>, ConfineError> {
     let asked = &spec.file().confinement;

@@ -6,12 +6,12 @@ use cluster_model::ids::Token;
 use migration_core::HostError;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::watched::WatchedDisk;
-use storage_disk::disk::{Disk, DiskSpec, LocalDisk, LocalFile, Ways, open_disk};
-use storage_disk::snapshot::Kept;
+use storage_disk::disk::{Disk, DiskSpec, LocalDisk, LocalFile, StorageRoutes, open_disk};
+use storage_disk::snapshot::SnapshotWriter;
 use storage_disk::volume::VolumeUrl;
 
 use crate::build_error::BuildError;
-use crate::handed::Handed;
+use crate::passed_files::PassedFiles;
 use crate::spec::{MachineImage, ValidatedSpec};
 
 /// Opens files beside the disks: those of snapshots that are taken while the machine runs, and images.
@@ -19,12 +19,12 @@ use crate::spec::{MachineImage, ValidatedSpec};
 pub struct OtherFiles {
     spec: ValidatedSpec,
     /// Files that came after it had given up opening any.
-    handed: Handed,
+    handed: PassedFiles,
 }
 
 impl OtherFiles {
     /// Of the machine of that file.
-    pub fn new(spec: ValidatedSpec, handed: Handed) -> OtherFiles {
+    pub fn new(spec: ValidatedSpec, handed: PassedFiles) -> OtherFiles {
         OtherFiles { spec, handed }
     }
 
@@ -37,7 +37,7 @@ impl OtherFiles {
         disk: usize,
         path: &str,
         token: Token,
-        ways: Option<&Ways>,
+        ways: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError> {
         let known = self.spec.disks().get(disk).ok_or("there is no such disk")?;
         let mut open = known.snapshot(path.parse()?, token);
@@ -153,7 +153,12 @@ pub async fn open_disks(
                 Some(file) => Arc::new(LocalDisk::from_file(file, &snapshot.disk)),
                 None => open_disk(&snapshot.disk, &dialer).await?,
             };
-            kept.push(Kept::new(snapshot.id, snapshot.keeps, file, found));
+            kept.push(SnapshotWriter::new(
+                snapshot.id,
+                snapshot.keeps,
+                file,
+                found,
+            ));
         }
         disks.push(Arc::new(WatchedDisk::new(disk, kept)));
     }

@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_model::ids::Token;
-use migration_core::{HostError, MemorySink, MemorySource, Passage};
+use migration_core::{HostError, MemorySink, MemorySource, TransferTimes};
 use monitor_core::hypervisor::{
     Disk, DrainError, Guest, GuestReport, HostUsage, Hypervisor, MachineEvent, PauseTimedOut,
     WatchedDisk,
 };
-use monitor_core::monitor::{Happenings, Monitor};
+use monitor_core::monitor::{EventChannels, Monitor};
 use nbd::Export;
-use storage_disk::disk::Ways;
+use storage_disk::disk::StorageRoutes;
 use tokio::sync::mpsc;
 
 use crate::build_error::BuildError;
@@ -26,18 +26,18 @@ use crate::builtin::machine::AssembleError;
 use crate::clock;
 use crate::confine::{self, ThreadKind, narrow};
 use crate::console::Console;
+use crate::disk_server::{self, RequestGate};
 use crate::disks::{OtherFiles, open_disks};
 use crate::gate::{Gate, OnLapse};
 use crate::handles::Handles;
 use crate::no_memory::NoMemory;
 use crate::permit::RunPermit;
-use crate::served::{self, Asking};
 use crate::spec::{Measure, ValidatedSpec};
 use crate::usage::usage;
 
 /// What the gate lets go and stops here: requests of programs.
 #[derive(Debug)]
-struct Programs(Arc<Asking>);
+struct Programs(Arc<RequestGate>);
 
 impl Guest for Programs {
     fn let_go(&self, _: &RunPermit) -> u64 {
@@ -60,7 +60,7 @@ impl Guest for Programs {
 #[derive(Debug)]
 struct ExportDriver {
     gate: Arc<Gate>,
-    asking: Arc<Asking>,
+    asking: Arc<RequestGate>,
     disks: Vec<Arc<WatchedDisk>>,
     exports: Arc<[Export]>,
     snapshots: OtherFiles,
@@ -80,16 +80,16 @@ pub async fn start(
     handles: Handles,
     measures: Vec<Measure>,
 ) -> Result<Arc<Monitor>, BuildError> {
-    let happenings = Happenings::default();
+    let events = EventChannels::default();
     let disks = open_disks(spec, handles.local_disks, handles.local_snapshots).await?;
-    let asking = Arc::<Asking>::default();
-    let exports = served::exports(&disks, &asking, None);
+    let asking = Arc::<RequestGate>::default();
+    let exports = disk_server::exports(&disks, &asking, None);
     let held = disks.iter().map(|disk| disk.clone() as Arc<dyn Disk>);
     let gate = Gate::new(
         Arc::new(Programs(asking.clone())),
         held.collect(),
         OnLapse::Freeze,
-        happenings.lapsed(),
+        events.lapsed(),
     );
     let driver = ExportDriver {
         gate: gate.map_err(AssembleError::Host)?,
@@ -100,9 +100,13 @@ pub async fn start(
         console: Arc::default(),
         memory_counts: handles.memory_counts,
         measures,
-        _silent: happenings.guest(),
+        _silent: events.guest(),
     };
-    Ok(Monitor::start(spec.told(), Arc::new(driver), happenings)?)
+    Ok(Monitor::start(
+        spec.monitor_config(),
+        Arc::new(driver),
+        events,
+    )?)
 }
 
 /// There is no guest.
@@ -127,7 +131,7 @@ impl Hypervisor for ExportDriver {
         disk: usize,
         path: &str,
         token: Token,
-        ways: Option<&Ways>,
+        ways: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError> {
         self.snapshots.open(disk, path, token, ways).await
     }
@@ -144,7 +148,7 @@ impl Hypervisor for ExportDriver {
         NOBODY.refuse()
     }
 
-    fn restore(&self, _: &[u8], _: &Passage) -> Result<(), HostError> {
+    fn restore(&self, _: &[u8], _: &TransferTimes) -> Result<(), HostError> {
         NOBODY.refuse()
     }
 

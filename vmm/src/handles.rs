@@ -15,7 +15,7 @@ use crate::builtin::boot::linux::ImageFile;
 use crate::builtin::devices::selfcheck::witness::Witness;
 use crate::builtin::userfault::UserFaults;
 use crate::disks::arriving_snapshots;
-use crate::handed::Handed;
+use crate::passed_files::PassedFiles;
 use crate::qemu::child::{Started, prepare};
 use crate::run_log::{self, RunLog};
 use crate::spec::ValidatedSpec;
@@ -35,7 +35,7 @@ pub struct Handles {
     /// And the files of its snapshots.
     pub local_snapshots: Vec<Vec<Option<LocalFile>>>,
     /// What `clusterd` hands over later.
-    pub handed: Handed,
+    pub handed: PassedFiles,
     /// The kernel and the initramfs, of a machine that boots Linux here.
     pub images: Option<Images>,
     /// Where the self-checking guest's promises are written down.
@@ -46,7 +46,7 @@ pub struct Handles {
     pub user_faults: Option<UserFaults>,
     /// Where it is written down when the guest executed, if a test asks for it.
     pub run_log: Option<Arc<RunLog>>,
-    /// The network cards by which memory can come and go, of a build with the feature `rdma`: opened last, see [`crate::confine::Cards`].
+    /// The network cards by which memory can come and go, of a build with the feature `rdma`: opened last, see [`crate::confine::RdmaDevices`].
     pub rdma: Option<Devices>,
 }
 
@@ -100,7 +100,7 @@ impl Handles {
         let taps = taps.map(|nic| PluggedTap::open(&nic.tap, &nic.bridge, nic.vlan));
         let mut taps: Vec<PluggedTap> = taps.collect::<Result<_, _>>()?;
         let qemu = prepare(spec, folder_of(control), &mut taps)?;
-        let handed = Handed::default();
+        let handed = PassedFiles::default();
         for image in spec.images() {
             if let Some(opened) = LocalDisk::open_file(&spec.image(image)?)? {
                 handed.add((image.file.path.clone(), opened));

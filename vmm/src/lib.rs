@@ -7,15 +7,15 @@ mod async_fd;
 pub mod build_error;
 pub mod builtin;
 pub mod confine;
+pub mod disk_server;
 pub mod disks;
 pub mod exports;
-pub mod handed;
 pub mod handles;
 pub mod no_memory;
+pub mod passed_files;
 pub mod qemu;
 pub mod reserved_ports;
 pub mod run_log;
-pub mod served;
 pub mod spec;
 pub mod tap;
 mod usage;
@@ -27,5 +27,6 @@ pub use self::{
         accelerator, boot, devices, dirty, driver, exit, guest, kvm, layout, machine, memory,
         platform, state, userfault, usermode, vcpu,
     },
+    disk_server as served, passed_files as handed,
     qemu::{child, nvram},
 };

@@ -13,12 +13,12 @@ use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 use vmm::builtin;
 use vmm::builtin::accelerator::Accelerator;
-use vmm::confine::{self, Cards};
+use vmm::confine::{self, RdmaDevices};
 use vmm::control::Control;
 use vmm::exports;
-use vmm::handed;
 use vmm::handles::{Handles, folder_of};
 use vmm::monitor::Monitor;
+use vmm::passed_files;
 use vmm::qemu;
 use vmm::qemu::child::{installed, probe};
 use vmm::reserved_ports;
@@ -137,8 +137,8 @@ fn print(answer: Result<impl Display, impl Display>) -> ExitCode {
     }
 }
 
-/// What there is before the first thread is started: everything opened, and every other right given up.
-struct Begun {
+/// The resources that were opened before the process confined itself and started its first thread.
+struct Prepared {
     spec: ValidatedSpec,
     socket: UnixListener,
     /// Where files are handed over.
@@ -151,7 +151,7 @@ struct Begun {
     user: u32,
 }
 
-fn begin(arguments: &Arguments) -> anyhow::Result<Begun> {
+fn begin(arguments: &Arguments) -> anyhow::Result<Prepared> {
     let spec = ValidatedSpec::read(&arguments.config)?;
     ensure!(
         arguments.incoming == spec.is_incoming(),
@@ -161,7 +161,7 @@ fn begin(arguments: &Arguments) -> anyhow::Result<Begun> {
     let control = &arguments.control;
     let socket = proto::unix::bind(control)
         .with_context(|| format!("cannot listen on {}", control.display()))?;
-    let files = proto::unix::bind(&handed::socket(control))
+    let files = proto::unix::bind(&passed_files::socket(control))
         .with_context(|| format!("cannot listen beside {}", control.display()))?;
     let ports = spec
         .file()
@@ -172,12 +172,12 @@ fn begin(arguments: &Arguments) -> anyhow::Result<Begun> {
         .transpose()
         .context("cannot create the socket for storage connections")?;
     let mut handles = Handles::open(&spec, control)?;
-    let cards = Cards::look();
+    let cards = RdmaDevices::look();
     let folder = folder_of(control);
     let child = handles.qemu.as_ref().map(|qemu| qemu.process.id());
     let measures = confine::enter(&spec, folder, &cards, child)?;
     handles.rdma = cards.open();
-    Ok(Begun {
+    Ok(Prepared {
         spec,
         socket,
         files,
@@ -188,7 +188,7 @@ fn begin(arguments: &Arguments) -> anyhow::Result<Begun> {
     })
 }
 
-async fn run(begun: Begun) -> anyhow::Result<()> {
+async fn run(begun: Prepared) -> anyhow::Result<()> {
     let telemetry = telemetry::start("vmm", begun.spec.file());
     for measure in begun.measures.iter().filter(|measure| !measure.applied) {
         tracing::warn!(measure = measure.name, why = measure.detail, "not confined");
@@ -203,7 +203,7 @@ async fn run(begun: Begun) -> anyhow::Result<()> {
         reserved_ports::install(ports)?;
     }
     let callers = proto::unix::only_from(socket, users);
-    let Begun {
+    let Prepared {
         spec, mut handles, ..
     } = begun;
     let monitor = match handles.qemu.take() {

@@ -13,17 +13,17 @@
 
 mod agent;
 mod build;
-mod care;
 pub mod child;
+mod compatibility;
+mod consoles;
 mod drives;
 mod guest;
+mod guest_services;
+mod incoming;
 pub mod nvram;
-mod passport;
-mod received;
-mod saved;
-mod sent;
+mod outgoing;
+mod saved_memory;
 mod tpm;
-mod wires;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,23 +31,24 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_model::ids::Token;
-use migration_core::{HostError, MemorySink, MemorySource, Passage, Region};
+use migration_core::{HostError, MemorySink, MemorySource, Region, TransferTimes};
 use monitor_core::hypervisor::{
-    Disk, DrainError, GuestReport, HostUsage, Hypervisor, MachineEvent, Tidings, WatchedDisk,
+    Disk, DrainError, GuestReport, HostUsage, Hypervisor, HypervisorReport, MachineEvent,
+    WatchedDisk,
 };
 use proto::machine_file::MachineWishes;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use storage_disk::disk::{DiskError, Ways};
+use storage_disk::disk::{DiskError, StorageRoutes};
 use tokio::io::DuplexStream;
 use tokio::sync::Semaphore;
 
 pub use self::build::start;
-use self::care::Care;
+use self::compatibility::Compatibility;
 use self::drives::Drives;
 use self::guest::QemuGuest;
+use self::guest_services::GuestServices;
 use self::nvram::Nvram;
-use self::passport::Passport;
 use crate::console::Console;
 use crate::disks::OtherFiles;
 use crate::gate::Gate;
@@ -67,8 +68,8 @@ const VIEWERS_MAX: usize = 8;
 struct QemuDriver {
     guest: Arc<QemuGuest>,
     gate: Arc<Gate>,
-    passport: Arc<Passport>,
-    care: Arc<Care>,
+    compatibility: Arc<Compatibility>,
+    services: Arc<GuestServices>,
     disks: Vec<Arc<WatchedDisk>>,
     drives: Drives,
     files: OtherFiles,
@@ -83,9 +84,9 @@ struct QemuDriver {
     measures: Vec<Measure>,
 }
 
-/// What goes along with a machine beside QEMU's own stream.
+/// The state that migrates in addition to QEMU's own stream.
 #[derive(Debug, Serialize, Deserialize)]
-struct Along {
+struct ExtraState {
     asked: Option<MachineEvent>,
     file_systems_frozen: bool,
     clock_is_behind: bool,
@@ -110,7 +111,7 @@ impl Hypervisor for QemuDriver {
         disk: usize,
         path: &str,
         token: Token,
-        ways: Option<&Ways>,
+        ways: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError> {
         self.files.open(disk, path, token, ways).await
     }
@@ -119,7 +120,7 @@ impl Hypervisor for QemuDriver {
         self.drives.has_grown(disk).await
     }
 
-    fn take_ways(&self, ways: &Ways) {
+    fn take_ways(&self, ways: &StorageRoutes) {
         self.drives.take_ways(ways);
     }
 
@@ -137,40 +138,40 @@ impl Hypervisor for QemuDriver {
     }
 
     async fn press_power_button(&self) -> Result<(), HostError> {
-        self.care.press_power_button().await
+        self.services.press_power_button().await
     }
 
     async fn quiesce(&self, timeout: Duration) -> bool {
-        self.care.freeze(timeout).await
+        self.services.freeze(timeout).await
     }
 
     fn thaw_file_systems(&self) {
-        self.care.thaw();
+        self.services.thaw();
     }
 
     async fn save_memory(&self, file: &dyn Disk) -> Result<(), HostError> {
-        let stream = sent::Sending::new(self.guest.clone(), self.passport.clone());
-        saved::save(&stream, file).await
+        let stream = outgoing::OutgoingStream::new(self.guest.clone(), self.compatibility.clone());
+        saved_memory::save(&stream, file).await
     }
 
     async fn show_screen(&self, viewer: DuplexStream) -> Result<(), HostError> {
         let seat = self.viewers.clone().try_acquire_owned();
         let seat = seat.map_err(|_| format!("{VIEWERS_MAX} viewers have its screen; close one"))?;
         let name = format!("viewer{}", clock::monotonic_ns());
-        let server = wires::on_runtime(self.guest.connect(&name).await?)?;
+        let server = consoles::on_runtime(self.guest.connect(&name).await?)?;
         // Who comes here has shown a token to `clusterd`.
         let client = json!({ "protocol": "vnc", "fdname": name, "skipauth": true });
         self.guest.call("add_client", client).await?;
         let may = self.guest.asking.watch();
         tokio::spawn(async move {
-            wires::screen(server, viewer, may).await;
+            consoles::screen(server, viewer, may).await;
             drop(seat);
         });
         Ok(())
     }
 
-    fn tidings(&self) -> Tidings {
-        self.care.tidings.borrow().clone()
+    fn tidings(&self) -> HypervisorReport {
+        self.services.tidings.borrow().clone()
     }
 
     fn console(&self) -> &Arc<Console> {
@@ -203,21 +204,21 @@ impl Hypervisor for QemuDriver {
     /// All else is in QEMU's own stream.
     fn save(&self) -> Result<Vec<u8>, HostError> {
         let guest = &self.guest;
-        Ok(serde_json::to_vec(&Along {
+        Ok(serde_json::to_vec(&ExtraState {
             asked: guest.wants.fate.borrow().asked.clone(),
-            file_systems_frozen: self.care.frozen.load(Ordering::SeqCst),
+            file_systems_frozen: self.services.frozen.load(Ordering::SeqCst),
             clock_is_behind: guest.clock_is_behind.load(Ordering::SeqCst) || guest.has_stood_long(),
         })?)
     }
 
-    fn restore(&self, state: &[u8], _: &Passage) -> Result<(), HostError> {
-        let along: Along = serde_json::from_slice(state)?;
+    fn restore(&self, state: &[u8], _: &TransferTimes) -> Result<(), HostError> {
+        let along: ExtraState = serde_json::from_slice(state)?;
         self.guest.has_received()?;
         self.guest
             .wants
             .fate
             .send_modify(|fate| fate.asked = along.asked);
-        self.care
+        self.services
             .frozen
             .store(along.file_systems_frozen, Ordering::SeqCst);
         self.guest
@@ -255,16 +256,16 @@ impl Hypervisor for QemuDriver {
     }
 
     fn source(&self) -> Arc<dyn MemorySource> {
-        let sending = sent::Sending::new(self.guest.clone(), self.passport.clone());
-        Arc::new(sent::Sent::new(sending, self.regions.clone()))
+        let sending = outgoing::OutgoingStream::new(self.guest.clone(), self.compatibility.clone());
+        Arc::new(outgoing::OutgoingMemory::new(sending, self.regions.clone()))
     }
 
     fn sink(&self) -> Arc<dyn MemorySink> {
-        let (regions, passport) = (self.regions.clone(), self.passport.clone());
-        Arc::new(received::Received::new(
+        let (regions, compatibility) = (self.regions.clone(), self.compatibility.clone());
+        Arc::new(incoming::IncomingMemory::new(
             self.guest.clone(),
             regions,
-            passport,
+            compatibility,
         ))
     }
 

@@ -18,7 +18,7 @@ use tokio::sync::Mutex;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::UnixListenerStream;
 
-use crate::handed;
+use crate::passed_files;
 
 /// How long to wait for `clusterd`. Leaves part of the dialer's timeout for connecting from an ordinary port.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -70,7 +70,7 @@ impl Provider for Daemon {
         };
         let sent = tokio::time::timeout(timeout, self.send(&format!("{host}:{port}\n"))).await;
         self.absent.store(sent.is_err(), Ordering::Relaxed);
-        let (_, socket) = handed::receive(&sent.ok()??, &mut [0]).await.ok()?;
+        let (_, socket) = passed_files::receive(&sent.ok()??, &mut [0]).await.ok()?;
         TcpStream::from_std(socket?.into()).ok()
     }
 }

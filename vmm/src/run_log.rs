@@ -10,8 +10,13 @@ use cluster_model::ids::VmId;
 use vm_memory::{FileOffset, MmapRegion, VolatileMemory};
 
 pub use monitor_core::run_log::{
-    EXTENSION, MERGED, RunLog, RunLogError, Runs, SPELLS, Spell, VARIABLE, VcpuRunLog, Words, read,
+    EXTENSION, MERGED, RunInterval, RunLog, RunLogError, Runs, SPELLS, VARIABLE, VcpuRunLog, Words,
+    read,
 };
+
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::RunInterval as Spell;
 
 #[derive(Debug)]
 struct Mapped(MmapRegion<()>);

@@ -8,7 +8,7 @@ use cluster_model::limits::{self, Measures};
 use cluster_model::snapshots::SNAPSHOTS_MAX;
 use cluster_model::state::OnIsolation;
 use migration_core::Ticket;
-use monitor_core::told::{self, Told};
+use monitor_core::config::{self, MonitorConfig};
 use proto::machine_file::ReadMachineFileError;
 pub use proto::machine_file::{
     Confinement, Incoming, MachineDisk, MachineFile, MachineImage, MachineNic, Measure,
@@ -217,16 +217,22 @@ impl ValidatedSpec {
         &self.macs
     }
 
-    /// What its monitor is told to be.
-    pub fn told(&self) -> Told {
+    /// The former name of [`ValidatedSpec::monitor_config`].
+    #[doc(hidden)]
+    pub fn told(&self) -> MonitorConfig {
+        self.monitor_config()
+    }
+
+    /// Returns the hypervisor-independent part of the configuration.
+    pub fn monitor_config(&self) -> MonitorConfig {
         let incoming = self.file.incoming.as_ref().zip(self.ticket);
-        Told {
+        MonitorConfig {
             vm: self.file.vm_id,
             vm_name: self.file.vm_name.clone(),
             token: self.file.token,
             on_reboot: self.file.on_reboot,
             wishes: self.file.wishes.wishes,
-            incoming: incoming.map(|(incoming, ticket)| told::Incoming {
+            incoming: incoming.map(|(incoming, ticket)| config::Incoming {
                 migration: incoming.migration_id,
                 ticket,
                 listen: incoming.listen.clone(),

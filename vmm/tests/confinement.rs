@@ -209,7 +209,13 @@ fn the_attacker() {
     let spec = ValidatedSpec::read(&folder.join("machine.json")).unwrap();
     let daemon = folder.join("admin.sock");
     let parent = i64::from(nix::unistd::getppid().as_raw());
-    confine::enter(&spec, &folder.join("own"), &confine::Cards::default(), None).unwrap();
+    confine::enter(
+        &spec,
+        &folder.join("own"),
+        &confine::RdmaDevices::default(),
+        None,
+    )
+    .unwrap();
 
     let text = |text: &str| std::ffi::CString::new(text).unwrap();
     let (shell, secret) = (

@@ -158,7 +158,7 @@ const CONFINED: [Confined; 5] = [
             "proto/src/unix.rs",             // sockets for the same host
             "storage-broker/disk/src/nfs/scripted_server.rs", // for tests
             "storage-broker/nfs-server/src/lib.rs", // NFS
-            "storage-broker/src/export/door.rs", // NBD
+            "storage-broker/src/export/listener.rs", // NBD
             "storage-broker/src/relay.rs",   // nodes on their way to storage servers
         ],
     },

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{CopyStage, CopyStatus, DiskSource, Finish, slow, sum, tell};
+use super::{CopyStage, CopyStatus, DiskSource, Finish, sum, tell, throttle};
 use crate::clock::monotonic_ns;
 use crate::error::{FrameError, HostError, SendError};
 use crate::frame::{
@@ -21,7 +21,7 @@ use crate::frame::{
 };
 use crate::net::Connector;
 use crate::options::{Credentials, SendOptions};
-use crate::pace::Pace;
+use crate::rate_limit::RateLimiter;
 use crate::wire::{FrameReader, FrameWriter, WireError, split};
 
 /// Reads under way at once: storage over a network answers each after a while.
@@ -71,7 +71,7 @@ pub async fn copy_disks(
         confirmed: 0,
         copied_bytes: 0,
         rate: Rate::new(),
-        pace: Pace::new(options.cap.clone(), monotonic_ns()),
+        pace: RateLimiter::new(options.cap.clone(), monotonic_ns()),
         disks,
         options,
         status,
@@ -97,7 +97,7 @@ struct Copy {
     confirmed: u64,
     copied_bytes: u64,
     rate: Rate,
-    pace: Pace,
+    pace: RateLimiter,
 }
 
 impl Drop for Copy {
@@ -288,9 +288,9 @@ impl Copy {
             return;
         }
         // Every piece has gone once; what is left has been written since.
-        let little = slow::little(self.rate.bytes_s) / self.disks.len() as u64;
+        let little = throttle::little(self.rate.bytes_s) / self.disks.len() as u64;
         let left = self.disks[disk].left_bytes();
-        let limit = slow::limit(self.limits[disk], left, length, little);
+        let limit = throttle::limit(self.limits[disk], left, length, little);
         self.limits[disk] = Some(limit);
         self.disks[disk].hold_back(Some(limit));
     }
@@ -299,7 +299,7 @@ impl Copy {
     fn judge(&mut self) {
         let status = *self.status.borrow();
         let all_gone = self.copied_bytes >= status.total_bytes;
-        let little = slow::little(self.rate.bytes_s);
+        let little = throttle::little(self.rate.bytes_s);
         if status.stage == CopyStage::Copying && all_gone && self.left_bytes() <= little {
             self.publish();
             tell(&self.status, |status| status.stage = CopyStage::Mirrored);

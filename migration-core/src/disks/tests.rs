@@ -14,7 +14,7 @@ use crate::error::{ReceiveError, SendError};
 use crate::frame::{Frame, Kind};
 use crate::net::{BoxStream, Connector, TcpAcceptor, TcpConnector};
 use crate::options::{Credentials, ReceiveOptions, SendOptions, Ticket};
-use crate::receive::door;
+use crate::receive::admission;
 use crate::wire::split;
 
 const PIECE: usize = 64 << 10;
@@ -158,7 +158,7 @@ async fn destination(
         let (admitted, _visitors) = mpsc::channel(1);
         let acceptor = Arc::new(TcpAcceptor { listener });
         tokio::select! {
-            () = door::keep(acceptor, CREDENTIALS, options, Some(streams), admitted) => panic!("the door is shut"),
+            () = admission::keep(acceptor, CREDENTIALS, options, Some(streams), admitted) => panic!("the door is shut"),
             taken = take_disks(taken, disks) => taken,
         }
     });
@@ -254,7 +254,7 @@ async fn the_first_word_to_a_source_is_the_answer_to_its_opening() {
     let (_, writer) = split(Box::new(near), Duration::from_secs(9));
     let (mut reader, _writer) = split(Box::new(far), Duration::from_secs(9));
     let (answers, outgoing) = mpsc::channel(1);
-    let answering = tokio::spawn(take::answer(writer, outgoing));
+    let answering = tokio::spawn(receive::answer(writer, outgoing));
     // It had every chance to say something else before.
     tokio::task::yield_now().await;
     answers.send(Frame::new(Kind::Ready, &[])).await.unwrap();

@@ -1,13 +1,15 @@
 //! The destination after its cutover: it asks for what is missing, first for what somebody waits for.
 
 use crate::error::{FrameError, HostError, ReceiveError};
-use crate::frame::{Frame, Header, Kind, Left, PageRun, decode_error, decode_pages, decode_zero};
-use crate::machine::LatePages;
+use crate::frame::{
+    Frame, Header, Kind, PageRun, RemainingPages, decode_error, decode_pages, decode_zero,
+};
+use crate::machine::PostCopyPages;
 use crate::net::Acceptor;
 use crate::options::{Credentials, ReceiveOptions};
 use crate::pages::{PAGE_SIZE, Region, count_set};
-use crate::receive::door::{self, Admitted};
-use crate::stats::{ReceiveStatus, Rest};
+use crate::receive::admission::{self, Admitted};
+use crate::stats::{PostCopyStatus, ReceiveStatus};
 use crate::wire::{FrameReader, FrameWriter};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -128,7 +130,7 @@ pub struct Fetch {
     pub acceptor: Arc<dyn Acceptor>,
     pub credentials: Credentials,
     pub options: ReceiveOptions,
-    pub late: Arc<dyn LatePages>,
+    pub late: Arc<dyn PostCopyPages>,
     pub regions: Vec<Region>,
     pub status: watch::Sender<ReceiveStatus>,
 }
@@ -145,11 +147,11 @@ impl Fetch {
             Ok::<_, HostError>(bitmaps)
         });
         let missing = Arc::new(Missing::new(self.regions.clone(), bitmaps.await??));
-        self.publish(&missing, Rest::Follows);
+        self.publish(&missing, PostCopyStatus::Follows);
         Ok(Fetching(tokio::spawn(self.run(missing))))
     }
 
-    fn publish(&self, missing: &Missing, rest: Rest) {
+    fn publish(&self, missing: &Missing, rest: PostCopyStatus) {
         let missing_bytes = missing.count() * PAGE_SIZE as u64;
         self.status.send_if_modified(|status| {
             let changed = status.rest != rest || status.missing_bytes != missing_bytes;
@@ -219,7 +221,7 @@ impl Fetch {
                 () = missing.changed.notified() => {}
                 _ = tick.tick() => {
                     let lost = lost_at.is_some_and(|since| since.elapsed() >= LOST_AFTER);
-                    self.publish(&missing, if lost { Rest::CutOff } else { Rest::Follows });
+                    self.publish(&missing, if lost { PostCopyStatus::CutOff } else { PostCopyStatus::Follows });
                 }
             }
         }
@@ -229,7 +231,7 @@ impl Fetch {
         ended
             .unwrap_or_else(|panic| Err(panic.into()))
             .map_err(host)?;
-        self.publish(&missing, Rest::Whole);
+        self.publish(&missing, PostCopyStatus::Whole);
         // Told to the source by the task that talks to it.
         let told = async { while connected.join_next().await.is_some() {} };
         let _ = timeout(GOODBYE_MAX, told).await;
@@ -239,7 +241,7 @@ impl Fetch {
     fn open_door(&self, tasks: &mut JoinSet<()>) -> mpsc::Receiver<Result<Admitted, ReceiveError>> {
         let (admitted, visitors) = mpsc::channel(1);
         let (acceptor, options) = (Arc::clone(&self.acceptor), self.options.clone());
-        tasks.spawn(door::keep(
+        tasks.spawn(admission::keep(
             acceptor,
             self.credentials,
             options,
@@ -313,7 +315,7 @@ async fn until_whole(missing: &Missing) {
 }
 
 /// Looks for a moment who waits for what.
-fn note_touched(late: &dyn LatePages, missing: &Missing) -> Result<(), HostError> {
+fn note_touched(late: &dyn PostCopyPages, missing: &Missing) -> Result<(), HostError> {
     for (region, page) in late.touched(TOUCHED_WAIT)? {
         if missing.has(region, page) {
             missing.touched().insert((region, page));
@@ -334,7 +336,7 @@ async fn ask(
 ) -> Result<(), ReceiveError> {
     let broke = |source| ReceiveError::Connection { channel: 0, source };
     let bitmaps = missing.bitmaps();
-    let list = Left::pieces(&bitmaps).map(|left| left.encode());
+    let list = RemainingPages::pieces(&bitmaps).map(|left| left.encode());
     for mut frame in list.chain([Frame::new(Kind::Ready, &[])]) {
         writer.write(&mut frame).await.map_err(broke)?;
     }
@@ -353,7 +355,7 @@ async fn ask(
         for (region, page) in waited_for {
             if asked.insert((region, page)) {
                 said = true;
-                let mut left = Left::page(region, page).encode();
+                let mut left = RemainingPages::page(region, page).encode();
                 writer.write(&mut left).await.map_err(broke)?;
             }
         }
@@ -368,7 +370,7 @@ async fn ask(
 async fn take(
     channel: u16,
     mut reader: FrameReader,
-    late: Arc<dyn LatePages>,
+    late: Arc<dyn PostCopyPages>,
     missing: Arc<Missing>,
 ) -> Result<(), ReceiveError> {
     let mut buffer = Vec::new();
@@ -395,7 +397,7 @@ fn put(
     channel: u16,
     header: &Header,
     payload: &[u8],
-    late: &dyn LatePages,
+    late: &dyn PostCopyPages,
     missing: &Missing,
 ) -> Result<(), ReceiveError> {
     let bad = |source| ReceiveError::Protocol { channel, source };

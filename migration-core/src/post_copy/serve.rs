@@ -3,13 +3,13 @@
 use crate::clock::monotonic_ns;
 use crate::error::{FrameError, HostError, SendError};
 use crate::frame::{
-    BATCH_PAGES_MAX, BatchBuilder, Frame, Kind, Left, decode_error, encode_zero, push_run,
+    BATCH_PAGES_MAX, BatchBuilder, Frame, Kind, RemainingPages, decode_error, encode_zero, push_run,
 };
 use crate::machine::MemorySource;
 use crate::net::Connector;
 use crate::options::{CHANNELS_MAX, Credentials, SendOptions};
-use crate::pace::Pace;
 use crate::pages::{Region, is_zero, runs};
+use crate::rate_limit::RateLimiter;
 use crate::send::open;
 use crate::wire::{FrameReader, FrameWriter};
 use std::pin::pin;
@@ -62,7 +62,7 @@ pub struct Served<S: ?Sized> {
 /// Serves the rest of a stopped machine's memory, over as many lives of the connections as it takes.
 pub fn serve<S: MemorySource + ?Sized>(served: Served<S>) -> Serving {
     let server = Server {
-        pace: Mutex::new(Pace::new(served.options.cap.clone(), monotonic_ns())),
+        pace: Mutex::new(RateLimiter::new(served.options.cap.clone(), monotonic_ns())),
         due: Mutex::default(),
         served,
     };
@@ -79,7 +79,7 @@ pub fn serve<S: MemorySource + ?Sized>(served: Served<S>) -> Serving {
 }
 
 struct Server<S: ?Sized> {
-    pace: Mutex<Pace>,
+    pace: Mutex<RateLimiter>,
     due: Mutex<Due>,
     served: Served<S>,
 }
@@ -146,7 +146,7 @@ impl Due {
 
 /// What the destination says on channel 0.
 enum Said {
-    Lacks(Left),
+    Lacks(RemainingPages),
     Whole,
 }
 
@@ -235,7 +235,8 @@ impl<S: MemorySource + ?Sized> Server<S> {
             return match header.kind {
                 Kind::Heartbeat => continue,
                 Kind::Left => {
-                    let left = Left::decode(payload, &self.served.regions).map_err(protocol)?;
+                    let left =
+                        RemainingPages::decode(payload, &self.served.regions).map_err(protocol)?;
                     Ok(Some(Said::Lacks(left)))
                 }
                 Kind::Ready if list => Ok(None),

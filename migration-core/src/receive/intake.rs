@@ -4,14 +4,14 @@
 //! fault), the tests feed it bytes.
 
 use crate::clock::monotonic_ns;
+use crate::compression::BatchDecompressor;
 use crate::delta::{is_changed, restore};
 use crate::error::{FrameError, HostError, ReceiveError};
 use crate::frame::{
-    ChannelTotals, DeviceStateChunk, Final, Header, Kind, Left, PageRun, RoundMark, Setup,
-    decode_error, decode_pages, decode_zero,
+    ChannelTotals, DeviceStateChunk, Final, Header, Kind, PageRun, RemainingPages, RoundMark,
+    Setup, decode_error, decode_pages, decode_zero,
 };
 use crate::machine::MemorySink;
-use crate::pack::Unpacker;
 use crate::pages::{PAGE_SIZE, Region};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -108,7 +108,7 @@ pub struct Intake<S: ?Sized> {
     device_state: Vec<u8>,
     left: Vec<Vec<u64>>,
     /// From the first packed frame on.
-    unpacker: Option<Unpacker>,
+    unpacker: Option<BatchDecompressor>,
 }
 
 impl<S: MemorySink + ?Sized> Intake<S> {
@@ -242,7 +242,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
             }
             Kind::Left => {
                 let regions = &self.shared.regions;
-                let left = Left::decode(payload, regions).map_err(bad)?;
+                let left = RemainingPages::decode(payload, regions).map_err(bad)?;
                 if self.left.is_empty() {
                     let words = |region: &Region| vec![0; region.bitmap_words()];
                     self.left = regions.iter().map(words).collect();
@@ -314,10 +314,10 @@ impl<S: MemorySink + ?Sized> Intake<S> {
         }
     }
 
-    fn unpacker(&mut self) -> Result<Unpacker, ReceiveError> {
+    fn unpacker(&mut self) -> Result<BatchDecompressor, ReceiveError> {
         match self.unpacker.take() {
             Some(unpacker) => Ok(unpacker),
-            None => Unpacker::new().map_err(|error| host("unpack memory")(error.into())),
+            None => BatchDecompressor::new().map_err(|error| host("unpack memory")(error.into())),
         }
     }
 

@@ -2,14 +2,14 @@
 
 use crate::capabilities::Agreed;
 use crate::clock::monotonic_ns;
+use crate::compression::{BatchCompressor, Link};
 use crate::error::{FrameError, SendError};
 use crate::frame::{
     ChannelTotals, Frame, Hello, Kind, Offer, RoundMark, decode_accepted, decode_error,
 };
 use crate::net::Connector;
 use crate::options::{Credentials, SendOptions};
-use crate::pace::Pace;
-use crate::pack::{Link, Packer};
+use crate::rate_limit::RateLimiter;
 use crate::wire::{FrameReader, FrameWriter, split};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -76,7 +76,7 @@ pub struct Counters {
 /// What all channels of one migration share.
 #[derive(Clone)]
 pub struct Common {
-    pub pace: Arc<Mutex<Pace>>,
+    pub pace: Arc<Mutex<RateLimiter>>,
     pub counters: Arc<Counters>,
     pub heard: mpsc::Sender<Result<Heard, SendError>>,
     pub heartbeat: Duration,
@@ -91,7 +91,7 @@ pub struct Channel {
     /// Buffers that came back from the writer; taken by the thread that fills them.
     pub buffers: Option<mpsc::Receiver<Vec<u8>>>,
     /// Packs its memory, where the destination can unpack it; taken by that thread too.
-    pub packer: Option<Packer>,
+    pub packer: Option<BatchCompressor>,
     /// What the writer spends on the link.
     pub link: Arc<Link>,
 }
@@ -139,7 +139,7 @@ pub fn start(
     channel: u16,
     halves: (FrameReader, FrameWriter),
     common: &Common,
-    packer: Option<Packer>,
+    packer: Option<BatchCompressor>,
     tasks: &mut JoinSet<()>,
 ) -> Channel {
     let link = Arc::new(Link::default());

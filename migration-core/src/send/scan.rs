@@ -1,10 +1,10 @@
 //! From a bitmap of dirty pages to frames: what one channel carries of one round.
 
 use crate::clock::monotonic_ns;
+use crate::compression::{BatchCompressor, BatchOutcome, Link};
 use crate::error::{HostError, SendError};
 use crate::frame::{BatchBuilder, Frame, Kind, PageRun, RUNS_MAX, encode_zero, push_run};
 use crate::machine::MemorySource;
-use crate::pack::{Handed, Link, Packer};
 use crate::pages::{CHUNK_PAGES, PAGE_SIZE, channel_of, is_zero, runs};
 use crate::send::channel::Outgoing;
 use crate::send::portions::{CHUNK_WORDS, Place};
@@ -31,7 +31,7 @@ pub struct Scan<S: ?Sized> {
     pub outgoing: mpsc::Sender<Outgoing>,
     pub buffers: mpsc::Receiver<Vec<u8>>,
     /// Packs batches, where the destination can unpack them.
-    pub packer: Option<Packer>,
+    pub packer: Option<BatchCompressor>,
     pub link: Arc<Link>,
     /// A batch's buffer that was packed into another.
     pub spare: Option<Vec<u8>>,
@@ -60,7 +60,9 @@ fn host(what: &'static str) -> impl Fn(HostError) -> Interrupted {
 
 impl<S: MemorySource + ?Sized> Scan<S> {
     /// Sends all that this channel carries of the bitmaps; gives the buffers and the packer back for the next round.
-    pub fn run(mut self) -> Result<(mpsc::Receiver<Vec<u8>>, Option<Packer>), Interrupted> {
+    pub fn run(
+        mut self,
+    ) -> Result<(mpsc::Receiver<Vec<u8>>, Option<BatchCompressor>), Interrupted> {
         self.filled_ns = monotonic_ns();
         let mut batch = None;
         let mut zeros = Vec::new();
@@ -162,7 +164,7 @@ impl<S: MemorySource + ?Sized> Scan<S> {
         let packed_ns = monotonic_ns();
         self.send(frame, pages as u64, 0)?;
         self.filled_ns = monotonic_ns();
-        let handed = Handed {
+        let handed = BatchOutcome {
             read_ns: read_ns - began_ns,
             waited_ns: self.filled_ns - packed_ns,
             bytes: pages * PAGE_SIZE,

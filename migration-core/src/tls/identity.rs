@@ -54,10 +54,10 @@ impl fmt::Debug for Fingerprint {
     }
 }
 
-/// No key could be drawn.
+/// A key or certificate could not be generated.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot draw a key for the memory channels: {0}")]
-pub struct DrawError(String);
+pub struct IdentityError(String);
 
 /// A key and its self-signed certificate. Clones are the same one; the key leaves the process on no path.
 #[derive(Clone)]
@@ -72,8 +72,8 @@ impl Identity {
     ///
     /// # Errors
     /// When the system has no random numbers.
-    pub fn draw() -> Result<Identity, DrawError> {
-        let failed = |error: &dyn fmt::Display| DrawError(error.to_string());
+    pub fn draw() -> Result<Identity, IdentityError> {
+        let failed = |error: &dyn fmt::Display| IdentityError(error.to_string());
         let pair = KeyPair::generate().map_err(|error| failed(&error))?;
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();

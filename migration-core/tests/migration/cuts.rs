@@ -2,7 +2,7 @@
 
 use crate::fake::Fake;
 use crate::rig::{Attempt, Cut, Outcome, Record, frame_ends, network};
-use migration_core::{Cap, Capabilities, ReceiveStage, SendError, SendStage};
+use migration_core::{BandwidthCap, Capabilities, ReceiveStage, SendError, SendStage};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -262,12 +262,12 @@ async fn a_link_that_goes_silent_is_noticed_by_both_sides_by_their_bound_of_sile
     let (source, sink) = (Fake::filled(12), Fake::new());
     let (caller, port, _record) = network(0, Cut::Never);
     let stall = Arc::new(tokio::sync::Notify::new());
-    let relay = Arc::new(crate::door::Relay {
+    let relay = Arc::new(crate::admission::Relay {
         to: caller,
         stall: Arc::clone(&stall),
     });
     let mut attempt = Attempt::new(relay, port, 1);
-    attempt.send_options.cap = Cap::new(4 << 20);
+    attempt.send_options.cap = BandwidthCap::new(4 << 20);
     // Nor does it try to come back: `rejoin` has that.
     attempt.send_options.capabilities = Capabilities::NONE;
     let bound = attempt.send_options.dead_after;

@@ -1,11 +1,11 @@
 //! A machine without a hypervisor: memory of atomics, a dirty log with KVM's semantics, a guest thread.
 
-use crate::late::Late;
+use crate::missing_pages::Late;
 use crate::stream::{Handle, Hypervisor};
 use async_trait::async_trait;
 use migration_core::{
-    HostError, LatePages, MachineSink, MachineSource, MemorySink, MemorySource, OwnStream,
-    PAGE_SIZE, Passage, Region, monotonic_ns,
+    HostError, MachineSink, MachineSource, MemorySink, MemorySource, OwnStream, PAGE_SIZE,
+    PostCopyPages, Region, TransferTimes, monotonic_ns,
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::SeqCst};
@@ -343,9 +343,9 @@ impl MemorySink for Fake {
         self.regions.clone()
     }
 
-    fn late_pages(&self) -> Option<Arc<dyn LatePages>> {
+    fn late_pages(&self) -> Option<Arc<dyn PostCopyPages>> {
         let late = self.late.get()?;
-        Some(Arc::clone(late) as Arc<dyn LatePages>)
+        Some(Arc::clone(late) as Arc<dyn PostCopyPages>)
     }
 
     fn takes_stream(&self) -> bool {
@@ -391,7 +391,7 @@ impl MemorySink for Fake {
 
 #[async_trait]
 impl MachineSink for Fake {
-    async fn load_device_state(&self, state: Vec<u8>, _: Passage) -> Result<(), HostError> {
+    async fn load_device_state(&self, state: Vec<u8>, _: TransferTimes) -> Result<(), HostError> {
         if self.refuse_to_load.load(SeqCst) {
             return Err("an interrupt controller of another version".into());
         }

@@ -1,15 +1,15 @@
 //! Whole migrations between two machines without a hypervisor.
 
+mod admission;
 mod capabilities;
 mod cuts;
-mod door;
 mod fake;
-mod late;
+mod missing_pages;
 mod post_copy;
 #[cfg(feature = "rdma")]
 mod rdma;
+mod reconnect;
 mod recorded;
-mod rejoin;
 mod rig;
 mod stream;
 mod tls;

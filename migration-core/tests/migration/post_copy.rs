@@ -1,9 +1,9 @@
 //! Machines that run before all of their memory is there.
 
 use crate::fake::{Fake, Guest};
-use crate::late::Late;
+use crate::missing_pages::Late;
 use crate::rig::{Attempt, Cut, Outcome, network, network_cut, network_cut_later};
-use migration_core::{Cap, Capabilities, Policy, PostCopy, Rest, SendError};
+use migration_core::{BandwidthCap, Capabilities, Policy, PostCopy, PostCopyStatus, SendError};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -99,7 +99,7 @@ async fn connections_that_break_while_memory_follows_are_made_again_and_nothing_
             let outcome = attempt.run(&source, &sink).await;
             drop(guest);
             assert_completes(outcome, &source, &sink, &late).await;
-            assert_eq!(status.borrow().rest, Rest::Whole);
+            assert_eq!(status.borrow().rest, PostCopyStatus::Whole);
             assert_eq!(status.borrow().missing_bytes, 0);
         }
     }
@@ -119,7 +119,7 @@ async fn a_destination_is_cut_off_while_its_source_is_not_reached_and_no_longer(
     drop(guest);
     assert!(late.absent() > 0);
     let bound = Duration::from_secs(10);
-    let cut_off = status.wait_for(|status| status.rest == Rest::CutOff);
+    let cut_off = status.wait_for(|status| status.rest == PostCopyStatus::CutOff);
     let missing = tokio::time::timeout(bound, cut_off)
         .await
         .unwrap()
@@ -127,7 +127,7 @@ async fn a_destination_is_cut_off_while_its_source_is_not_reached_and_no_longer(
         .missing_bytes;
     assert!(missing > 0);
     assert_completes(outcome, &source, &sink, &late).await;
-    assert_eq!(status.borrow().rest, Rest::Whole);
+    assert_eq!(status.borrow().rest, PostCopyStatus::Whole);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -136,7 +136,7 @@ async fn where_memory_cannot_be_waited_for_nothing_is_left_behind() {
     let (caller, port, _) = network(0, Cut::Never);
     let mut attempt = Attempt::new(caller, port, 1);
     attempt.send_options.policy = post_copy();
-    attempt.send_options.cap = Cap::default();
+    attempt.send_options.cap = BandwidthCap::default();
     let outcome = attempt.run(&source, &sink).await;
     let agreed = outcome.source_status.agreed.capabilities;
     assert!(!agreed.has(Capabilities::POST_COPY));

@@ -5,7 +5,8 @@ use crate::rig::Attempt;
 use migration_core::tls::rdma::{Devices, look};
 use migration_core::tls::{ExpectedSource, Identity, TlsAcceptor, TlsConnector};
 use migration_core::{
-    Acceptor, BoxStream, Cap, Capabilities, Connector, SendStatus, TcpAcceptor, TcpConnector,
+    Acceptor, BandwidthCap, BoxStream, Capabilities, Connector, SendStatus, TcpAcceptor,
+    TcpConnector,
 };
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
@@ -122,7 +123,7 @@ async fn a_link_that_goes_away_half_way_and_comes_back_costs_no_migration() {
     let _guest = Guest::start(&source, u64::MAX, Duration::from_millis(30));
     let mut attempt = Attempt::new(caller, port, 2);
     attempt.send_options.capabilities = Capabilities::REJOIN;
-    attempt.send_options.cap = Cap::new(8 * MIB);
+    attempt.send_options.cap = BandwidthCap::new(8 * MIB);
     attempt.send_options.portion_pages = 256;
     let mut status = attempt.source_status.subscribe();
     let cutting = tokio::spawn(async move {
@@ -146,7 +147,7 @@ async fn a_link_that_stays_away_ends_both_sides_and_the_machine_runs_on() {
     let (source, sink) = (Fake::filled(52), Fake::new());
     let mut attempt = Attempt::new(caller, port, 2);
     attempt.send_options.capabilities = Capabilities::NONE;
-    attempt.send_options.cap = Cap::new(8 * MIB);
+    attempt.send_options.cap = BandwidthCap::new(8 * MIB);
     let mut status = attempt.source_status.subscribe();
     let cutting = tokio::spawn(async move {
         let copies = |status: &SendStatus| status.pages > 500;

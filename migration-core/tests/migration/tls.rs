@@ -4,7 +4,7 @@ use crate::fake::{Fake, Guest};
 use crate::rig::{Attempt, credentials};
 use migration_core::tls::{ExpectedSource, Fingerprint, Identity, TlsAcceptor, TlsConnector};
 use migration_core::{
-    Acceptor, BoxStream, Cap, Connector, Credentials, SendError, SendOptions, TcpAcceptor,
+    Acceptor, BandwidthCap, BoxStream, Connector, Credentials, SendError, SendOptions, TcpAcceptor,
     TcpConnector, Ticket, send,
 };
 use std::io;
@@ -219,7 +219,7 @@ async fn everybody_else_is_refused_and_the_right_source_does_not_notice() {
     let (source, sink) = (Fake::filled(60), Fake::new());
     let _guest = Guest::start(&source, 100, Duration::from_micros(500));
     let mut attempt = scene.attempt(2);
-    attempt.send_options.cap = Cap::new(16 << 20);
+    attempt.send_options.cap = BandwidthCap::new(16 << 20);
     let mut status = attempt.source_status.subscribe();
     let asked = Arc::clone(&scene);
     let strangers = tokio::spawn(async move {

@@ -3,7 +3,7 @@
 use crate::fake::{Fake, Guest};
 use crate::rig::{Attempt, Cut, Outcome, network};
 use migration_core::{
-    Cap, Capabilities, Policy, ReceiveError, ReceiveStage, Region, RoundStats, SendError,
+    BandwidthCap, Capabilities, Policy, ReceiveError, ReceiveStage, Region, RoundStats, SendError,
     SendStage, TcpAcceptor, TcpConnector,
 };
 use std::sync::Arc;
@@ -111,7 +111,7 @@ async fn a_cancel_before_quiet_leaves_the_machine_running() {
     let guest = Guest::start(&source, 4000, Duration::from_micros(100));
     let mut attempt = in_process(2);
     // Slow enough that the cancel comes in the middle of the copy.
-    attempt.send_options.cap = Cap::new(8 << 20);
+    attempt.send_options.cap = BandwidthCap::new(8 << 20);
     let cancel = attempt.cancel.clone();
     let mut status = attempt.source_status.subscribe();
     let cancelling = tokio::spawn(async move {
@@ -146,7 +146,7 @@ async fn a_second_migration_after_an_aborted_one_moves_everything() {
     let _guest = Guest::start(&source, 300, Duration::from_micros(300));
     for pages in [1, 800, 4000] {
         let mut attempt = in_process(2);
-        attempt.send_options.cap = Cap::new(30 << 20);
+        attempt.send_options.cap = BandwidthCap::new(30 << 20);
         let cancel = attempt.cancel.clone();
         let mut status = attempt.source_status.subscribe();
         tokio::spawn(async move {
@@ -244,7 +244,7 @@ async fn a_guest_that_does_not_converge_is_given_up_with_the_reason() {
     let (source, sink) = (Fake::filled(6), Fake::new());
     let _guest = Guest::start(&source, 3000, Duration::from_micros(50));
     let mut attempt = in_process(1);
-    attempt.send_options.cap = Cap::new(24 << 20);
+    attempt.send_options.cap = BandwidthCap::new(24 << 20);
     attempt.send_options.policy = Policy {
         downtime_max_ms: 30,
         rounds_max: 4,
@@ -269,7 +269,7 @@ async fn a_guest_that_writes_too_fast_is_slowed_down_until_it_converges() {
     let (source, sink) = (Fake::filled(6), Fake::new());
     let _guest = Guest::start(&source, 3000, Duration::from_millis(1));
     let mut attempt = in_process(1);
-    attempt.send_options.cap = Cap::new(24 << 20);
+    attempt.send_options.cap = BandwidthCap::new(24 << 20);
     attempt.send_options.capabilities = Capabilities::NONE;
     attempt.send_options.policy = Policy {
         downtime_max_ms: 100,
@@ -294,7 +294,7 @@ async fn the_same_guest_moves_by_stop_and_copy_when_that_is_allowed() {
     let (source, sink) = (Fake::filled(6), Fake::new());
     let _guest = Guest::start(&source, 3000, Duration::from_micros(50));
     let mut attempt = in_process(1);
-    attempt.send_options.cap = Cap::new(6 << 20);
+    attempt.send_options.cap = BandwidthCap::new(6 << 20);
     // Packed they would fit.
     attempt.send_options.capabilities = Capabilities::NONE;
     // The last pages take longer than either side's bound of the hand-over: only a standstill ends it.
@@ -328,7 +328,7 @@ async fn memory_that_repeats_itself_crosses_a_slow_link_packed() {
     for capabilities in [Capabilities::NONE, Capabilities::OURS] {
         let (source, sink) = (Fake::filled(7), Fake::new());
         let mut attempt = in_process(1);
-        attempt.send_options.cap = Cap::new(20 << 20);
+        attempt.send_options.cap = BandwidthCap::new(20 << 20);
         attempt.send_options.capabilities = capabilities;
         let outcome = attempt.run(&source, &sink).await;
         assert_moved(&outcome, &source, &sink);
@@ -344,7 +344,7 @@ async fn pages_in_which_few_words_change_go_again_as_these_words() {
         let (source, sink) = (Fake::filled(36), Fake::new());
         let _guest = Guest::within(16, &source, 400, Duration::from_micros(100));
         let mut attempt = in_process(2);
-        attempt.send_options.cap = Cap::new(8 << 20);
+        attempt.send_options.cap = BandwidthCap::new(8 << 20);
         attempt.send_options.capabilities = capabilities;
         // Neither gets through before the last round.
         attempt.send_options.policy = Policy {
@@ -370,7 +370,7 @@ async fn the_cap_on_bandwidth_is_honoured() {
     let (source, sink) = (Fake::filled(7), Fake::new());
     let mut attempt = in_process(2);
     let cap = 20 << 20;
-    attempt.send_options.cap = Cap::new(cap);
+    attempt.send_options.cap = BandwidthCap::new(cap);
     attempt.send_options.capabilities = Capabilities::NONE;
     let began = Instant::now();
     let outcome = attempt.run(&source, &sink).await;
@@ -401,7 +401,7 @@ async fn a_machine_whose_devices_still_write_is_not_sent() {
 async fn the_destination_can_cancel_and_the_source_runs_on() {
     let (source, sink) = (Fake::filled(9), Fake::new());
     let mut attempt = in_process(1);
-    attempt.send_options.cap = Cap::new(8 << 20);
+    attempt.send_options.cap = BandwidthCap::new(8 << 20);
     let cancel = attempt.cancel_receive.clone();
     let mut status = attempt.destination_status.subscribe();
     tokio::spawn(async move {

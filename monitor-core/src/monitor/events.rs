@@ -21,37 +21,37 @@ const HAPPENINGS_MAX: usize = 64;
 pub(super) const REBOOTS_MAX: usize = 10;
 const REBOOTS_WITHIN: Duration = Duration::from_secs(60);
 
-/// Something that happened to the machine by itself.
+/// An event that no request caused.
 #[derive(Debug)]
-enum Happening {
+enum MonitorEvent {
     Lapsed(Lapsed),
     Guest,
     Disk(usize),
 }
 
-/// Where what happens to a machine by itself is told; made before the machine, and then given to its monitor.
+/// The channels on which a VM reports events. A driver creates them before the VM, then passes them to the monitor.
 #[derive(Debug)]
-pub struct Happenings {
-    happened: mpsc::Sender<Happening>,
-    happenings: mpsc::Receiver<Happening>,
+pub struct EventChannels {
+    happened: mpsc::Sender<MonitorEvent>,
+    events: mpsc::Receiver<MonitorEvent>,
     guest_says: mpsc::Sender<MachineEvent>,
     guest: mpsc::Receiver<MachineEvent>,
 }
 
-impl Default for Happenings {
-    fn default() -> Happenings {
-        let (happened, happenings) = mpsc::channel(HAPPENINGS_MAX);
+impl Default for EventChannels {
+    fn default() -> EventChannels {
+        let (happened, events) = mpsc::channel(HAPPENINGS_MAX);
         let (guest_says, guest) = mpsc::channel(HAPPENINGS_MAX);
-        Happenings {
+        EventChannels {
             happened,
-            happenings,
+            events,
             guest_says,
             guest,
         }
     }
 }
 
-impl Happenings {
+impl EventChannels {
     /// Where the guest and the devices say what they want of the machine.
     pub fn guest(&self) -> mpsc::Sender<MachineEvent> {
         self.guest_says.clone()
@@ -61,7 +61,10 @@ impl Happenings {
     pub fn lapsed(&self) -> impl Fn(Lapsed) + Send + 'static {
         let happened = self.happened.clone();
         move |lapsed| {
-            if happened.blocking_send(Happening::Lapsed(lapsed)).is_err() {
+            if happened
+                .blocking_send(MonitorEvent::Lapsed(lapsed))
+                .is_err()
+            {
                 tracing::debug!("the lease lapsed as the monitor ended");
             }
         }
@@ -69,9 +72,9 @@ impl Happenings {
 
     /// Starts the tasks that deliver these events, and the disks' state changes, to `monitor`.
     pub(super) fn forward_to(self, monitor: &Arc<Monitor>) {
-        let Happenings {
+        let EventChannels {
             happened,
-            happenings,
+            events,
             guest_says: _,
             mut guest,
         } = self;
@@ -79,7 +82,7 @@ impl Happenings {
             let (mut watch, happened) = (disk.watch(), happened.clone());
             tokio::spawn(async move {
                 while watch.changed().await.is_ok() {
-                    if happened.send(Happening::Disk(index)).await.is_err() {
+                    if happened.send(MonitorEvent::Disk(index)).await.is_err() {
                         return;
                     }
                 }
@@ -87,21 +90,21 @@ impl Happenings {
         }
         tokio::spawn(async move {
             while guest.recv().await.is_some() {
-                if happened.send(Happening::Guest).await.is_err() {
+                if happened.send(MonitorEvent::Guest).await.is_err() {
                     return;
                 }
             }
         });
-        tokio::spawn(attend(Arc::downgrade(monitor), happenings));
+        tokio::spawn(handle_events(Arc::downgrade(monitor), events));
     }
 }
 
 impl Monitor {
-    /// Takes up what happened by itself.
-    async fn happened(&self, happening: Happening) {
+    /// Handles one event under the `operation` lock.
+    async fn handle_event(&self, event: MonitorEvent) {
         let _operation = self.operation.lock().await;
-        match happening {
-            Happening::Lapsed(lapsed) => {
+        match event {
+            MonitorEvent::Lapsed(lapsed) => {
                 // A permit may have opened the gate again since.
                 if self.machine.gate().is_open() {
                     return;
@@ -120,12 +123,12 @@ impl Monitor {
                 }
             }
             // What was said may be of a life that is over by now: only what the guest still asks for is acted on.
-            Happening::Guest => {
+            MonitorEvent::Guest => {
                 if let Some(event) = self.machine.asked() {
                     self.guest_ended(event).await;
                 }
             }
-            Happening::Disk(index) => self.disk_changed(index),
+            MonitorEvent::Disk(index) => self.disk_changed(index),
         }
     }
 
@@ -141,7 +144,7 @@ impl Monitor {
                 self.freeze(Event::Failed);
                 self.fail(&reason);
             }
-            (GuestEnd::Now, MachineEvent::Reset) if self.told.on_reboot == OnEnd::Restart => {
+            (GuestEnd::Now, MachineEvent::Reset) if self.config.on_reboot == OnEnd::Restart => {
                 self.guest_reset(phase).await;
             }
             (GuestEnd::Now, MachineEvent::ShutDown | MachineEvent::Reset) => {
@@ -191,7 +194,7 @@ impl Monitor {
                 tracing::error!(%error, "a lapse in a phase that knows none");
             }
         }
-        self.tell();
+        self.notify();
     }
 
     async fn guest_shut_down(&self, phase: Phase) {
@@ -212,7 +215,7 @@ impl Monitor {
         };
         let state = disk.watch().borrow().state.clone();
         match state {
-            DiskState::Ready => self.tell(),
+            DiskState::Ready => self.notify(),
             DiskState::Reconnecting { error } => {
                 tracing::warn!(
                     index,
@@ -256,12 +259,15 @@ impl State {
     }
 }
 
-/// Takes up what happens, in order, until the monitor is gone.
-async fn attend(monitor: std::sync::Weak<Monitor>, mut happenings: mpsc::Receiver<Happening>) {
-    while let Some(happening) = happenings.recv().await {
+/// Handles events in order until the monitor is dropped.
+async fn handle_events(
+    monitor: std::sync::Weak<Monitor>,
+    mut events: mpsc::Receiver<MonitorEvent>,
+) {
+    while let Some(event) = events.recv().await {
         let Some(monitor) = monitor.upgrade() else {
             return;
         };
-        monitor.happened(happening).await;
+        monitor.handle_event(event).await;
     }
 }

@@ -24,9 +24,9 @@ pub struct NewDeadline {
     pub session: u64,
 }
 
-/// A call carries a token or nonce that is not this monitor's.
+/// A call's fencing token, nonce or incarnation is not the current one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotForUs {
+pub enum CallRejected {
     /// Another life of the monitor.
     #[error(
         "the call carries the nonce of another monitor: ask this one for its own with Describe"
@@ -58,7 +58,7 @@ pub enum NotForUs {
 pub enum MonitorRekeyError {
     /// Not this monitor's token or nonce.
     #[error(transparent)]
-    NotForUs(#[from] NotForUs),
+    NotForUs(#[from] CallRejected),
     /// The phase does not allow it.
     #[error(transparent)]
     NotNow(#[from] NotNow),
@@ -80,7 +80,7 @@ impl Monitor {
     ///
     /// # Errors
     /// When the call is not for this monitor or its token.
-    pub fn extend(&self, token: Token, moved: NewDeadline) -> Result<Phase, NotForUs> {
+    pub fn extend(&self, token: Token, moved: NewDeadline) -> Result<Phase, CallRejected> {
         self.check_call(token, Some(moved.nonce), true)?;
         let gate = self.machine.gate();
         gate.extend(moved.deadline_ns, moved.session)?;
@@ -91,9 +91,9 @@ impl Monitor {
     ///
     /// # Errors
     /// When the call is not for this monitor, or of an earlier life itself.
-    pub fn shorten(&self, moved: NewDeadline) -> Result<(), NotForUs> {
+    pub fn shorten(&self, moved: NewDeadline) -> Result<(), CallRejected> {
         if moved.nonce != self.nonce {
-            return Err(NotForUs::OtherMonitor);
+            return Err(CallRejected::OtherMonitor);
         }
         let gate = self.machine.gate();
         gate.shorten(moved.deadline_ns, moved.session)?;
@@ -106,20 +106,20 @@ impl Monitor {
         token: Token,
         nonce: Option<u64>,
         under_disks: bool,
-    ) -> Result<(), NotForUs> {
+    ) -> Result<(), CallRejected> {
         if nonce.is_some_and(|nonce| nonce != self.nonce) {
-            return Err(NotForUs::OtherMonitor);
+            return Err(CallRejected::OtherMonitor);
         }
         let mut state = self.lock();
         if token < state.highest_token {
-            return Err(NotForUs::OlderToken {
+            return Err(CallRejected::OlderToken {
                 offered: token,
                 highest: state.highest_token,
             });
         }
         state.highest_token = token;
         if under_disks && token != state.disk_token {
-            return Err(NotForUs::NotRekeyed {
+            return Err(CallRejected::NotRekeyed {
                 offered: token,
                 disks: state.disk_token,
             });

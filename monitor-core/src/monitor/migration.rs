@@ -1,11 +1,11 @@
 //! A migration as the monitor sees it: what it was asked, how it stands, and how it ends.
 
-mod along;
 mod channels;
 mod listeners;
-mod rest;
+mod post_copy;
 mod sink;
 mod source;
+mod storage;
 #[cfg(test)]
 mod tests;
 
@@ -17,8 +17,9 @@ use std::time::Duration;
 use cluster_model::ids::MigrationId;
 use migration_core::tls::{ExpectedSource, Fingerprint, SetupError};
 use migration_core::{
-    Cap, CopyStatus, Credentials, DiskSink, DiskStreams, MemorySink, ReceiveOptions, ReceiveStage,
-    ReceiveStatus, Rest, SendError, SendOptions, SendStage, SendStatus, Ticket, take_disks,
+    BandwidthCap, CopyStatus, Credentials, DiskSink, DiskStreams, MemorySink, PostCopyStatus,
+    ReceiveOptions, ReceiveStage, ReceiveStatus, SendError, SendOptions, SendStage, SendStatus,
+    Ticket, take_disks,
 };
 use proto::failpoint;
 use tokio::runtime::Handle;
@@ -27,12 +28,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::Monitor;
-use crate::apart;
+use crate::dedicated_runtime;
 use crate::phase::{Event, Phase};
-pub(crate) use along::MovedSnapshotFile;
-use along::{Along, Coming, Leaving};
 pub use channels::ExpectError;
 pub(crate) use channels::FINGERPRINT_BYTES;
+pub(crate) use storage::MovedSnapshotFile;
+use storage::{IncomingDisk, OutgoingDisk, StorageCopy};
 
 /// How long a cancelled attempt may take to end; its goodbye is bounded well below.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -124,7 +125,7 @@ pub(super) enum Side {
         /// Cancelled when the attempt is over and the monitor has drawn its consequences.
         over: CancellationToken,
         failure: watch::Sender<String>,
-        cap: Cap,
+        cap: BandwidthCap,
         /// How far the disks are that go along.
         disks: watch::Receiver<CopyStatus>,
     },
@@ -144,7 +145,7 @@ pub(super) enum Stage {
     Receiving {
         stage: ReceiveStage,
         ran: bool,
-        rest: Rest,
+        rest: PostCopyStatus,
     },
 }
 
@@ -219,7 +220,7 @@ impl Monitor {
                 monitor.give_up_cutover().await;
             }
             over.cancel();
-            monitor.tell();
+            monitor.notify();
         };
         tokio::spawn(sending.instrument(span));
         Ok(())
@@ -244,19 +245,23 @@ impl Monitor {
     }
 
     /// The disks that go along, then their snapshots' files.
-    async fn open_leaving(&self, request: &SendRequest) -> Result<Vec<Leaving>, String> {
+    async fn open_leaving(&self, request: &SendRequest) -> Result<Vec<OutgoingDisk>, String> {
         let own = |number: usize| {
             let disk = self.machine.disks().get(number);
             disk.ok_or("a disk that is to go along is none of the machine's")
         };
         let mut leaving = Vec::new();
         for number in &request.disks {
-            leaving.push(Leaving::disk(own(*number as usize)?.clone()));
+            leaving.push(OutgoingDisk::disk(own(*number as usize)?.clone()));
         }
         for moved in &request.snapshot_files {
             let opened = self.open_file(moved.disk, &moved.path, moved.token).await;
             let file = opened.map_err(|error| error.to_string())?;
-            leaving.push(Leaving::snapshot(own(moved.disk)?, moved.snapshot, file));
+            leaving.push(OutgoingDisk::snapshot(
+                own(moved.disk)?,
+                moved.snapshot,
+                file,
+            ));
         }
         Ok(leaving)
     }
@@ -279,7 +284,7 @@ impl Monitor {
             .map_err(|error| error.to_string())?;
         let disks = self.open_leaving(&request).await?;
         let along = (!disks.is_empty()).then(|| {
-            Arc::new(Along::begin(
+            Arc::new(StorageCopy::begin(
                 disks,
                 connector.clone(),
                 credentials,
@@ -366,7 +371,7 @@ impl Monitor {
             // The destination had it all, and the log said abort: that is how this ended, and who asks is told.
             if also_quiet && failure.borrow().is_empty() {
                 failure.send_replace(reason.to_owned());
-                self.tell();
+                self.notify();
             }
             return Ok(true);
         }
@@ -433,13 +438,13 @@ impl Monitor {
     /// # Errors
     /// See [`IncomingError`].
     pub async fn receive(self: &Arc<Self>) -> Result<(), IncomingError> {
-        let Some(incoming) = &self.told.incoming else {
+        let Some(incoming) = &self.config.incoming else {
             return Ok(());
         };
         let disks = self.take_disks_along();
         let sink = Arc::new(sink::Sink::new(self.clone(), disks));
         let threads = match sink.late_pages() {
-            Some(_) => apart::threads("memory").map_err(IncomingError::Threads)?,
+            Some(_) => dedicated_runtime::threads("memory").map_err(IncomingError::Threads)?,
             None => Handle::current(),
         };
         let listen = incoming.listen.clone();
@@ -470,7 +475,7 @@ impl Monitor {
                 running_ns: 0,
             });
         }
-        self.tell();
+        self.notify();
         tokio::spawn(relay(
             Arc::downgrade(self),
             watch_status,
@@ -522,7 +527,7 @@ impl Monitor {
         if copies.is_empty() {
             return None;
         }
-        let sink = |disk| Arc::new(Coming(disk)) as Arc<dyn DiskSink>;
+        let sink = |disk| Arc::new(IncomingDisk(disk)) as Arc<dyn DiskSink>;
         let sinks = copies.into_iter().map(sink).collect();
         let (streams, taken) = mpsc::channel(1);
         let monitor = self.clone();
@@ -556,7 +561,7 @@ impl Migration {
     pub(super) fn misses_memory(&self) -> bool {
         match &self.side {
             Side::Sending { .. } => false,
-            Side::Receiving { status, .. } => status.borrow().rest != Rest::Whole,
+            Side::Receiving { status, .. } => status.borrow().rest != PostCopyStatus::Whole,
         }
     }
 
@@ -589,7 +594,7 @@ async fn relay<T: Send + Sync + 'static>(
         let Some(monitor) = monitor.upgrade() else {
             return;
         };
-        monitor.tell();
+        monitor.notify();
     }
 }
 

@@ -55,7 +55,7 @@ impl Monitor {
         let (permit, was) = {
             let mut state = self.lock();
             let expected = Expected {
-                vm: self.told.vm,
+                vm: self.config.vm,
                 nonce: self.nonce,
                 highest_token: state.highest_token,
                 disk_token: state.disk_token,

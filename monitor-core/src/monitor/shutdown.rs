@@ -13,8 +13,8 @@ use cluster_model::ids::Token;
 use cluster_model::state::Pc;
 use tokio::time::Instant;
 
-use super::{Monitor, NotForUs, blocking};
-use crate::gate::Standstill;
+use super::{CallRejected, Monitor, blocking};
+use crate::gate::PauseReason;
 use crate::hypervisor::{DrainError, PauseTimedOut};
 use crate::phase::{Event, NotNow, Phase};
 
@@ -26,7 +26,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 pub enum StopError {
     /// An older token.
     #[error(transparent)]
-    NotForUs(#[from] NotForUs),
+    NotForUs(#[from] CallRejected),
     /// The phase does not allow it.
     #[error(transparent)]
     NotNow(#[from] NotNow),
@@ -111,10 +111,10 @@ impl Monitor {
             state.stop_asked = true;
             state.phase.is_running() && !force
         };
-        self.tell();
+        self.notify();
         if asks {
             // A paused guest would not notice the request.
-            self.set_standstill(Standstill::Paused, false).await?;
+            self.set_standstill(PauseReason::Paused, false).await?;
         }
         Ok(asks)
     }
@@ -130,7 +130,7 @@ impl Monitor {
         };
         state.shutdown = Shutdown::Waiting { since, timeout_s };
         drop(state);
-        self.tell();
+        self.notify();
         before
     }
 
@@ -159,7 +159,7 @@ impl Monitor {
             }
         };
         self.lock().shutdown = outcome;
-        self.tell();
+        self.notify();
     }
 
     async fn power_off(&self, force: bool) -> Result<(), StopError> {
@@ -194,7 +194,7 @@ impl Monitor {
     ///
     /// # Errors
     /// When it is.
-    pub fn quit(&self, token: Token, reason: &str) -> Result<(), NotForUs> {
+    pub fn quit(&self, token: Token, reason: &str) -> Result<(), CallRejected> {
         self.check_call(token, None, false)?;
         tracing::info!(%token, reason, "told to quit");
         self.ended.cancel();

@@ -8,10 +8,10 @@ use cluster_model::ids::{SnapshotId, Token};
 use cluster_model::state::Quiesce;
 use futures::future::try_join_all;
 use migration_core::HostError;
-use storage_disk::snapshot::Kept;
+use storage_disk::snapshot::SnapshotWriter;
 
-use super::{Monitor, NotForUs};
-use crate::gate::Standstill;
+use super::{CallRejected, Monitor};
+use crate::gate::PauseReason;
 use crate::hypervisor::{Disk, DiskState, WatchedDisk};
 use crate::phase::Phase;
 
@@ -24,9 +24,9 @@ const SEAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The freeze timeout under an older `clusterd`, which sends none and waits 15 s for the whole call.
 pub(super) const FREEZE_TIMEOUT_UNSET: Duration = Duration::from_secs(10);
 
-/// A snapshot that a machine is to keep up.
+/// A snapshot whose files the VM's disks must keep up to date.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeptSnapshot {
+pub struct ActiveSnapshot {
     /// Which.
     pub id: SnapshotId,
     /// What it keeps.
@@ -37,12 +37,12 @@ pub struct KeptSnapshot {
     pub memory: bool,
 }
 
-/// Why the disks keep what they kept before.
+/// Why the disks' active snapshots could not be changed.
 #[derive(Debug, thiserror::Error)]
-pub enum KeepError {
+pub enum SnapshotError {
     /// Not this monitor's token or nonce.
     #[error(transparent)]
-    NotForUs(#[from] NotForUs),
+    NotForUs(#[from] CallRejected),
     /// A file cannot be had.
     #[error("the snapshot's file {path} cannot be opened: {source}")]
     Open {
@@ -84,7 +84,7 @@ impl Monitor {
         self.lock().freeze_timeout = timeout;
     }
 
-    async fn quiesce(&self, wanted: &[KeptSnapshot]) -> Option<Quiesce> {
+    async fn quiesce(&self, wanted: &[ActiveSnapshot]) -> Option<Quiesce> {
         let known = self.snapshots();
         let mut new: Vec<SnapshotId> = wanted.iter().map(|wanted| wanted.id).collect();
         new.retain(|id| !known.contains(&id.0));
@@ -103,14 +103,14 @@ impl Monitor {
     /// was decided earlier and comes later is refused.
     ///
     /// # Errors
-    /// See [`KeepError`]; nothing has changed then.
+    /// See [`SnapshotError`]; nothing has changed then.
     pub async fn keep_snapshots(
         self: &Arc<Self>,
         call: (Token, u64),
         entry: u64,
-        wanted: &[KeptSnapshot],
+        wanted: &[ActiveSnapshot],
         grown: &[(usize, u64)],
-    ) -> Result<(), KeepError> {
+    ) -> Result<(), SnapshotError> {
         self.check_call(call.0, Some(call.1), true)?;
         let known = self.snapshots();
         let mut new = wanted.iter().filter(|wanted| !known.contains(&wanted.id.0));
@@ -121,9 +121,11 @@ impl Monitor {
                 .find(|new| new.memory && Some(new.id) != state.tried);
             match (state.saving, with_memory) {
                 (Some(saving), Some(snapshot)) if saving == snapshot.id => return Ok(()),
-                (Some(_), _) => return Err(KeepError::Saving),
-                (None, _) if entry < state.snapshots_by => return Err(KeepError::Late),
-                (None, Some(_)) if !self.disks_are_ready() => return Err(KeepError::StorageWaits),
+                (Some(_), _) => return Err(SnapshotError::Saving),
+                (None, _) if entry < state.snapshots_by => return Err(SnapshotError::Late),
+                (None, Some(_)) if !self.disks_are_ready() => {
+                    return Err(SnapshotError::StorageWaits);
+                }
                 (None, Some(snapshot)) => {
                     state.saving = Some(snapshot.id);
                     tokio::spawn(self.clone().keep_with_memory(
@@ -149,14 +151,14 @@ impl Monitor {
     /// Refuses if the snapshot `before` or a newer one has been taken. No guest write is waited for, so a full volume is no obstacle.
     ///
     /// # Errors
-    /// See [`KeepError`].
+    /// See [`SnapshotError`].
     pub async fn retire_snapshots(
         &self,
         (token, nonce): (Token, u64),
         (entry, before): (u64, Option<SnapshotId>),
-        wanted: &[KeptSnapshot],
-        retired: &[KeptSnapshot],
-    ) -> Result<(), KeepError> {
+        wanted: &[ActiveSnapshot],
+        retired: &[ActiveSnapshot],
+    ) -> Result<(), SnapshotError> {
         self.check_call(token, Some(nonce), true)?;
         // The call that saves memory must stay the latest one; `keep_snapshots` answers others meanwhile.
         if self.lock().saving.is_some() {
@@ -184,7 +186,7 @@ impl Monitor {
                 || before.is_some_and(has_taken)
                 || current() != opened_for
             {
-                return Err(KeepError::Late);
+                return Err(SnapshotError::Late);
             }
             state.snapshots_by = entry;
             state.ways.clone()
@@ -210,7 +212,7 @@ impl Monitor {
             }
         };
         let sealed = tokio::time::timeout(STILL_MAX, sealed).await;
-        sealed.map_err(|_| KeepError::StorageWaits)
+        sealed.map_err(|_| SnapshotError::StorageWaits)
     }
 
     /// The guest stands still from before its memory is saved until its disks are kept, so both are of one moment. Memory that
@@ -219,8 +221,8 @@ impl Monitor {
         self: Arc<Self>,
         call: (Token, u64),
         entry: u64,
-        wanted: Vec<KeptSnapshot>,
-        snapshot: KeptSnapshot,
+        wanted: Vec<ActiveSnapshot>,
+        snapshot: ActiveSnapshot,
     ) {
         let saved = tokio::select! {
             biased;
@@ -229,7 +231,7 @@ impl Monitor {
         };
         self.machine.settled().await;
         let kept = self.keep(call, entry, (&wanted, false), &[]).await;
-        let went_on = self.set_standstill(Standstill::Saving, false).await;
+        let went_on = self.set_standstill(PauseReason::Saving, false).await;
         let done = saved.and(kept.map_err(Into::into));
         let saved = done.is_ok().then_some(snapshot.id);
         let done = done.map_err(|error| format!("its memory was not saved: {error}").into());
@@ -238,10 +240,10 @@ impl Monitor {
             let mut state = self.lock();
             (state.saving, state.saved, state.tried) = (None, saved, Some(snapshot.id));
         }
-        self.tell();
+        self.notify();
     }
 
-    async fn save_memory(&self, snapshot: &KeptSnapshot, token: Token) -> Result<(), HostError> {
+    async fn save_memory(&self, snapshot: &ActiveSnapshot, token: Token) -> Result<(), HostError> {
         let path = snapshot.files.get(self.machine.disks().len());
         let path = path.ok_or("no file is named for it")?;
         let ways = self.lock().ways.clone();
@@ -251,7 +253,7 @@ impl Monitor {
             .await?;
         self.machine
             .gate()
-            .set_standstill(Standstill::Saving, true)?;
+            .set_standstill(PauseReason::Saving, true)?;
         self.machine.save_memory(&*file).await
     }
 
@@ -273,9 +275,9 @@ impl Monitor {
         &self,
         (token, nonce): (Token, u64),
         entry: u64,
-        (wanted, freezes): (&[KeptSnapshot], bool),
+        (wanted, freezes): (&[ActiveSnapshot], bool),
         grown: &[(usize, u64)],
-    ) -> Result<(), KeepError> {
+    ) -> Result<(), SnapshotError> {
         self.check_call(token, Some(nonce), true)?;
         let disks = self.machine.disks();
         // Opened before anything waits for it.
@@ -299,7 +301,7 @@ impl Monitor {
         let phase = {
             let mut state = self.lock();
             if entry < state.snapshots_by {
-                return Err(KeepError::Late);
+                return Err(SnapshotError::Late);
             }
             state.snapshots_by = entry;
             state.phase
@@ -310,13 +312,13 @@ impl Monitor {
             };
             if disk.is_watched() {
                 // Whoever copies it knows it as it was.
-                return Err(KeepError::Late);
+                return Err(SnapshotError::Late);
             }
             disk.has_grown(*size_bytes);
             self.machine
                 .disk_has_grown(*index)
                 .await
-                .map_err(KeepError::Growth)?;
+                .map_err(SnapshotError::Growth)?;
             tracing::info!(index, size_bytes, "a disk has grown");
         }
         let ids: Vec<SnapshotId> = wanted.iter().map(|wanted| wanted.id).collect();
@@ -339,7 +341,7 @@ impl Monitor {
                 }
             }
             Phase::Running => self.keep_from_now_on(&ids, new).await?,
-            _ => return Err(KeepError::NotRunning(phase)),
+            _ => return Err(SnapshotError::NotRunning(phase)),
         }
         self.lock().quiesce = quiesce;
         tracing::info!(?ids, "keeps up these snapshots");
@@ -349,16 +351,16 @@ impl Monitor {
     async fn keep_from_now_on(
         &self,
         ids: &[SnapshotId],
-        new: Vec<Vec<Kept>>,
-    ) -> Result<(), KeepError> {
+        new: Vec<Vec<SnapshotWriter>>,
+    ) -> Result<(), SnapshotError> {
         let disks = self.machine.disks();
         if !self.disks_are_ready() {
-            return Err(KeepError::StorageWaits);
+            return Err(SnapshotError::StorageWaits);
         }
         let still = try_join_all(disks.iter().map(|disk| disk.keeping().stand_still()));
         let still = tokio::time::timeout(STILL_MAX, still).await;
         let Ok(Ok(still)) = still else {
-            return Err(KeepError::StorageWaits);
+            return Err(SnapshotError::StorageWaits);
         };
         for ((disk, still), new) in disks.iter().zip(&still).zip(new) {
             disk.keeping().keep_up(still, ids, new);
@@ -371,10 +373,10 @@ impl Monitor {
         disk: usize,
         path: &str,
         token: Token,
-    ) -> Result<Arc<dyn Disk>, KeepError> {
+    ) -> Result<Arc<dyn Disk>, SnapshotError> {
         let ways = self.lock().ways.clone();
         let opened = self.machine.open_snapshot(disk, path, token, ways.as_ref());
-        opened.await.map_err(|source| KeepError::Open {
+        opened.await.map_err(|source| SnapshotError::Open {
             path: path.to_owned(),
             source,
         })
@@ -384,32 +386,42 @@ impl Monitor {
     async fn open_retired(
         &self,
         disk: usize,
-        snapshot: &KeptSnapshot,
+        snapshot: &ActiveSnapshot,
         token: Token,
-    ) -> Result<Kept, KeepError> {
+    ) -> Result<SnapshotWriter, SnapshotError> {
         let path = snapshot.files.get(disk).map_or("", String::as_str);
         let file = self.open_file(disk, path, token).await?;
         let disk_bytes = self.machine.disks()[disk].size_bytes();
-        Ok(Kept::new(snapshot.id, snapshot.keeps, file, disk_bytes))
+        Ok(SnapshotWriter::new(
+            snapshot.id,
+            snapshot.keeps,
+            file,
+            disk_bytes,
+        ))
     }
 
     async fn open_snapshot(
         &self,
         disk: usize,
-        snapshot: &KeptSnapshot,
+        snapshot: &ActiveSnapshot,
         path: &str,
         token: Token,
-    ) -> Result<Kept, KeepError> {
+    ) -> Result<SnapshotWriter, SnapshotError> {
         let file = self.open_file(disk, path, token).await?;
         let disk_bytes = self.machine.disks()[disk].size_bytes();
         let (found, expected) = (file.size_bytes(), snapshot.keeps.file_bytes(disk_bytes));
         if found != expected {
-            return Err(KeepError::Size {
+            return Err(SnapshotError::Size {
                 path: path.to_owned(),
                 found,
                 expected,
             });
         }
-        Ok(Kept::new(snapshot.id, snapshot.keeps, file, disk_bytes))
+        Ok(SnapshotWriter::new(
+            snapshot.id,
+            snapshot.keeps,
+            file,
+            disk_bytes,
+        ))
     }
 }

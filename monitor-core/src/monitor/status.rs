@@ -3,7 +3,7 @@
 use cluster_model::MonitorPhase;
 use cluster_model::phase::Phase;
 use migration_core::{
-    CopyStage, CopyStatus, ReceiveStage, ReceiveStatus, Rest, SendStage, SendStatus,
+    CopyStage, CopyStatus, PostCopyStatus, ReceiveStage, ReceiveStatus, SendStage, SendStatus,
 };
 use proto::monitor as wire;
 
@@ -43,8 +43,8 @@ impl Monitor {
         let tidings = machine.tidings();
         let state = self.lock();
         wire::MonitorStatus {
-            vm_id: self.told.vm.0,
-            vm_name: self.told.vm_name.clone(),
+            vm_id: self.config.vm.0,
+            vm_name: self.config.vm_name.clone(),
             token: state.disk_token.0,
             nonce: self.nonce,
             phase: wire_phase(state.phase).into(),
@@ -265,9 +265,9 @@ fn receiving(status: &ReceiveStatus) -> wire::MigrationProgress {
             ..Default::default()
         }),
         rest: match status.rest {
-            Rest::Whole => wire::Rest::Whole,
-            Rest::Follows => wire::Rest::Follows,
-            Rest::CutOff => wire::Rest::CutOff,
+            PostCopyStatus::Whole => wire::PostCopyStatus::Whole,
+            PostCopyStatus::Follows => wire::PostCopyStatus::Follows,
+            PostCopyStatus::CutOff => wire::PostCopyStatus::CutOff,
         }
         .into(),
         missing_bytes: status.missing_bytes,

@@ -9,7 +9,7 @@ use proto::machine_file::MachineWishes;
 use crate::gate::GateRefused;
 use crate::hypervisor::{Disk, MachineEvent};
 use crate::permit::Offered;
-use crate::testing::{self, FakeMachine, TOKEN, VM, told};
+use crate::testing::{self, FakeMachine, TOKEN, VM, config};
 
 use super::events::REBOOTS_MAX;
 use super::*;
@@ -40,7 +40,7 @@ pub(super) fn deadline(monitor: &Monitor, deadline_ns: u64, session: u64) -> New
 
 /// A monitor whose guest runs until then.
 pub(super) async fn running_until(deadline_ns: u64) -> (Arc<Monitor>, Arc<FakeMachine>) {
-    let (monitor, machine) = testing::monitor(told(None));
+    let (monitor, machine) = testing::monitor(config(None));
     let permit = Offered {
         deadline_ns,
         ..permit(&monitor, TOKEN.0)
@@ -73,7 +73,7 @@ fn runs(machine: &FakeMachine) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guest_is_let_go_by_no_permit_but_the_right_one() {
-    let (monitor, machine) = testing::monitor(told(None));
+    let (monitor, machine) = testing::monitor(config(None));
     let good = permit(&monitor, TOKEN.0);
     let wrong = [
         Offered {
@@ -236,11 +236,11 @@ async fn a_guest_that_only_reboots_has_crashed() {
 
 #[tokio::test]
 async fn a_machine_that_is_to_stay_off_after_a_reboot_does() {
-    let told = Told {
+    let config = MonitorConfig {
         on_reboot: OnEnd::Stop,
-        ..told(None)
+        ..config(None)
     };
-    let (monitor, machine) = testing::monitor(told);
+    let (monitor, machine) = testing::monitor(config);
     monitor.run(&permit(&monitor, TOKEN.0)).await.unwrap();
     machine.guest.say(MachineEvent::Reset);
     until(&monitor, Phase::Stopped).await;
@@ -261,7 +261,7 @@ fn wish(wish: Wish, entry: u64) -> MachineWishes {
     wanted
 }
 
-async fn tell(monitor: &Monitor, wanted: MachineWishes) -> Result<(), WishError> {
+async fn tell(monitor: &Monitor, wanted: MachineWishes) -> Result<(), ActionError> {
     monitor.take_wishes((TOKEN, monitor.nonce), &wanted).await
 }
 

@@ -26,6 +26,10 @@ use nix::sys::stat::{major, minor};
 
 use crate::volume::{DeviceUrl, device_id};
 
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::DeviceInfo as Facts;
+
 /// What guests are told that a block has: they ask for whole ones.
 const BLOCK_BYTES: u64 = 512;
 /// Buffers of direct I/O begin at a multiple of this: a page suits every device.
@@ -96,9 +100,9 @@ pub enum DeviceError {
 
 type Result<T> = std::result::Result<T, DeviceError>;
 
-/// What the kernel says of a device.
+/// The properties that the kernel reports for a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Facts {
+pub struct DeviceInfo {
     /// What tells it from others.
     pub id: String,
     /// Whether no other device in the world has this `id`.
@@ -114,7 +118,7 @@ pub struct Facts {
 ///
 /// # Errors
 /// See [`DeviceError`]; also where it is not the one of the address.
-pub fn look(url: &DeviceUrl) -> Result<Facts> {
+pub fn look(url: &DeviceUrl) -> Result<DeviceInfo> {
     let path = &url.path;
     let failed = |source| DeviceError::Io {
         path: path.clone(),
@@ -139,7 +143,7 @@ pub fn look(url: &DeviceUrl) -> Result<Facts> {
     }
 }
 
-fn facts(path: &Path, metadata: &Metadata) -> Result<Facts> {
+fn facts(path: &Path, metadata: &Metadata) -> Result<DeviceInfo> {
     let number = metadata.rdev();
     let folder = PathBuf::from(format!(
         "/sys/dev/block/{}:{}",
@@ -174,7 +178,7 @@ fn facts(path: &Path, metadata: &Metadata) -> Result<Facts> {
     }
     let size_bytes = sectors.saturating_mul(512);
     let (id, is_unique) = identity(word, size_bytes);
-    Ok(Facts {
+    Ok(DeviceInfo {
         id,
         is_unique,
         size_bytes,
@@ -203,7 +207,7 @@ fn identity(word: impl Fn(&str) -> Option<String>, size_bytes: u64) -> (String, 
 ///
 /// # Errors
 /// See [`DeviceError`].
-pub fn check_free(url: &DeviceUrl) -> Result<Facts> {
+pub fn check_free(url: &DeviceUrl) -> Result<DeviceInfo> {
     let facts = look(url)?;
     open_as(url, &facts, OFlag::O_EXCL).map(|_| facts)
 }
@@ -244,7 +248,7 @@ pub fn open(url: &DeviceUrl, arrives: bool) -> Result<(File, u64)> {
     }
 }
 
-fn open_as(url: &DeviceUrl, facts: &Facts, how: OFlag) -> Result<File> {
+fn open_as(url: &DeviceUrl, facts: &DeviceInfo, how: OFlag) -> Result<File> {
     let path = &url.path;
     let failed = |source: io::Error| match source.raw_os_error().map(Errno::from_raw) {
         Some(Errno::EBUSY) => DeviceError::InUse { path: path.clone() },

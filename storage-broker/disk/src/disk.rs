@@ -44,6 +44,10 @@ pub use local::{LocalDisk, LocalFile, WriteGuard};
 pub use open::OpenError;
 pub(crate) use open::{find, open_beneath};
 
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::StorageRoutes as Ways;
+
 /// How long the server may take to answer a READ, WRITE or COMMIT before the connection is given
 /// up: long enough for a disk stall of the server, since giving up costs a re-key.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -103,8 +107,8 @@ impl DiskSpec {
     }
 }
 
-/// Through whom the servers of volumes are reached; those that are not named: directly.
-pub type Ways = HashMap<VolumeUrl, Relay>;
+/// The relay through which each volume's server is reached. Other volumes are reached directly.
+pub type StorageRoutes = HashMap<VolumeUrl, Relay>;
 
 /// How a disk stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -391,7 +395,7 @@ pub trait Disk: Send + Sync + fmt::Debug {
 
     /// From now on connections to its server go as these say, or directly where they say nothing of its volume. What has been
     /// sent is answered first, or counts as lost with its connection. A disk of this host has no such way.
-    fn take_ways(&self, _ways: &Ways) {}
+    fn take_ways(&self, _ways: &StorageRoutes) {}
 
     /// Figures since it was opened.
     fn statistics(&self) -> DiskStatistics;

@@ -13,10 +13,10 @@
 //! ```
 //! Which files there are is for the caller to say ([`cluster_model::snapshots`]).
 
-mod keeping;
-mod kept;
+mod cow_disk;
 mod merge;
 mod view;
+mod writer;
 
 #[cfg(test)]
 mod tests;
@@ -24,10 +24,17 @@ mod tests;
 pub use cluster_model::snapshots::{BLOCK_BYTES, ENTRY_BYTES};
 use xxhash_rust::xxh3::xxh3_64;
 
-pub use self::keeping::{KeepingDisk, StandStill};
-pub use self::kept::{Kept, Observer};
+pub use self::cow_disk::{CowDisk, WritePause};
 pub use self::merge::Merge;
-pub use self::view::{SnapshotView, Through, ViewError};
+pub use self::view::{SnapshotLayer, SnapshotView, ViewError};
+pub use self::writer::{Observer, SnapshotWriter};
+
+// Former names, kept for compatibility.
+#[doc(hidden)]
+pub use self::{
+    CowDisk as KeepingDisk, SnapshotLayer as Through, SnapshotWriter as Kept,
+    WritePause as StandStill,
+};
 
 /// Entries that are read at a time, and how many bytes of the disk they stand for: 32 MiB.
 pub(crate) const PAGE_ENTRIES: u64 = 512;

@@ -27,9 +27,13 @@ use crate::relay::Relay;
 use crate::tls::ClientTls;
 use crate::volume::{DiskPath, DiskPathError, RESERVED_PREFIX, VolumeUrl, VolumeUrlError};
 
-pub use backups::Kept;
+pub use backups::StoredBackup;
 pub use error::VolumeError;
 pub use image::ImageError;
+
+// Former names, kept for compatibility.
+#[doc(hidden)]
+pub use self::{ConnectionPair as Sides, DiskToDelete as Doomed, StoredBackup as Kept};
 
 /// Volumes kept connected at most; a node has a handful.
 const VOLUMES_MAX: usize = 256;
@@ -114,19 +118,19 @@ pub struct Probe {
 #[derive(Debug)]
 pub enum Adopted {
     /// An export.
-    Nfs(Sides),
+    Nfs(ConnectionPair),
     /// A directory: there is no server that could enforce anything.
     Directory,
     /// A device, and whether what tells it from others is its alone.
     Device {
-        /// See [`crate::device::Facts`].
+        /// See [`crate::device::DeviceInfo`].
         is_unique: bool,
     },
 }
 
 /// Two connections to one export, as two nodes would have them.
 #[derive(Debug)]
-pub struct Sides {
+pub struct ConnectionPair {
     /// The side that changes whose a file is.
     pub owner_side: NfsClient,
     /// The side that writes.
@@ -137,7 +141,7 @@ pub struct Sides {
     volume: String,
 }
 
-impl Sides {
+impl ConnectionPair {
     /// The error for what the server said while the fence was tried.
     pub fn failed(&self, what: &str, source: NfsError) -> VolumeError {
         VolumeError::from_nfs(&self.volume, self.broker_uid, what, source)
@@ -160,9 +164,9 @@ pub struct DiskStat {
 /// Files of one volume that are listed at most.
 pub const LISTED_MAX: usize = 100_000;
 
-/// A disk that is to be deleted.
+/// A disk that was found and is about to be deleted.
 #[derive(Clone, Debug)]
-pub struct Doomed {
+pub struct DiskToDelete {
     /// Its name.
     pub path: DiskPath,
     /// Which of the files that have had the name; `None` where none was found.
@@ -344,7 +348,11 @@ impl Store {
 
     /// Deletes a disk that [`Store::stat`] has found, and what its maker left unfinished. A file that has the name by
     /// now and is another is left alone; so is one under a newer token, or under one older than `since`.
-    pub async fn delete_disk(&self, volume: &VolumeRef, disk: &Doomed) -> Result<(), VolumeError> {
+    pub async fn delete_disk(
+        &self,
+        volume: &VolumeRef,
+        disk: &DiskToDelete,
+    ) -> Result<(), VolumeError> {
         match self.open(volume) {
             Open::Nfs(open) => open.delete_disk(disk).await,
             Open::Dir(open) => open.delete_disk(disk).await,

@@ -12,7 +12,7 @@ use storage_disk::dialer::Dialer;
 use storage_disk::disk::{Disk, DiskSpec, open_disk};
 use storage_disk::fence::{self, Claimed, DISK_MODE};
 use storage_disk::nfs::mount;
-use storage_disk::store::{DiskStat, Doomed, NewDisk, Source, Store, VolumeError, VolumeRef};
+use storage_disk::store::{DiskStat, DiskToDelete, NewDisk, Source, Store, VolumeError, VolumeRef};
 use storage_disk::volume::{DiskPath, VolumeUrl};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -189,9 +189,9 @@ async fn make(
 }
 
 /// Looks which file is the disk of a machine that had no token but 3.
-async fn look(volume: &VolumeRef, path: &DiskPath) -> Doomed {
+async fn look(volume: &VolumeRef, path: &DiskPath) -> DiskToDelete {
     let found = broker().stat(volume, path).await.unwrap();
-    Doomed {
+    DiskToDelete {
         path: path.clone(),
         file: found.map(|(file, _)| file),
         token: Token(3),
@@ -199,7 +199,7 @@ async fn look(volume: &VolumeRef, path: &DiskPath) -> Doomed {
     }
 }
 
-async fn delete(volume: &VolumeRef, disk: &Doomed) -> Result<(), VolumeError> {
+async fn delete(volume: &VolumeRef, disk: &DiskToDelete) -> Result<(), VolumeError> {
     broker().delete_disk(volume, disk).await
 }
 

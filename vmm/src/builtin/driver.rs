@@ -1,7 +1,7 @@
 //! What `monitor-core` asks of a machine, on KVM.
 
-mod late;
 mod memory;
+mod post_copy;
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -10,12 +10,12 @@ use async_trait::async_trait;
 use cluster_model::ids::Token;
 use futures::future::join_all;
 use migration_core::tls::rdma::Devices;
-use migration_core::{HostError, MemorySink, MemorySource, Passage};
+use migration_core::{HostError, MemorySink, MemorySource, TransferTimes};
 use monitor_core::hypervisor::{
     Disk, DrainError, GuestReport, HostUsage, Hypervisor, MachineEvent, WatchedDisk,
 };
-use monitor_core::monitor::{Happenings, Monitor};
-use storage_disk::disk::Ways;
+use monitor_core::monitor::{EventChannels, Monitor};
+use storage_disk::disk::StorageRoutes;
 use tokio::task::JoinSet;
 
 use crate::build_error::BuildError;
@@ -53,9 +53,9 @@ pub async fn start(
     handles: Handles,
     measures: Vec<Measure>,
 ) -> Result<Arc<Monitor>, BuildError> {
-    let happenings = Happenings::default();
+    let events = EventChannels::default();
     let rdma = handles.rdma.clone();
-    let (guest, lapsed) = (happenings.guest(), happenings.lapsed());
+    let (guest, lapsed) = (events.guest(), events.lapsed());
     let platform = platform::build(spec, handles, guest, lapsed).await?;
     tokio::spawn(watch_for_halt(Arc::downgrade(&platform.machine)));
     let driver = Arc::new(KvmDriver {
@@ -64,7 +64,7 @@ pub async fn start(
         measures,
         rdma,
     });
-    Ok(Monitor::start(spec.told(), driver, happenings)?)
+    Ok(Monitor::start(spec.monitor_config(), driver, events)?)
 }
 
 /// How often it is looked whether the guest has halted for good.
@@ -107,7 +107,7 @@ impl Hypervisor for KvmDriver {
         disk: usize,
         path: &str,
         token: Token,
-        ways: Option<&Ways>,
+        ways: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError> {
         self.platform.snapshots.open(disk, path, token, ways).await
     }
@@ -131,7 +131,7 @@ impl Hypervisor for KvmDriver {
         Ok(self.platform.machine.save()?.to_bytes())
     }
 
-    fn restore(&self, state: &[u8], passage: &Passage) -> Result<(), HostError> {
+    fn restore(&self, state: &[u8], passage: &TransferTimes) -> Result<(), HostError> {
         let state = MachineState::from_bytes(state)?;
         let away_ns = passage.elapsed_ns(state.saved_at_ns, clock::monotonic_ns());
         let away = Duration::from_nanos(away_ns).min(AWAY_MAX);
@@ -147,12 +147,15 @@ impl Hypervisor for KvmDriver {
     }
 
     fn source(&self) -> Arc<dyn MemorySource> {
-        Arc::new(memory::Sent::new(self.platform.machine.clone()))
+        Arc::new(memory::OutgoingMemory::new(self.platform.machine.clone()))
     }
 
     fn sink(&self) -> Arc<dyn MemorySink> {
         let faults = self.platform.user_faults.clone();
-        Arc::new(memory::Received::new(self.platform.machine.clone(), faults))
+        Arc::new(memory::IncomingMemory::new(
+            self.platform.machine.clone(),
+            faults,
+        ))
     }
 
     fn slow_down(&self, percent: u8) {

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::sync::{Arc, Mutex};
 
 use cluster_model::state::{Boot, OnIsolation};
-use monitor_core::apart;
+use monitor_core::dedicated_runtime;
 use proto::machine_file::MachineFile;
 use storage_disk::disk::Disk;
 use tokio::sync::mpsc;
@@ -202,7 +202,9 @@ pub async fn build(
     let load = (!spec.is_incoming()).then_some(load);
     let machine = {
         // Devices touch guest memory, which may not be there yet: they wait on threads of their own.
-        let apart = user_faults.is_some().then(|| apart::threads("devices"));
+        let apart = user_faults
+            .is_some()
+            .then(|| dedicated_runtime::threads("devices"));
         let apart = apart.transpose().map_err(AssembleError::Host)?;
         let _devices = apart.as_ref().map(|threads| threads.enter());
         Machine::assemble(config, events, attach, load, lapsed)?

@@ -15,24 +15,24 @@ use cluster_model::limits::FIRMWARE_BYTES_MAX;
 use cluster_model::state::{Bus, OnIsolation};
 use migration_core::{HostError, PAGE_SIZE, Region};
 use monitor_core::hypervisor::{Disk, Hypervisor};
-use monitor_core::monitor::{Happenings, Monitor};
+use monitor_core::monitor::{EventChannels, Monitor};
 
 use super::agent::Agent;
-use super::care::Care;
+use super::compatibility::Compatibility;
+use super::consoles::{self, StderrLog, on_runtime};
 use super::drives::{Drives, Medium, serve};
-use super::guest::{QemuGuest, Wants, blocking};
-use super::passport::Passport;
+use super::guest::{OutcomeReporter, QemuGuest, blocking};
+use super::guest_services::GuestServices;
 use super::tpm::Tpm;
-use super::wires::{self, Complaints, on_runtime};
-use super::{QemuDriver, VIEWERS_MAX, saved};
+use super::{QemuDriver, VIEWERS_MAX, saved_memory};
 use crate::build_error::BuildError;
 use crate::console::Console;
+use crate::disk_server::{self, RequestGate};
 use crate::disks::{OtherFiles, open_copies, open_disks};
 use crate::gate::{Gate, OnLapse};
 use crate::handles::Handles;
 use crate::qemu::child::{Flash, StartError, Started, StartedTpm};
 use crate::qemu::nvram::{Nvram, Part, VariableFlash};
-use crate::served::{self, Asking};
 use crate::spec::{MachineImage, Measure, ValidatedSpec};
 
 /// Variables come in bursts of hundreds of writes: they are saved this long after the first.
@@ -48,10 +48,10 @@ pub async fn start(
     handles: Handles,
     measures: Vec<Measure>,
 ) -> Result<Arc<Monitor>, BuildError> {
-    let happenings = Happenings::default();
-    let driver = build(spec, qemu, handles, measures, &happenings).await;
+    let events = EventChannels::default();
+    let driver = build(spec, qemu, handles, measures, &events).await;
     let driver = Arc::new(driver.map_err(BuildError::Pc)?);
-    Ok(Monitor::start(spec.told(), driver, happenings)?)
+    Ok(Monitor::start(spec.monitor_config(), driver, events)?)
 }
 
 async fn build(
@@ -59,7 +59,7 @@ async fn build(
     mut qemu: Started,
     handles: Handles,
     mut measures: Vec<Measure>,
-    happenings: &Happenings,
+    events: &EventChannels,
 ) -> Result<QemuDriver, HostError> {
     let file = spec.file();
     let named = file.qemu.as_ref().ok_or(StartError::NotNamed)?;
@@ -75,7 +75,7 @@ async fn build(
         files: OtherFiles::new(spec.clone(), handles.handed),
         nvram: Arc::new(Nvram::new(nvram.map(|(disk, _)| disk.clone()))),
         asking: Arc::default(),
-        wants: Arc::new(Wants::new(happenings.guest())),
+        wants: Arc::new(OutcomeReporter::new(events.guest())),
     };
     measures.append(&mut qemu.waiting.measures);
     if let Some(mut tpm) = qemu.tpm.take() {
@@ -91,19 +91,19 @@ async fn build(
         wants,
         ..
     } = parts;
-    let exports = served::exports(&disks, &asking, Some(&nvram));
+    let exports = disk_server::exports(&disks, &asking, Some(&nvram));
     for (number, socket) in qemu.disks {
         serve(socket, exports[number].disk.clone(), false)?;
     }
     let console = Arc::<Console>::default();
-    tokio::spawn(wires::console(
+    tokio::spawn(consoles::console(
         on_runtime(qemu.serial)?,
         console.clone(),
         asking.watch(),
     ));
     tokio::spawn(save_behind(nvram.clone(), asking.clone()));
 
-    let complaints = Complaints::of("qemu", qemu.waiting.let_go()?)?;
+    let complaints = StderrLog::of("qemu", qemu.waiting.let_go()?)?;
     let guest = blocking(move || {
         let heard = complaints.clone();
         let greeted = QemuGuest::greet(
@@ -120,9 +120,9 @@ async fn build(
         OnIsolation::RunUntilFenced => OnLapse::RunUntilFenced,
     };
     let driver = QemuDriver {
-        gate: Gate::new(guest.clone(), held, on_lapse, happenings.lapsed())?,
-        passport: Arc::new(Passport::of(&guest, named, qemu.hardware).await?),
-        care: Care::begin(guest.clone(), Agent::new(on_runtime(qemu.agent)?)),
+        gate: Gate::new(guest.clone(), held, on_lapse, events.lapsed())?,
+        compatibility: Arc::new(Compatibility::of(&guest, named, qemu.hardware).await?),
+        services: GuestServices::begin(guest.clone(), Agent::new(on_runtime(qemu.agent)?)),
         drives: Drives::new(guest.clone(), exports, &media),
         copies: Mutex::new(copies),
         regions: vec![Region {
@@ -150,15 +150,15 @@ async fn build(
 }
 
 async fn resume(driver: &QemuDriver, memory: &MachineImage) -> Result<(), HostError> {
-    saved::load(driver.sink(), &*driver.files.open_image(memory).await?).await?;
+    saved_memory::load(driver.sink(), &*driver.files.open_image(memory).await?).await?;
     let guest = driver.guest.clone();
     guest.clock_is_behind.store(true, Ordering::SeqCst);
     // It may have been saved before the thaw of an earlier snapshot had come.
-    driver.care.frozen.store(true, Ordering::SeqCst);
+    driver.services.frozen.store(true, Ordering::SeqCst);
     blocking(move || guest.has_received()).await
 }
 
-async fn save_behind(nvram: Arc<Nvram>, asking: Arc<Asking>) {
+async fn save_behind(nvram: Arc<Nvram>, asking: Arc<RequestGate>) {
     loop {
         nvram.changed().await;
         tokio::time::sleep(SAVED_AFTER).await;
@@ -174,8 +174,8 @@ struct Parts<'s> {
     spec: &'s ValidatedSpec,
     files: OtherFiles,
     nvram: Arc<Nvram>,
-    asking: Arc<Asking>,
-    wants: Arc<Wants>,
+    asking: Arc<RequestGate>,
+    wants: Arc<OutcomeReporter>,
 }
 
 impl Parts<'_> {
@@ -233,7 +233,7 @@ impl Parts<'_> {
                 .state
                 .write_all_at(&self.nvram.load(Part::Tpm).await?, 0)?;
         }
-        let complaints = Complaints::of("swtpm", started.waiting.let_go()?)?;
+        let complaints = StderrLog::of("swtpm", started.waiting.let_go()?)?;
         let tpm = Tpm {
             qemu: on_runtime(started.qemu)?,
             swtpm: on_runtime(started.swtpm)?,

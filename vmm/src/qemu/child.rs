@@ -29,7 +29,7 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use proto::machine_file::MachineQemu;
 
 pub use self::arguments::cpu_model;
-use self::arguments::{Inherited, Line};
+use self::arguments::{CommandLine, Inherited};
 pub use self::installed::Flash;
 use self::installed::{NotInstalled, VSOCK};
 pub use self::process::Process;
@@ -216,10 +216,10 @@ impl Starter<'_> {
             tpm: far_tpm.map(|far| lent.lend(far)).transpose()?,
             vsock: vsock.map(|device| lent.lend(device)).transpose()?,
         };
-        let Line {
+        let CommandLine {
             arguments,
             hardware,
-        } = Line::of(file, pc, self.qemu, &inherited);
+        } = CommandLine::of(file, pc, self.qemu, &inherited);
         let (pid, waiting) = Launch {
             kvm: self.qemu.kvm,
             ..self.launch(program, arguments)

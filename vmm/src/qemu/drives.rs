@@ -8,10 +8,10 @@ use cluster_model::limits::CDROMS;
 use migration_core::HostError;
 use nbd::Export;
 use serde_json::json;
-use storage_disk::disk::{Disk, Ways};
+use storage_disk::disk::{Disk, StorageRoutes};
 
+use super::consoles::on_runtime;
 use super::guest::QemuGuest;
-use super::wires::on_runtime;
 use crate::disks::OtherFiles;
 use crate::spec::MachineImage;
 
@@ -81,7 +81,7 @@ impl Drives {
         }
     }
 
-    pub fn take_ways(&self, ways: &Ways) {
+    pub fn take_ways(&self, ways: &StorageRoutes) {
         for medium in lock(&self.media).iter().flatten() {
             medium.disk.take_ways(ways);
         }

@@ -13,10 +13,10 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use crate::clock;
 use crate::confine::{ThreadKind, narrow};
+use crate::disk_server::RequestGate;
 use crate::permit::RunPermit;
 use crate::qemu::child::Process;
-use crate::qemu::child::qmp::{Given, Qmp, QmpError, Said};
-use crate::served::Asking;
+use crate::qemu::child::qmp::{PendingCommand, Qmp, QmpError, QmpMessage};
 use crate::tap::PluggedTap;
 
 /// From its start to its first word; on a busy host it has much to load.
@@ -36,9 +36,9 @@ const CLOCK_BEHIND_NS: u64 = 1_000_000_000;
 pub(super) struct QemuGuest {
     pub qmp: Qmp,
     pub process: Process,
-    pub asking: Arc<Asking>,
+    pub asking: Arc<RequestGate>,
     pub taps: Vec<PluggedTap>,
-    pub wants: Arc<Wants>,
+    pub wants: Arc<OutcomeReporter>,
     /// There while its guest may run: what QEMU does by itself is held against it.
     permitted: Mutex<Option<Permitted>>,
     /// When its guest was last stopped, by whomever (CLOCK_MONOTONIC, ns); 0 while it runs.
@@ -48,7 +48,7 @@ pub(super) struct QemuGuest {
     /// Told when there may be something to ask of QEMU or of the guest's agent.
     pub stirred: Notify,
     /// How its machine's passage stands.
-    pub passage: watch::Sender<Migrates>,
+    pub passage: watch::Sender<MigrationProgress>,
     /// Whether it still has a part in an attempt to send its machine.
     pub sends: watch::Sender<bool>,
 }
@@ -62,52 +62,52 @@ impl Permitted {
         Permitted(())
     }
 
-    fn go(&self, qmp: &Qmp) -> Result<Given, QmpError> {
+    fn go(&self, qmp: &Qmp) -> Result<PendingCommand, QmpError> {
         qmp.give("cont", Value::Null)
     }
 }
 
-/// What QEMU says of a migration.
+/// The progress of a migration, as QEMU reports it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Migrates {
+pub(super) struct MigrationProgress {
     /// As it calls it (MigrationStatus).
     pub status: String,
     /// How often it has looked for what is dirty.
     pub pass: u64,
 }
 
-impl Migrates {
+impl MigrationProgress {
     pub fn is_over(&self) -> bool {
         ["completed", "failed", "cancelled"].contains(&self.status.as_str())
     }
 }
 
-/// What has become of the machine since it was last reset.
+/// How the guest has ended since the last reset, if it has.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Fate {
+pub(super) struct GuestOutcome {
     /// The first that its guest has asked for: it goes along where the machine goes.
     pub asked: Option<MachineEvent>,
     /// Why these processes cannot run it any more. That stays here: a destination that has all of it is none the worse.
     pub broken: Option<String>,
 }
 
-impl Fate {
+impl GuestOutcome {
     pub fn event(&self) -> Option<MachineEvent> {
         let broken = self.broken.clone().map(MachineEvent::Failed);
         broken.or_else(|| self.asked.clone())
     }
 }
 
-/// Keeps a machine's fate, and tells its monitor.
+/// Records the guest's outcome and reports it to the monitor.
 #[derive(Debug)]
-pub(super) struct Wants {
-    pub fate: watch::Sender<Fate>,
+pub(super) struct OutcomeReporter {
+    pub fate: watch::Sender<GuestOutcome>,
     says: mpsc::Sender<MachineEvent>,
 }
 
-impl Wants {
-    pub fn new(says: mpsc::Sender<MachineEvent>) -> Wants {
-        Wants {
+impl OutcomeReporter {
+    pub fn new(says: mpsc::Sender<MachineEvent>) -> OutcomeReporter {
+        OutcomeReporter {
             fate: watch::Sender::default(),
             says,
         }
@@ -137,17 +137,17 @@ impl QemuGuest {
     /// Waits for a QEMU's greeting on `socket`, and hears it from then on. `last_words` are what it said as it ended.
     pub fn greet(
         (process, socket): (Process, UnixStream),
-        (asking, taps): (Arc<Asking>, Vec<PluggedTap>),
-        wants: Arc<Wants>,
+        (asking, taps): (Arc<RequestGate>, Vec<PluggedTap>),
+        wants: Arc<OutcomeReporter>,
         last_words: impl Fn() -> Option<String> + Send + 'static,
     ) -> Result<Arc<QemuGuest>, QmpError> {
         let known = Arc::<OnceLock<Weak<QemuGuest>>>::default();
         let (hearer, told) = (known.clone(), wants.clone());
         let qmp = Qmp::start(socket, GREETING_TIMEOUT, move |said| {
             match (said, hearer.get().and_then(Weak::upgrade)) {
-                (Said::Event(name, data), Some(guest)) => guest.hear(&name, &data),
-                (Said::Event(..), None) => {}
-                (Said::Ended(why), guest) => {
+                (QmpMessage::Event(name, data), Some(guest)) => guest.hear(&name, &data),
+                (QmpMessage::Event(..), None) => {}
+                (QmpMessage::Ended(why), guest) => {
                     // Whoever waits for its word on a migration has it now.
                     if let Some(guest) = guest.filter(|it| !it.passage.borrow().is_over()) {
                         guest
@@ -280,7 +280,7 @@ impl QemuGuest {
     }
 
     /// And says so to QEMU.
-    fn say_stop(&self) -> Result<Given, QmpError> {
+    fn say_stop(&self) -> Result<PendingCommand, QmpError> {
         let _revoked = self.revoke();
         self.qmp.give("stop", Value::Null)
     }

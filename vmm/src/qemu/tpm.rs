@@ -19,10 +19,10 @@ use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use super::wires::on_runtime;
-use crate::handed::receive;
+use super::consoles::on_runtime;
+use crate::disk_server::RequestGate;
+use crate::passed_files::receive;
 use crate::qemu::nvram::{Nvram, Part};
-use crate::served::Asking;
 
 /// More than a command or an answer has; states that move come in several such pieces.
 const MESSAGE_BYTES: usize = 8 << 10;
@@ -35,7 +35,7 @@ pub(super) struct Tpm {
     pub swtpm: UnixStream,
     pub state: File,
     pub nvram: Arc<Nvram>,
-    pub asking: Arc<Asking>,
+    pub asking: Arc<RequestGate>,
 }
 
 fn some(read: io::Result<usize>) -> io::Result<usize> {

@@ -25,7 +25,7 @@ fn a_good_file_is_taken_whole() {
     let spec = check(good()).unwrap();
     assert_eq!(spec.disks().len(), 1);
     assert_eq!(spec.macs(), [[0x52, 0x54, 0, 0x12, 0x34, 0x56]]);
-    assert_eq!(spec.told().incoming.unwrap().ticket.0, [0xab; 32]);
+    assert_eq!(spec.monitor_config().incoming.unwrap().ticket.0, [0xab; 32]);
     assert!(
         !format!("{spec:?}").contains("abab"),
         "the ticket is a secret"

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 use tonic::transport::Channel;
 use vmm::clock;
-use vmm::run_log::{self, Spell};
+use vmm::run_log::{self, RunInterval};
 
 /// Longer than anything here takes on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -261,7 +261,7 @@ impl Process {
     }
 
     /// The executions of its guest so far.
-    pub fn spells(&self) -> Vec<Spell> {
+    pub fn spells(&self) -> Vec<RunInterval> {
         let runs = run_log::read(&self.runs).expect("a log of runs");
         runs.vcpus.into_iter().flatten().collect()
     }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use migration_core::{DiskStreams, HostError, LatePages, MachineSink, MemorySink, Passage, Region};
+use migration_core::{
+    DiskStreams, HostError, MachineSink, MemorySink, PostCopyPages, Region, TransferTimes,
+};
 use proto::failpoint;
 
 use super::super::{Monitor, blocking};
@@ -32,7 +34,7 @@ impl MemorySink for Sink {
         self.memory.regions()
     }
 
-    fn late_pages(&self) -> Option<Arc<dyn LatePages>> {
+    fn late_pages(&self) -> Option<Arc<dyn PostCopyPages>> {
         self.memory.late_pages()
     }
 
@@ -74,7 +76,11 @@ impl MachineSink for Sink {
         self.disks.clone()
     }
 
-    async fn load_device_state(&self, state: Vec<u8>, passage: Passage) -> Result<(), HostError> {
+    async fn load_device_state(
+        &self,
+        state: Vec<u8>,
+        passage: TransferTimes,
+    ) -> Result<(), HostError> {
         failpoint::reach("sink.before_complete").await?;
         self.monitor.disks_are_here().await;
         let monitor = self.monitor.clone();

@@ -12,7 +12,7 @@ use proto::failpoint;
 use tokio::sync::watch;
 
 use super::super::{Monitor, blocking, wants_rekey};
-use super::along::Along;
+use super::storage::StorageCopy;
 use crate::hypervisor::{Disk, DiskState, WatchedDisk};
 use crate::phase::{Event, NotNow, Phase};
 
@@ -54,11 +54,11 @@ pub(super) struct Source {
     /// Whether it has slowed the guest down, and nobody has let it go again.
     slowed: AtomicBool,
     /// Disks that go along, where some do.
-    along: Option<Arc<Along>>,
+    along: Option<Arc<StorageCopy>>,
 }
 
 impl Source {
-    pub(super) fn new(monitor: Arc<Monitor>, along: Option<Arc<Along>>) -> Source {
+    pub(super) fn new(monitor: Arc<Monitor>, along: Option<Arc<StorageCopy>>) -> Source {
         let memory = monitor.machine.source();
         let slowed = AtomicBool::new(false);
         Source {
@@ -210,7 +210,7 @@ impl MachineSource for Source {
         state.said_quiet = true;
         state.cutover_permit = None;
         drop(state);
-        self.monitor.tell();
+        self.monitor.notify();
         tracing::info!("quiet: runs again only on the log's word");
         Ok(())
     }

@@ -184,7 +184,7 @@ async fn a_machine_goes_whole_from_one_monitor_to_another_and_runs_there_by_a_pe
             .for_each(|(at, byte)| *byte = pattern(at));
     }
     let (id, ticket) = (MigrationId(7), Ticket([9; 32]));
-    let (destination, arrived) = testing::monitor(testing::told(Some((id, ticket))));
+    let (destination, arrived) = testing::monitor(testing::config(Some((id, ticket))));
     destination.receive().await.unwrap();
     let status = destination.status();
     destination

@@ -15,7 +15,7 @@ use super::open::open_file;
 use super::shared::Shared;
 use super::{
     Disk, DiskError, DiskSpec, DiskState, DiskStatistics, DiskStatus, DrainError, Drained,
-    OpenError, RekeyError, Ways, check_range,
+    OpenError, RekeyError, StorageRoutes, check_range,
 };
 use crate::dialer::Dialer;
 use crate::latency::LatencyHistogram;
@@ -193,7 +193,7 @@ impl Disk for FencedDisk {
         self.shared.released.notify_one();
     }
 
-    fn take_ways(&self, ways: &Ways) {
+    fn take_ways(&self, ways: &StorageRoutes) {
         *self.shared.way() = ways.get(&self.volume).cloned();
         self.shared.released.notify_one();
     }

@@ -19,9 +19,10 @@ use cluster_model::ids::Token;
 use tokio::sync::{Notify, watch};
 
 use super::{
-    Disk, DiskError, DiskStatistics, DiskStatus, DrainError, Drained, Extent, RekeyError, Ways,
+    Disk, DiskError, DiskStatistics, DiskStatus, DrainError, Drained, Extent, RekeyError,
+    StorageRoutes,
 };
-use crate::snapshot::{KeepingDisk, Kept};
+use crate::snapshot::{CowDisk, SnapshotWriter};
 
 /// What is noted at a time, bytes: small enough that a small write costs little to copy, large enough that the notes of a
 /// disk of 1 TiB take 2 MiB.
@@ -215,7 +216,7 @@ impl Drop for Noting<'_> {
 
 /// See the [module](self).
 pub struct WatchedDisk {
-    disk: KeepingDisk,
+    disk: CowDisk,
     is_watched: AtomicBool,
     written: Mutex<Option<Arc<Written>>>,
 }
@@ -228,9 +229,9 @@ impl fmt::Debug for WatchedDisk {
 
 impl WatchedDisk {
     /// That disk, with these snapshots of it, which nobody looks at yet.
-    pub fn new(disk: Arc<dyn Disk>, kept: Vec<Kept>) -> WatchedDisk {
+    pub fn new(disk: Arc<dyn Disk>, kept: Vec<SnapshotWriter>) -> WatchedDisk {
         WatchedDisk {
-            disk: KeepingDisk::new(disk, kept),
+            disk: CowDisk::new(disk, kept),
             is_watched: AtomicBool::new(false),
             written: Mutex::default(),
         }
@@ -258,7 +259,7 @@ impl WatchedDisk {
     }
 
     /// The disk, for whoever takes snapshots.
-    pub fn keeping(&self) -> &KeepingDisk {
+    pub fn keeping(&self) -> &CowDisk {
         &self.disk
     }
 
@@ -338,7 +339,7 @@ impl Disk for WatchedDisk {
         self.disk.flush().await
     }
 
-    fn take_ways(&self, ways: &Ways) {
+    fn take_ways(&self, ways: &StorageRoutes) {
         self.disk.take_ways(ways);
     }
 

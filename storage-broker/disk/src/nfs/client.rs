@@ -7,12 +7,16 @@ use nfs3_types::nfs3::{self, Nfs3Option, nfsstat3, stable_how, wcc_data};
 use nfs3_types::xdr_codec::{Opaque, Pack};
 
 pub use super::types::{
-    Attributes, CommitReply, FileHandle, Limits, NfsError, ReadReply, Room, SetAttributes,
+    Attributes, CommitReply, FileHandle, FreeSpace, Limits, NfsError, ReadReply, SetAttributes,
     TRANSFER_BYTES_MAX, WriteReply,
 };
 
 use super::connection::{CallError, Connection, Credential, Procedure, Slot, Started};
 use super::xdr::{Decoder, XdrError};
+
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::FreeSpace as Room;
 
 /// An export's root and a connection to its server.
 #[derive(Clone, Debug)]
@@ -325,13 +329,13 @@ impl NfsClient {
     }
 
     /// FSSTAT: room on the file system of the export.
-    pub async fn fsstat(&self, credential: Credential) -> Result<Room> {
+    pub async fn fsstat(&self, credential: Credential) -> Result<FreeSpace> {
         let arguments = nfs3::FSSTAT3args {
             fsroot: self.root.wire(),
         };
         self.call(FSSTAT, credential, &arguments, |reply| {
             let room: nfs3::FSSTAT3resok = reply.fixed()?;
-            Ok(Room {
+            Ok(FreeSpace {
                 size_bytes: room.tbytes,
                 free_bytes: room.abytes,
             })

@@ -156,9 +156,9 @@ pub struct ReadReply {
     pub eof: bool,
 }
 
-/// Room on the file system.
+/// The size and free space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct FreeSpace {
     /// Of the whole file system.
     pub size_bytes: u64,
     /// Available to this user.

@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::future::try_join_all;
 
-use super::view::{SEARCH_ENTRIES_MAX, Through, ViewError};
+use super::view::{SEARCH_ENTRIES_MAX, SnapshotLayer, ViewError};
 use super::{BLOCK_BYTES, ENTRY_BYTES, Entry, PAGE_ENTRIES};
 
 /// Blocks per flush at most: 8 MiB.
@@ -17,8 +17,8 @@ const BATCH_BLOCKS_MAX: usize = 128;
 /// The merge of one disk's files.
 #[derive(Debug)]
 pub struct Merge {
-    source: Through,
-    target: Through,
+    source: SnapshotLayer,
+    target: SnapshotLayer,
     /// The target has every block from this one on.
     remaining: u64,
     /// Batches start small, so that a nearly full volume has room for one.
@@ -30,7 +30,7 @@ pub struct Merge {
 
 impl Merge {
     /// Continues a merge whose target has all blocks from `remaining_bytes` on.
-    pub fn new(source: Through, target: Through, remaining_bytes: u64) -> Merge {
+    pub fn new(source: SnapshotLayer, target: SnapshotLayer, remaining_bytes: u64) -> Merge {
         Merge {
             remaining: remaining_bytes.min(source.disk_bytes).div_ceil(BLOCK_BYTES),
             source,

@@ -40,17 +40,17 @@ impl Scene {
         self.open(&format!("{id}.snap"), size_bytes).await
     }
 
-    async fn kept(&self, id: u64, keeps: Keeps) -> Kept {
+    async fn kept(&self, id: u64, keeps: Keeps) -> SnapshotWriter {
         let file = self.file(id, keeps).await;
-        Kept::new(SnapshotId(id), keeps, file, DISK_BYTES)
+        SnapshotWriter::new(SnapshotId(id), keeps, file, DISK_BYTES)
     }
 
-    async fn disk(&self) -> Arc<KeepingDisk> {
+    async fn disk(&self) -> Arc<CowDisk> {
         let disk = self.open("disk.raw", DISK_BYTES).await;
-        Arc::new(KeepingDisk::new(disk, Vec::new()))
+        Arc::new(CowDisk::new(disk, Vec::new()))
     }
 
-    async fn take(&self, disk: &KeepingDisk, id: u64, keeps: Keeps) {
+    async fn take(&self, disk: &CowDisk, id: u64, keeps: Keeps) {
         let new = vec![self.kept(id, keeps).await];
         let stands = disk.stand_still().await.unwrap();
         let mut ids = disk.ids();
@@ -61,7 +61,7 @@ impl Scene {
     async fn view(&self, ids: &[u64]) -> SnapshotView {
         let mut through = Vec::new();
         for id in ids {
-            through.push(Through {
+            through.push(SnapshotLayer {
                 file: self.file(*id, Keeps::Contents).await,
                 disk_bytes: DISK_BYTES,
             });
@@ -148,7 +148,7 @@ async fn whoever_opens_a_snapshots_file_again_goes_on_where_the_last_one_stopped
     }
     drop(disk);
     let again = scene.open("disk.raw", DISK_BYTES).await;
-    let again = KeepingDisk::new(again, vec![scene.kept(1, Keeps::Contents).await]);
+    let again = CowDisk::new(again, vec![scene.kept(1, Keeps::Contents).await]);
     for number in 0..300 {
         write(&again, number).await;
     }
@@ -196,7 +196,7 @@ async fn what_was_written_since_is_told_block_by_block() {
     disk.write(DISK_BYTES - 512, Bytes::from(vec![1; 512]))
         .await
         .unwrap();
-    let since = Through {
+    let since = SnapshotLayer {
         file: scene.file(1, Keeps::Changes).await,
         disk_bytes: DISK_BYTES,
     };
@@ -265,7 +265,7 @@ async fn a_held_disk_holds_its_snapshots_too_and_drains_with_them() {
 
 impl Scene {
     async fn merge(&self, source: u64, target: u64, remaining_bytes: u64) -> Merge {
-        let through = async |id| Through {
+        let through = async |id| SnapshotLayer {
             file: self.file(id, Keeps::Contents).await,
             disk_bytes: DISK_BYTES,
         };
@@ -292,7 +292,7 @@ impl Scene {
     }
 
     /// Takes snapshots 1 and 2 with writes after each. Returns the disk, and its contents at snapshot 1.
-    async fn two_snapshots(&self) -> (Arc<KeepingDisk>, Vec<u8>) {
+    async fn two_snapshots(&self) -> (Arc<CowDisk>, Vec<u8>) {
         let disk = self.disk().await;
         for number in 0..200 {
             write(&*disk, number).await;
@@ -359,7 +359,7 @@ async fn a_writer_that_starts_during_a_merge_skips_the_blocks_of_the_retired_sna
         scene.kept(2, Keeps::Contents).await,
         scene.kept(1, Keeps::Contents).await,
     ];
-    let disk = KeepingDisk::new(scene.open("disk.raw", DISK_BYTES).await, kept);
+    let disk = CowDisk::new(scene.open("disk.raw", DISK_BYTES).await, kept);
     let used = scene.used_bytes("2.snap");
     let ones = Bytes::from(vec![1; DISK_BYTES as usize]);
     disk.write(0, ones).await.unwrap();
@@ -387,7 +387,7 @@ async fn blocks_that_both_snapshots_have_are_freed_without_any_copy() {
 
 /// The blocks that tracker 1 has noted.
 async fn noted(scene: &Scene) -> Vec<u64> {
-    let through = Through {
+    let through = SnapshotLayer {
         file: scene.file(1, Keeps::Changes).await,
         disk_bytes: DISK_BYTES,
     };

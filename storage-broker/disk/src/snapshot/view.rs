@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 
 use super::{BLOCK_BYTES, ENTRY_BYTES, Entry, PAGE_ENTRIES, entries, is_zeroes};
 use crate::disk::{Disk, DiskError};
-use crate::snapshot::keeping::KeepingDisk;
+use crate::snapshot::cow_disk::CowDisk;
 
 /// A block that changes again and again while it is read is read so often; each time an entry has come, and no more than one comes in a file.
 const TRIES_MAX: usize = 1_000;
@@ -44,16 +44,16 @@ pub enum ViewError {
     },
 }
 
-/// A snapshot's file of a disk, as its readers have it.
+/// One disk's file of a snapshot, opened for reading.
 #[derive(Clone, Debug)]
-pub struct Through {
+pub struct SnapshotLayer {
     /// The file.
     pub file: Arc<dyn Disk>,
     /// How large the disk was then.
     pub disk_bytes: u64,
 }
 
-impl Through {
+impl SnapshotLayer {
     /// What it says of some blocks.
     pub(super) async fn entries(&self, first: u64, count: u64) -> Result<Vec<Entry>, ViewError> {
         let blocks = self.disk_bytes.div_ceil(BLOCK_BYTES);
@@ -128,7 +128,7 @@ impl Through {
 #[derive(Debug)]
 pub struct SnapshotView {
     /// The snapshot's own file, then those of all newer ones.
-    through: Vec<Through>,
+    through: Vec<SnapshotLayer>,
     disk: Arc<dyn Disk>,
     disk_bytes: u64,
 }
@@ -136,7 +136,7 @@ pub struct SnapshotView {
 impl SnapshotView {
     /// Of a disk that had `disk_bytes` then, through these files. Whoever reads must be sure that there are no others
     /// ([`cluster_model::Vm::read_through`]).
-    pub fn new(through: Vec<Through>, disk: Arc<dyn Disk>, disk_bytes: u64) -> SnapshotView {
+    pub fn new(through: Vec<SnapshotLayer>, disk: Arc<dyn Disk>, disk_bytes: u64) -> SnapshotView {
         SnapshotView {
             through,
             disk,
@@ -295,11 +295,7 @@ impl SnapshotView {
     ///
     /// # Errors
     /// See [`ViewError`].
-    pub async fn put_onto(
-        &self,
-        disk: &KeepingDisk,
-        offset: u64,
-    ) -> Result<Option<u64>, ViewError> {
+    pub async fn put_onto(&self, disk: &CowDisk, offset: u64) -> Result<Option<u64>, ViewError> {
         if offset >= self.disk_bytes {
             return Ok(None);
         }

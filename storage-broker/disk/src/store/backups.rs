@@ -23,9 +23,9 @@ const UNFINISHED: &str = ".new";
 /// Read at once.
 const READ_BYTES: u32 = 1 << 18;
 
-/// A backup on a volume.
+/// A backup of the cluster state on a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct StoredBackup {
     /// Its file's name.
     pub name: String,
     /// Bytes.
@@ -39,7 +39,7 @@ impl Store {
     ///
     /// # Errors
     /// See [`VolumeError`], as for all of these.
-    pub async fn backups(&self, volume: &VolumeRef) -> Result<Vec<Kept>> {
+    pub async fn backups(&self, volume: &VolumeRef) -> Result<Vec<StoredBackup>> {
         let mut kept = match self.open(volume) {
             Open::Nfs(open) => open.backups().await?,
             Open::Dir(open) => open.backups().await?,
@@ -104,7 +104,7 @@ impl NfsVolume {
         }
     }
 
-    async fn backups(&self) -> Result<Vec<Kept>> {
+    async fn backups(&self) -> Result<Vec<StoredBackup>> {
         let client = self.client().await?;
         let Some(folder) = self.folder(&client).await? else {
             return Ok(Vec::new());
@@ -112,7 +112,7 @@ impl NfsVolume {
         let files = self.list_in(&client, &folder).await?;
         Ok(files
             .into_iter()
-            .map(|(name, stat)| Kept {
+            .map(|(name, stat)| StoredBackup {
                 name,
                 size_bytes: stat.size_bytes,
             })
@@ -184,18 +184,18 @@ impl NfsVolume {
 }
 
 impl DirVolume {
-    async fn backups(&self) -> Result<Vec<Kept>> {
+    async fn backups(&self) -> Result<Vec<StoredBackup>> {
         self.work("listing backups", |volume| {
             volume.check_ours()?;
             let listed = volume.place(FOLDER).read_dir().and_then(|entries| {
                 let kept = entries.map(|entry| {
                     let entry = entry?;
-                    Ok(Kept {
+                    Ok(StoredBackup {
                         name: entry.file_name().to_string_lossy().into_owned(),
                         size_bytes: entry.metadata()?.len(),
                     })
                 });
-                kept.collect::<io::Result<Vec<Kept>>>()
+                kept.collect::<io::Result<Vec<StoredBackup>>>()
             });
             match listed {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),

@@ -3,7 +3,7 @@
 use std::fs::File;
 
 use super::{Adopted, DiskStat, Probe, VolumeError};
-use crate::device::{self, DeviceError, Facts};
+use crate::device::{self, DeviceError, DeviceInfo};
 use crate::nfs::FileHandle;
 use crate::volume::DeviceUrl;
 
@@ -37,7 +37,7 @@ impl DeviceVolume {
         worked.map_err(VolumeError::Device)
     }
 
-    pub(super) async fn look(&self) -> Result<Facts> {
+    pub(super) async fn look(&self) -> Result<DeviceInfo> {
         self.work(device::look).await
     }
 

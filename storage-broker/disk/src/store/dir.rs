@@ -14,7 +14,9 @@ use nix::sys::stat::Mode;
 use serde::{Deserialize, Serialize};
 
 use super::image::{BLOCK_BYTES, Image};
-use super::{DiskStat, Doomed, NewDisk, Probe, VolumeError, VolumeRef, beside, judge_existing};
+use super::{
+    DiskStat, DiskToDelete, NewDisk, Probe, VolumeError, VolumeRef, beside, judge_existing,
+};
 use crate::disk::open_beneath;
 use crate::nfs::FileHandle;
 use crate::volume::{DiskPath, IDENTITY_BYTES_MAX, IDENTITY_FILE, Identity};
@@ -359,7 +361,7 @@ impl DirVolume {
         .await
     }
 
-    pub(super) async fn delete_disk(&self, disk: &Doomed) -> Result<()> {
+    pub(super) async fn delete_disk(&self, disk: &DiskToDelete) -> Result<()> {
         let disk = disk.clone();
         self.work("deleting a disk", move |volume| {
             volume.check_ours()?;
@@ -376,7 +378,7 @@ impl DirVolume {
     }
 
     /// Whether the file with the name `at` is the disk that is to be deleted.
-    fn may_delete(&self, disk: &Doomed, at: &str) -> Result<bool> {
+    fn may_delete(&self, disk: &DiskToDelete, at: &str) -> Result<bool> {
         let path = &disk.path;
         match self.check_token(path, disk.token)? {
             None if self.disk_size(path)?.is_some() => Err(VolumeError::Exists {
@@ -402,7 +404,7 @@ impl DirVolume {
     }
 
     /// Removes a disk that was looked at: under a name that nothing else has, and after another look, as on NFS.
-    fn remove_disk(&self, disk: &Doomed) -> Result<()> {
+    fn remove_disk(&self, disk: &DiskToDelete) -> Result<()> {
         let failed = self.failed("deleting a disk");
         let place = self.directory.join(disk.path.as_str());
         let name = format!("deleted-{:016x}", rand::random::<u64>());
@@ -602,7 +604,7 @@ mod tests {
 
         let (file, _) = volume.stat(&disk(14).path).await.unwrap().unwrap();
         let remove = |file: &FileHandle, token, since| {
-            volume.remove_disk(&Doomed {
+            volume.remove_disk(&DiskToDelete {
                 path: disk(14).path,
                 file: Some(file.clone()),
                 token: Token(token),

@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_model::ids::Token;
 
-use super::{DiskStat, Doomed, LISTED_MAX, Probe, Sides, VolumeError, VolumeRef, beside};
+use super::{
+    ConnectionPair, DiskStat, DiskToDelete, LISTED_MAX, Probe, VolumeError, VolumeRef, beside,
+};
 use crate::dialer::Dialer;
 use crate::fence::{Claimed, data_credential, write_all};
 use crate::nfs::client::{Place, SetAttributes};
@@ -267,8 +269,8 @@ impl NfsVolume {
         }
     }
 
-    pub(super) async fn sides(&self) -> Result<Sides> {
-        Ok(Sides {
+    pub(super) async fn sides(&self) -> Result<ConnectionPair> {
+        Ok(ConnectionPair {
             volume: self.name.clone(),
             owner_side: self.client().await?,
             // A connection of its own, as another node's would be.
@@ -439,7 +441,7 @@ impl NfsVolume {
     /// removed by it. Its token alone does not tell: an old owner's late claim can put the next machine's disk under
     /// one of the deleted machine's. A RENAME that is executed after its sender gave up takes a disk its name, not its
     /// content.
-    pub(super) async fn delete_disk(&self, disk: &Doomed) -> Result<()> {
+    pub(super) async fn delete_disk(&self, disk: &DiskToDelete) -> Result<()> {
         let path = &disk.path;
         let there = match self.look(path).await? {
             Some((_, file, attributes)) => self.may_delete(disk, &file, &attributes)?,
@@ -494,7 +496,7 @@ impl NfsVolume {
         &self,
         client: &NfsClient,
         place: &FileHandle,
-        disk: &Doomed,
+        disk: &DiskToDelete,
         what: &str,
     ) -> Result<()> {
         let begun = beside(disk.path.parts().1, DOOMED);
@@ -519,7 +521,7 @@ impl NfsVolume {
     /// Whether a file is the one that is to be deleted; an error where it is somebody's who has it now.
     fn may_delete(
         &self,
-        disk: &Doomed,
+        disk: &DiskToDelete,
         file: &FileHandle,
         attributes: &Attributes,
     ) -> Result<bool> {

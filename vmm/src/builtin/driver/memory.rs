@@ -2,24 +2,24 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use migration_core::{HostError, LatePages, MemorySink, MemorySource, PAGE_SIZE, Region};
+use migration_core::{HostError, MemorySink, MemorySource, PAGE_SIZE, PostCopyPages, Region};
 use vm_memory::bitmap::Bitmap;
 use vm_memory::{Address, Bytes, GuestAddress, GuestMemoryBackend, GuestMemoryRegion};
 
-use super::late::Late;
+use super::post_copy::MissingPages;
 use crate::builtin::devices::GuestMemory;
 use crate::builtin::dirty::DirtyLog;
 use crate::builtin::machine::Machine;
 use crate::builtin::userfault::UserFaults;
 
-/// What one attempt sends.
-pub(super) struct Sent {
+/// Guest memory on the source, for one migration attempt.
+pub(super) struct OutgoingMemory {
     machine: Arc<Machine>,
     log: Mutex<Option<DirtyLog>>,
 }
 
-/// What arrives.
-pub(super) struct Received {
+/// Guest memory on the destination.
+pub(super) struct IncomingMemory {
     machine: Arc<Machine>,
     faults: Option<Arc<UserFaults>>,
 }
@@ -46,9 +46,9 @@ fn address(memory: &GuestMemory, region: usize, page: u64) -> Result<GuestAddres
         .unchecked_add(offset.ok_or("there is no such page")?))
 }
 
-impl Sent {
-    pub(super) fn new(machine: Arc<Machine>) -> Sent {
-        Sent {
+impl OutgoingMemory {
+    pub(super) fn new(machine: Arc<Machine>) -> OutgoingMemory {
+        OutgoingMemory {
             machine,
             log: Mutex::default(),
         }
@@ -68,7 +68,7 @@ impl Sent {
     }
 }
 
-impl MemorySource for Sent {
+impl MemorySource for OutgoingMemory {
     fn regions(&self) -> Vec<Region> {
         regions(self.machine.memory())
     }
@@ -102,9 +102,9 @@ impl MemorySource for Sent {
     }
 }
 
-impl Received {
-    pub(super) fn new(machine: Arc<Machine>, faults: Option<Arc<UserFaults>>) -> Received {
-        Received { machine, faults }
+impl IncomingMemory {
+    pub(super) fn new(machine: Arc<Machine>, faults: Option<Arc<UserFaults>>) -> IncomingMemory {
+        IncomingMemory { machine, faults }
     }
 
     /// Whether something was received for a page before.
@@ -115,14 +115,14 @@ impl Received {
     }
 }
 
-impl MemorySink for Received {
+impl MemorySink for IncomingMemory {
     fn regions(&self) -> Vec<Region> {
         regions(self.machine.memory())
     }
 
-    fn late_pages(&self) -> Option<Arc<dyn LatePages>> {
+    fn late_pages(&self) -> Option<Arc<dyn PostCopyPages>> {
         let faults = self.faults.clone()?;
-        Some(Arc::new(Late::new(self.machine.clone(), faults)))
+        Some(Arc::new(MissingPages::new(self.machine.clone(), faults)))
     }
 
     fn write_pages(&self, region: usize, first_page: u64, data: &[u8]) -> Result<(), HostError> {

@@ -54,22 +54,22 @@ pub(super) struct Inherited {
     pub vsock: Option<RawFd>,
 }
 
-/// The command line of a machine that waits to be let go.
+/// The command line of a QEMU that starts with its guest paused.
 #[derive(Debug, Default)]
-pub(super) struct Line {
+pub(super) struct CommandLine {
     pub arguments: Vec<String>,
     /// What of it must be the same wherever the machine goes on.
     pub hardware: Vec<String>,
 }
 
-impl Line {
+impl CommandLine {
     pub(super) fn of(
         file: &MachineFile,
         pc: &Pc,
         qemu: &MachineQemu,
         inherited: &Inherited,
-    ) -> Line {
-        let mut line = Line::default();
+    ) -> CommandLine {
+        let mut line = CommandLine::default();
         let flags = ["-S", "-nodefaults", "-no-user-config", "-only-migratable"];
         line.arguments.extend(flags.map(str::to_owned));
         line.board(file, pc, qemu);
@@ -379,7 +379,7 @@ mod tests {
             cdroms: vec![number; cdroms],
             taps: vec![number],
         };
-        Line::of(
+        CommandLine::of(
             file,
             file.boot.pc().unwrap(),
             file.qemu.as_ref().unwrap(),

@@ -13,7 +13,7 @@ use migration_core::HostError;
 use proto::machine_file::{MachineFile, VERSION_OF_PCS};
 use serde_json::{Value, json};
 
-use super::arguments::{Inherited, Line};
+use super::arguments::{CommandLine, Inherited};
 use super::installed::{self, PATIENCE};
 use super::qmp::Qmp;
 
@@ -61,7 +61,7 @@ fn arguments([os, firmware, bus, model]: [&str; 4], kvm: bool) -> Result<Vec<Str
         taps: vec![0],
         ..Inherited::default()
     };
-    let mut arguments = Line::of(&file, pc, qemu, &inherited).arguments;
+    let mut arguments = CommandLine::of(&file, pc, qemu, &inherited).arguments;
     for at in 1..arguments.len() {
         if let Some(backend) = null_backend(&arguments[at - 1], &arguments[at]) {
             arguments[at] = backend;

@@ -18,6 +18,10 @@ use nix::errno::Errno;
 use nix::sys::socket::{ControlMessage, MsgFlags, send, sendmsg};
 use serde_json::{Value, json};
 
+// Former names, kept for compatibility.
+#[doc(hidden)]
+pub use self::{PendingCommand as Given, QmpMessage as Said};
+
 /// The longest line that is read.
 const LINE_BYTES_MAX: u64 = 1 << 20;
 /// Of what QEMU says goes into errors and logs.
@@ -51,9 +55,9 @@ pub enum QmpError {
     Ended,
 }
 
-/// What it says by itself.
+/// An unsolicited message from QEMU, or the end of the connection.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Said {
+pub enum QmpMessage {
     /// An event: its name and data.
     Event(String, Value),
     /// It has ended, or talks nonsense: nothing more comes.
@@ -86,9 +90,9 @@ pub struct Qmp {
     waiting: Arc<Mutex<Waiting>>,
 }
 
-/// A command that was given. Its answer is waited for as long as this is kept.
+/// A command that was sent. Dropping this discards its reply.
 #[derive(Debug)]
-pub struct Given {
+pub struct PendingCommand {
     command: &'static str,
     id: u64,
     answer: Receiver<Answer>,
@@ -110,13 +114,13 @@ fn not_taken(command: &'static str) -> QmpError {
     }
 }
 
-impl Drop for Given {
+impl Drop for PendingCommand {
     fn drop(&mut self) {
         lock(&self.waiting).by_id.remove(&self.id);
     }
 }
 
-impl Given {
+impl PendingCommand {
     /// Waits for its answer.
     ///
     /// # Errors
@@ -143,7 +147,7 @@ impl Qmp {
     pub fn start(
         socket: UnixStream,
         patience: Duration,
-        hears: impl Fn(Said) + Send + 'static,
+        hears: impl Fn(QmpMessage) + Send + 'static,
     ) -> Result<Qmp, QmpError> {
         let ended = |_| QmpError::Ended;
         let reader = socket.try_clone().map_err(ended)?;
@@ -165,7 +169,7 @@ impl Qmp {
                     ended: true,
                     ..Waiting::default()
                 };
-                hears(Said::Ended(why));
+                hears(QmpMessage::Ended(why));
             })
             .map_err(ended)?;
         greeting.answer(patience)?;
@@ -177,7 +181,11 @@ impl Qmp {
     ///
     /// # Errors
     /// At once, when QEMU has ended or takes no more.
-    pub fn give(&self, command: &'static str, arguments: Value) -> Result<Given, QmpError> {
+    pub fn give(
+        &self,
+        command: &'static str,
+        arguments: Value,
+    ) -> Result<PendingCommand, QmpError> {
         self.give_with(command, arguments, &[])
     }
 
@@ -186,7 +194,7 @@ impl Qmp {
         command: &'static str,
         arguments: Value,
         files: &[RawFd],
-    ) -> Result<Given, QmpError> {
+    ) -> Result<PendingCommand, QmpError> {
         let given = self.wait_for(command)?;
         let mut message = json!({ "execute": command, "id": given.id });
         if !arguments.is_null() {
@@ -201,7 +209,7 @@ impl Qmp {
     }
 
     /// Takes the next id, whose answer is waited for from now on.
-    fn wait_for(&self, command: &'static str) -> Result<Given, QmpError> {
+    fn wait_for(&self, command: &'static str) -> Result<PendingCommand, QmpError> {
         let mut waiting = lock(&self.waiting);
         if waiting.ended {
             return Err(QmpError::Ended);
@@ -213,7 +221,7 @@ impl Qmp {
         waiting.next_id += 1;
         let (answers, answer) = sync_channel(1);
         waiting.by_id.insert(id, answers);
-        Ok(Given {
+        Ok(PendingCommand {
             command,
             id,
             answer,
@@ -280,7 +288,7 @@ impl Outlet {
 }
 
 /// Hands on what comes, until nothing does; answers why.
-fn listen(socket: UnixStream, waiting: &Mutex<Waiting>, hears: &impl Fn(Said)) -> String {
+fn listen(socket: UnixStream, waiting: &Mutex<Waiting>, hears: &impl Fn(QmpMessage)) -> String {
     let mut lines = BufReader::new(socket);
     let mut line = Vec::new();
     loop {
@@ -302,7 +310,7 @@ fn listen(socket: UnixStream, waiting: &Mutex<Waiting>, hears: &impl Fn(Said)) -
         };
         if let Some(event) = message["event"].as_str() {
             let event = clip(event);
-            hears(Said::Event(event, message["data"].take()));
+            hears(QmpMessage::Event(event, message["data"].take()));
             continue;
         }
         // What answers nothing, and what nobody waits for, is dropped.

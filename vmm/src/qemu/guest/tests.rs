@@ -24,7 +24,7 @@ fn disobedient(lies: bool) -> (Arc<QemuGuest>, UnixStream) {
             }
         }
     });
-    let wants = Arc::new(Wants::new(mpsc::channel(1).0));
+    let wants = Arc::new(OutcomeReporter::new(mpsc::channel(1).0));
     let guest = QemuGuest::greet(
         (Process::youngest(child.id()), near),
         Default::default(),

@@ -48,14 +48,14 @@ impl Peer {
     }
 }
 
-fn start(socket: UnixStream) -> (Qmp, Receiver<Said>) {
+fn start(socket: UnixStream) -> (Qmp, Receiver<QmpMessage>) {
     let (tell, told) = channel();
     let qmp = Qmp::start(socket, SOON, move |said| drop(tell.send(said)));
     (qmp.unwrap(), told)
 }
 
 /// A conversation whose next command has the id 2.
-fn greeted() -> (Qmp, Receiver<Said>, Peer) {
+fn greeted() -> (Qmp, Receiver<QmpMessage>, Peer) {
     let (near, far) = UnixStream::pair().unwrap();
     let started = std::thread::spawn(|| start(near));
     let peer = Peer(far);
@@ -87,8 +87,8 @@ fn check(name: &str, answers: &[&str], events: &str) {
         assert_eq!(answered.collect::<Vec<_>>(), answers, "{version}");
         played.join().unwrap();
         let heard = told.iter().map(|said| match said {
-            Said::Event(name, data) => data["status"].as_str().map_or(name, str::to_owned),
-            Said::Ended(_) => "end".into(),
+            QmpMessage::Event(name, data) => data["status"].as_str().map_or(name, str::to_owned),
+            QmpMessage::Ended(_) => "end".into(),
         });
         assert_eq!(heard.collect::<Vec<_>>().join(" "), events, "{version}");
     }
@@ -154,7 +154,7 @@ fn what_is_unknown_ends_nothing_and_answers_nobody() {
     }
     assert_eq!(stop.answer(SOON), Ok(json!(1)));
     assert!(matches!(cont.answer(SOON), Err(QmpError::Refused { .. })));
-    let event = Said::Event("OF_NEXT_YEAR".into(), json!(7));
+    let event = QmpMessage::Event("OF_NEXT_YEAR".into(), json!(7));
     assert_eq!(told.try_iter().collect::<Vec<_>>(), [event]);
 }
 
@@ -166,7 +166,7 @@ fn nonsense_ends_the_conversation_for_who_waits_and_who_comes_later() {
         let given = qmp.give("stop", Value::Null).unwrap();
         peer.says(line);
         assert_eq!(given.answer(SOON), Err(QmpError::Ended));
-        assert!(matches!(told.recv().unwrap(), Said::Ended(why) if why.contains("it says")));
+        assert!(matches!(told.recv().unwrap(), QmpMessage::Ended(why) if why.contains("it says")));
         assert_eq!(qmp.give("cont", Value::Null).err(), Some(QmpError::Ended));
     }
 }
@@ -205,7 +205,7 @@ fn a_qemu_that_does_not_read_keeps_nobody_waiting_and_gets_whole_lines_when_it_d
 fn only_so_many_answers_are_waited_for() {
     let (qmp, _told, _peer) = greeted();
     let give = || qmp.give("stop", Value::Null);
-    let mut given: Vec<Given> = std::iter::from_fn(|| give().ok()).collect();
+    let mut given: Vec<PendingCommand> = std::iter::from_fn(|| give().ok()).collect();
     assert_eq!(given.len(), WAITING_MAX);
     given.pop();
     assert!(give().is_ok());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use migration_core::{CHUNK_PAGES, HostError, LatePages, PAGE_SIZE};
+use migration_core::{CHUNK_PAGES, HostError, PAGE_SIZE, PostCopyPages};
 use vm_memory::{GuestMemoryBackend, GuestMemoryRegion};
 
 use crate::builtin::machine::Machine;
@@ -17,15 +17,15 @@ const PIECES_MAX: u32 = 4;
 
 const CHUNK_WORDS: usize = CHUNK_PAGES as usize / 64;
 
-/// The missing pages of a machine's memory.
-pub(super) struct Late {
+/// The guest pages that have not arrived yet.
+pub(super) struct MissingPages {
     machine: Arc<Machine>,
     faults: Arc<UserFaults>,
 }
 
-impl Late {
-    pub(super) fn new(machine: Arc<Machine>, faults: Arc<UserFaults>) -> Late {
-        Late { machine, faults }
+impl MissingPages {
+    pub(super) fn new(machine: Arc<Machine>, faults: Arc<UserFaults>) -> MissingPages {
+        MissingPages { machine, faults }
     }
 
     /// Address in this process, and length, of each region.
@@ -80,7 +80,7 @@ fn widen(missing: &mut [u64], pages: u64) {
     }
 }
 
-impl LatePages for Late {
+impl PostCopyPages for MissingPages {
     fn await_pages(&self, missing: &mut [Vec<u64>]) -> Result<(), HostError> {
         let memory = self.machine.memory();
         for (region, ((start, len), missing)) in self.ranges().into_iter().zip(missing).enumerate()

@@ -8,8 +8,8 @@ use std::time::Duration;
 use migration_core::{HostError, MemorySink, Region};
 use serde_json::{Value, json};
 
-use super::guest::{Migrates, QemuGuest};
-use super::passport::Passport;
+use super::compatibility::Compatibility;
+use super::guest::{MigrationProgress, QemuGuest};
 use crate::no_memory::NoMemory;
 
 /// How long QEMU may take to load what it has been given.
@@ -19,34 +19,34 @@ const STUCK_MAX: Duration = Duration::from_secs(10);
 
 const ITS_OWN: NoMemory = NoMemory("QEMU takes this machine's memory itself");
 
-/// The memory of a machine that arrives.
-pub struct Received {
+/// Guest memory on the destination.
+pub struct IncomingMemory {
     guest: Arc<QemuGuest>,
     regions: Vec<Region>,
-    passport: Arc<Passport>,
+    compatibility: Arc<Compatibility>,
     /// To QEMU, from the first piece on.
     stream: Mutex<Option<UnixStream>>,
 }
 
-impl Received {
+impl IncomingMemory {
     /// Of that size, for a QEMU that was started so.
     pub(super) fn new(
         guest: Arc<QemuGuest>,
         regions: Vec<Region>,
-        passport: Arc<Passport>,
-    ) -> Received {
-        Received {
+        compatibility: Arc<Compatibility>,
+    ) -> IncomingMemory {
+        IncomingMemory {
             guest,
             regions,
-            passport,
+            compatibility,
             stream: Mutex::default(),
         }
     }
 
     /// The first piece says what the machine comes from.
-    fn begin(&self, passport: &[u8]) -> Result<UnixStream, HostError> {
-        let theirs: Passport = serde_json::from_slice(passport)?;
-        self.passport.admits(&theirs)?;
+    fn begin(&self, compatibility: &[u8]) -> Result<UnixStream, HostError> {
+        let theirs: Compatibility = serde_json::from_slice(compatibility)?;
+        self.compatibility.admits(&theirs)?;
         let (near, far) = UnixStream::pair()?;
         near.set_write_timeout(Some(STUCK_MAX))?;
         self.guest.begin_to_receive(&far)?;
@@ -54,7 +54,7 @@ impl Received {
     }
 }
 
-impl MemorySink for Received {
+impl MemorySink for IncomingMemory {
     fn regions(&self) -> Vec<Region> {
         self.regions.clone()
     }
@@ -107,7 +107,7 @@ impl QemuGuest {
     pub(super) fn has_received(&self) -> Result<(), HostError> {
         let mut passage = self.passage.subscribe();
         let over = async {
-            drop(tokio::time::timeout(LOAD_MAX, passage.wait_for(Migrates::is_over)).await)
+            drop(tokio::time::timeout(LOAD_MAX, passage.wait_for(MigrationProgress::is_over)).await)
         };
         tokio::runtime::Handle::current().block_on(over);
         let status = passage.borrow().status.clone();

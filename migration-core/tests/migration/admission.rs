@@ -4,7 +4,7 @@ use crate::fake::{Fake, Guest};
 use crate::rig::{Attempt, Cut, credentials, network};
 use async_trait::async_trait;
 use migration_core::{
-    BoxStream, Cap, Connector, Credentials, SendError, SendOptions, Ticket, send,
+    BandwidthCap, BoxStream, Connector, Credentials, SendError, SendOptions, Ticket, send,
 };
 use std::io;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ async fn strangers_are_turned_away_and_the_right_source_does_not_notice() {
     let _guest = Guest::start(&source, 100, Duration::from_micros(500));
     let (caller, port, _) = network(0, Cut::Never);
     let mut attempt = Attempt::new(Arc::clone(&caller) as Arc<dyn Connector>, port, 2);
-    attempt.send_options.cap = Cap::new(16 << 20);
+    attempt.send_options.cap = BandwidthCap::new(16 << 20);
     let mut status = attempt.source_status.subscribe();
 
     let strangers = tokio::spawn(async move {

@@ -6,9 +6,13 @@ use cluster_model::ids::{MigrationId, Token, VmId};
 use cluster_model::state::{OnEnd, Wishes};
 use migration_core::Ticket;
 
-/// What a monitor is told to be.
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::MonitorConfig as Told;
+
+/// The hypervisor-independent part of a monitor's configuration.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct MonitorConfig {
     /// The machine.
     pub vm: VmId,
     /// Its name.

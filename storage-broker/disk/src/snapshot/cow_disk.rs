@@ -11,17 +11,17 @@ use cluster_model::ids::{SnapshotId, Token};
 use futures::future::{join_all, try_join_all};
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, watch};
 
-use super::kept::{Kept, Observer};
+use super::writer::{Observer, SnapshotWriter};
 use crate::disk::{
     Disk, DiskError, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
-    RekeyError, Ways,
+    RekeyError, StorageRoutes,
 };
 
 /// How much of a disk is made zeroes before the next part is copied, bytes.
 const ZEROES_AT_ONCE: u64 = 8 << 20;
 
-/// See the [module](self).
-pub struct KeepingDisk {
+/// A disk that copies each block to its snapshot files before overwriting it.
+pub struct CowDisk {
     inner: Arc<Inner>,
 }
 
@@ -29,20 +29,20 @@ struct Inner {
     disk: Arc<dyn Disk>,
     /// Whoever writes has it with others, whoever changes what is kept has it alone.
     writers: Arc<RwLock<()>>,
-    kept: Mutex<Vec<Arc<Kept>>>,
+    kept: Mutex<Vec<Arc<SnapshotWriter>>>,
     /// Held files of retired snapshots, whose last writes may still be under way.
     abandoned: Mutex<Vec<Arc<dyn Disk>>>,
     /// Of the disk and of its snapshots' files: the worst of them.
     status: watch::Sender<DiskStatus>,
 }
 
-/// Nobody writes a disk for as long as it is there.
+/// Blocks all writes to a disk until it is dropped.
 #[derive(Debug)]
-pub struct StandStill {
+pub struct WritePause {
     _writers: OwnedRwLockWriteGuard<()>,
 }
 
-impl fmt::Debug for KeepingDisk {
+impl fmt::Debug for CowDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("KeepingDisk")
             .field("disk", &self.inner.disk)
@@ -66,11 +66,11 @@ fn rank(state: &DiskState) -> u8 {
 }
 
 impl Inner {
-    fn kept(&self) -> Vec<Arc<Kept>> {
+    fn kept(&self) -> Vec<Arc<SnapshotWriter>> {
         self.lock().clone()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Arc<Kept>>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Arc<SnapshotWriter>>> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -144,10 +144,10 @@ fn attend(inner: &Arc<Inner>, disk: &Arc<dyn Disk>) {
     });
 }
 
-impl KeepingDisk {
+impl CowDisk {
     /// That disk, with these snapshots' files. Of those with contents the last one is written, and newer ones before it are
     /// retired; see [`cluster_model::Vm::written_snapshots`].
-    pub fn new(disk: Arc<dyn Disk>, mut kept: Vec<Kept>) -> KeepingDisk {
+    pub fn new(disk: Arc<dyn Disk>, mut kept: Vec<SnapshotWriter>) -> CowDisk {
         let status = watch::Sender::new(disk.watch().borrow().clone());
         let inner = Arc::new(Inner {
             disk: disk.clone(),
@@ -157,12 +157,12 @@ impl KeepingDisk {
             status,
         });
         attend(&inner, &disk);
-        let disk = KeepingDisk { inner };
-        let has_contents = |kept: &Kept| kept.keeps == Keeps::Contents;
+        let disk = CowDisk { inner };
+        let has_contents = |kept: &SnapshotWriter| kept.keeps == Keeps::Contents;
         let written = kept.iter().rfind(|kept| has_contents(kept));
         let written = written.map(|kept| kept.id);
         let retired = kept.extract_if(.., |kept| has_contents(kept) && Some(kept.id) > written);
-        let retired: Vec<Arc<Kept>> = retired.map(Arc::new).collect();
+        let retired: Vec<Arc<SnapshotWriter>> = retired.map(Arc::new).collect();
         if let Some(written) = kept.iter().rfind(|kept| has_contents(kept)) {
             *written.retired() = retired;
         }
@@ -171,7 +171,7 @@ impl KeepingDisk {
     }
 
     /// Takes these in the place of what it had. A snapshot with contents takes over from those before it.
-    fn take(&self, mut kept: Vec<Arc<Kept>>) {
+    fn take(&self, mut kept: Vec<Arc<SnapshotWriter>>) {
         let contents = kept.iter().filter(|kept| kept.keeps == Keeps::Contents);
         let newest = contents.map(|kept| kept.id).max();
         kept.retain(|kept| kept.keeps == Keeps::Changes || Some(kept.id) == newest);
@@ -179,7 +179,7 @@ impl KeepingDisk {
         // One that was opened twice is the one that was there first.
         kept.dedup_by_key(|kept| kept.id);
         let mut present = self.inner.lock();
-        let is_new = |kept: &&Arc<Kept>| present.iter().all(|known| known.id != kept.id);
+        let is_new = |kept: &&Arc<SnapshotWriter>| present.iter().all(|known| known.id != kept.id);
         for new in kept.iter().filter(is_new) {
             self.adopt(new);
         }
@@ -194,7 +194,7 @@ impl KeepingDisk {
     }
 
     /// Makes a snapshot's files follow the disk. The caller holds the lock on the list.
-    fn adopt(&self, kept: &Kept) {
+    fn adopt(&self, kept: &SnapshotWriter) {
         for file in kept.files() {
             if self.inner.disk.is_held() {
                 file.hold();
@@ -219,10 +219,10 @@ impl KeepingDisk {
 
     /// Writes an older snapshot in place of the current one. `retired` are all newer ones, including the current one.
     ///
-    /// Waits for no write, so it works on a full volume. [`KeepingDisk::is_sealed`] tells when the last one has ended.
-    pub fn resume(&self, older: Kept, retired: Vec<Kept>) {
+    /// Waits for no write, so it works on a full volume. [`CowDisk::is_sealed`] tells when the last one has ended.
+    pub fn resume(&self, older: SnapshotWriter, retired: Vec<SnapshotWriter>) {
         let mut present = self.inner.lock();
-        let has_contents = |kept: &&mut Arc<Kept>| kept.keeps == Keeps::Contents;
+        let has_contents = |kept: &&mut Arc<SnapshotWriter>| kept.keeps == Keeps::Contents;
         let Some(written) = present.iter_mut().find(has_contents) else {
             return;
         };
@@ -274,22 +274,22 @@ impl KeepingDisk {
     ///
     /// # Errors
     /// When the disk cannot flush any more.
-    pub async fn stand_still(&self) -> Result<StandStill, DiskError> {
+    pub async fn stand_still(&self) -> Result<WritePause, DiskError> {
         // Most of what there is to flush, while the guest goes on.
         self.inner.disk.flush().await?;
         let writers = self.inner.writers.clone().write_owned().await;
         // Whoever has given up waiting for a write may still have it under way.
         self.inner.disk.flush().await?;
-        Ok(StandStill { _writers: writers })
+        Ok(WritePause { _writers: writers })
     }
 
     /// From now on the disk keeps up the snapshots of `ids`, and no others: those that it has, and `new` ones.
-    pub fn keep_up(&self, _: &StandStill, ids: &[SnapshotId], new: Vec<Kept>) {
+    pub fn keep_up(&self, _: &WritePause, ids: &[SnapshotId], new: Vec<SnapshotWriter>) {
         self.keep_up_at_rest(ids, new);
     }
 
     /// The same of a disk that nobody writes: its machine is yet to run.
-    pub fn keep_up_at_rest(&self, ids: &[SnapshotId], new: Vec<Kept>) {
+    pub fn keep_up_at_rest(&self, ids: &[SnapshotId], new: Vec<SnapshotWriter>) {
         let mut kept = self.inner.kept();
         kept.extend(new.into_iter().map(Arc::new));
         kept.retain(|kept| ids.contains(&kept.id));
@@ -298,7 +298,7 @@ impl KeepingDisk {
 }
 
 #[async_trait]
-impl Disk for KeepingDisk {
+impl Disk for CowDisk {
     fn size_bytes(&self) -> u64 {
         self.inner.disk.size_bytes()
     }
@@ -448,7 +448,7 @@ impl Disk for KeepingDisk {
         Ok(Drained)
     }
 
-    fn take_ways(&self, ways: &Ways) {
+    fn take_ways(&self, ways: &StorageRoutes) {
         for disk in self.inner.all() {
             disk.take_ways(ways);
         }

@@ -1,12 +1,12 @@
 //! Connections that break while memory is copied: the source comes back, or gives up in bounded time.
 
-use crate::door::Relay;
+use crate::admission::Relay;
 use crate::fake::{Fake, Guest};
 use crate::rig::{Attempt, Cut, credentials, network, network_cut};
 use async_trait::async_trait;
 use migration_core::{
-    BoxStream, Cap, Capabilities, Connector, ReceiveOptions, SendError, TcpAcceptor, TcpConnector,
-    receive, send,
+    BandwidthCap, BoxStream, Capabilities, Connector, ReceiveOptions, SendError, TcpAcceptor,
+    TcpConnector, receive, send,
 };
 use std::io;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ async fn memory_arrives_whole_over_links_that_break_and_what_had_arrived_does_no
         // Packed it would be over before the cut.
         attempt.send_options.capabilities = Capabilities::REJOIN;
         // So that little waits in queues.
-        attempt.send_options.cap = Cap::new(16 * MIB);
+        attempt.send_options.cap = BandwidthCap::new(16 * MIB);
         let outcome = attempt.run(&source, &sink).await;
         let name = format!("{channels} channels, {cut_channel} cut");
         assert!(outcome.source.is_ok(), "{name}: {:?}", outcome.source.err());
@@ -65,7 +65,7 @@ async fn a_link_that_was_silent_for_a_while_costs_no_migration() {
         stall: Arc::clone(&stall),
     };
     let mut attempt = Attempt::new(Arc::new(relay), port, 1);
-    attempt.send_options.cap = Cap::new(16 << 20);
+    attempt.send_options.cap = BandwidthCap::new(16 << 20);
     let mut status = attempt.source_status.subscribe();
     let stalling = tokio::spawn(async move {
         status.wait_for(|status| status.pages > 100).await.unwrap();
@@ -93,7 +93,7 @@ async fn a_destination_that_is_gone_is_not_waited_for() {
     ));
     let (status, mut seen) = watch::channel(Default::default());
     let options = migration_core::SendOptions {
-        cap: Cap::new(4 << 20),
+        cap: BandwidthCap::new(4 << 20),
         ..Default::default()
     };
     let bound = options.rejoin_timeout;

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::{BLOCK_BYTES, ENTRY_BYTES, Entry, PAGE_ENTRIES, entries};
-use crate::disk::{Disk, DiskError, Ways};
+use crate::disk::{Disk, DiskError, StorageRoutes};
 
 /// Blocks that are copied together: 1 MiB, so that a large write waits for a few requests and not for hundreds.
 const TOGETHER_MAX: usize = 16;
@@ -32,14 +32,14 @@ pub type Observer = Box<dyn Fn(u64, u64) + Send>;
 /// One bit for each block of a table page.
 type Page = [u64; PAGE_ENTRIES as usize / 64];
 
-/// A snapshot's file of one disk, as its writer has it.
-pub struct Kept {
+/// The writer of one disk's file of a snapshot.
+pub struct SnapshotWriter {
     /// Whose it is.
     pub id: SnapshotId,
     pub(super) keeps: Keeps,
     pub(super) file: Arc<dyn Disk>,
     /// Newer snapshots that are being merged into this one. Their blocks need no copy, and their files are only read.
-    retired: Mutex<Vec<Arc<Kept>>>,
+    retired: Mutex<Vec<Arc<SnapshotWriter>>>,
     observer: Mutex<Option<Observer>>,
     disk_bytes: u64,
     table: Mutex<Table>,
@@ -60,7 +60,7 @@ struct Table {
     stream: Range<u64>,
 }
 
-impl fmt::Debug for Kept {
+impl fmt::Debug for SnapshotWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Kept").field(&self.id).finish()
     }
@@ -79,7 +79,7 @@ enum Next {
 
 /// Blocks that are being copied. The copy may be cancelled.
 struct Busy<'k> {
-    kept: &'k Kept,
+    kept: &'k SnapshotWriter,
     blocks: Vec<u64>,
     done: bool,
 }
@@ -150,15 +150,20 @@ impl Table {
     }
 }
 
-impl Kept {
+impl SnapshotWriter {
     /// From now on its server is reached so.
-    pub fn take_ways(&self, ways: &Ways) {
+    pub fn take_ways(&self, ways: &StorageRoutes) {
         self.file.take_ways(ways);
     }
 
     /// A snapshot's file of a disk of that size. What it has already is found out when it matters.
-    pub fn new(id: SnapshotId, keeps: Keeps, file: Arc<dyn Disk>, disk_bytes: u64) -> Kept {
-        Kept {
+    pub fn new(
+        id: SnapshotId,
+        keeps: Keeps,
+        file: Arc<dyn Disk>,
+        disk_bytes: u64,
+    ) -> SnapshotWriter {
+        SnapshotWriter {
             id,
             keeps,
             file,
@@ -175,7 +180,7 @@ impl Kept {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn retired(&self) -> MutexGuard<'_, Vec<Arc<Kept>>> {
+    pub(super) fn retired(&self) -> MutexGuard<'_, Vec<Arc<SnapshotWriter>>> {
         self.retired.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -191,7 +196,7 @@ impl Kept {
     }
 
     /// Takes over what the file's last writer knows. The file itself may also show entries that are not flushed yet.
-    pub(super) fn inherit_table(&self, writer: &Kept) {
+    pub(super) fn inherit_table(&self, writer: &SnapshotWriter) {
         self.table().pages = writer.table().pages.clone();
     }
 

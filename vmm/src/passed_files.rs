@@ -17,6 +17,10 @@ use tokio::io::Interest;
 use tokio::net::UnixStream;
 use tokio_stream::StreamExt;
 
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::PassedFiles as Handed;
+
 /// Files that nobody has spoken of yet: a storage move hands over every snapshot file of every disk.
 const WAITING_MAX: usize = 32 * cluster_model::snapshots::SNAPSHOTS_MAX;
 
@@ -28,13 +32,13 @@ pub fn socket(control: &Path) -> PathBuf {
     control.with_extension("files")
 }
 
-/// Files that have come.
+/// The files that `clusterd` has passed and no call has used yet.
 #[derive(Clone, Debug, Default)]
-pub struct Handed {
+pub struct PassedFiles {
     waiting: Arc<Mutex<VecDeque<(String, LocalFile)>>>,
 }
 
-impl Handed {
+impl PassedFiles {
     /// Takes what comes on `listener`, from these users alone, for as long as this process lives.
     ///
     /// # Errors

@@ -90,9 +90,9 @@ async fn carry(
     }
 }
 
-/// What a child says on its standard error.
+/// A child's standard error output.
 #[derive(Debug, Default)]
-pub(super) struct Complaints {
+pub(super) struct StderrLog {
     heard: Mutex<Heard>,
     ended: Condvar,
 }
@@ -121,11 +121,11 @@ impl Heard {
     }
 }
 
-impl Complaints {
+impl StderrLog {
     /// Hears those of `child` from now on.
-    pub fn of(child: &'static str, socket: StdStream) -> io::Result<Arc<Complaints>> {
+    pub fn of(child: &'static str, socket: StdStream) -> io::Result<Arc<StderrLog>> {
         socket.set_read_timeout(None)?;
-        let complaints = Arc::<Complaints>::default();
+        let complaints = Arc::<StderrLog>::default();
         let hearer = complaints.clone();
         std::thread::Builder::new()
             .name(child.into())
@@ -176,7 +176,7 @@ mod tests {
 
         let (near, mut far) = StdStream::pair().unwrap();
         std::thread::spawn(move || write!(far, "{}\nno \x1b[2Jmemory\n", "x".repeat(1 << 20)));
-        let complaints = Complaints::default();
+        let complaints = StderrLog::default();
         complaints.hear("qemu", near);
         let last = complaints.last_words().unwrap();
         assert!(

@@ -12,7 +12,7 @@ use migration_core::{
 };
 use storage_disk::disk::DiskStatus;
 use storage_disk::disk::watched::Written;
-use storage_disk::snapshot::Through;
+use storage_disk::snapshot::SnapshotLayer;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -32,16 +32,16 @@ pub(crate) struct MovedSnapshotFile {
     pub(crate) token: Token,
 }
 
-/// A disk or snapshot file of this machine that goes along.
-pub(super) struct Leaving {
+/// A disk or snapshot file that is copied to the destination.
+pub(super) struct OutgoingDisk {
     disk: Arc<WatchedDisk>,
     written: Arc<Written>,
-    snapshot: Option<Through>,
+    snapshot: Option<SnapshotLayer>,
 }
 
-impl Leaving {
-    pub(super) fn disk(disk: Arc<WatchedDisk>) -> Leaving {
-        Leaving {
+impl OutgoingDisk {
+    pub(super) fn disk(disk: Arc<WatchedDisk>) -> OutgoingDisk {
+        OutgoingDisk {
             written: disk.look(),
             disk,
             snapshot: None,
@@ -49,8 +49,12 @@ impl Leaving {
     }
 
     /// A snapshot's file of `disk`, read through a second handle.
-    pub(super) fn snapshot(disk: &WatchedDisk, id: SnapshotId, file: Arc<dyn Disk>) -> Leaving {
-        let mut leaving = Leaving::disk(Arc::new(WatchedDisk::new(file.clone(), Vec::new())));
+    pub(super) fn snapshot(
+        disk: &WatchedDisk,
+        id: SnapshotId,
+        file: Arc<dyn Disk>,
+    ) -> OutgoingDisk {
+        let mut leaving = OutgoingDisk::disk(Arc::new(WatchedDisk::new(file.clone(), Vec::new())));
         let written = Arc::downgrade(&leaving.written);
         let observer = move |offset, length| {
             if let Some(written) = written.upgrade() {
@@ -59,19 +63,19 @@ impl Leaving {
         };
         disk.keeping().observe(id, Box::new(observer));
         let disk_bytes = disk.size_bytes();
-        leaving.snapshot = Some(Through { file, disk_bytes });
+        leaving.snapshot = Some(SnapshotLayer { file, disk_bytes });
         leaving
     }
 }
 
-impl Drop for Leaving {
+impl Drop for OutgoingDisk {
     fn drop(&mut self) {
         self.disk.look_away();
     }
 }
 
 #[async_trait]
-impl DiskSource for Leaving {
+impl DiskSource for OutgoingDisk {
     fn size_bytes(&self) -> u64 {
         self.disk.size_bytes()
     }
@@ -117,11 +121,11 @@ impl DiskSource for Leaving {
     }
 }
 
-/// A disk of this machine that comes along, by a handle of its own: the machine's is held until it runs.
-pub(super) struct Coming(pub(super) Arc<dyn Disk>);
+/// A disk that is copied from the source. It has its own handle, because the VM's is held until the VM runs.
+pub(super) struct IncomingDisk(pub(super) Arc<dyn Disk>);
 
 #[async_trait]
-impl DiskSink for Coming {
+impl DiskSink for IncomingDisk {
     fn size_bytes(&self) -> u64 {
         self.0.size_bytes()
     }
@@ -143,7 +147,7 @@ impl DiskSink for Coming {
     }
 }
 
-impl Coming {
+impl IncomingDisk {
     /// Waits until its server takes nothing more by itself. A guest would wait for that; a copy is given up.
     async fn stuck(&self) -> HostError {
         let mut status = self.0.watch();
@@ -162,15 +166,15 @@ impl Coming {
     }
 }
 
-/// The copying of one attempt to send the machine. It ends with this.
-pub(super) struct Along {
-    disks: Vec<Arc<Leaving>>,
+/// The disk copy of one migration attempt. Dropping this stops it.
+pub(super) struct StorageCopy {
+    disks: Vec<Arc<OutgoingDisk>>,
     finish: Finish,
     status: watch::Receiver<CopyStatus>,
     copying: Mutex<Option<JoinHandle<Result<(), String>>>>,
 }
 
-impl Drop for Along {
+impl Drop for StorageCopy {
     fn drop(&mut self) {
         if let Some(copying) = self.take() {
             copying.abort();
@@ -178,17 +182,17 @@ impl Drop for Along {
     }
 }
 
-impl Along {
-    /// Begins to copy; `failed` is cancelled where that ends otherwise than by [`Along::finish`].
+impl StorageCopy {
+    /// Begins to copy; `failed` is cancelled where that ends otherwise than by [`StorageCopy::finish`].
     pub(super) fn begin(
-        disks: Vec<Leaving>,
+        disks: Vec<OutgoingDisk>,
         connector: Arc<dyn Connector>,
         credentials: Credentials,
         options: SendOptions,
         status: watch::Sender<CopyStatus>,
         failed: CancellationToken,
-    ) -> Along {
-        let disks: Vec<Arc<Leaving>> = disks.into_iter().map(Arc::new).collect();
+    ) -> StorageCopy {
+        let disks: Vec<Arc<OutgoingDisk>> = disks.into_iter().map(Arc::new).collect();
         let sources = disks.iter().map(|disk| disk.clone() as Arc<dyn DiskSource>);
         let (finish, seen) = (Finish::new(), status.subscribe());
         let copy = copy_disks(
@@ -207,7 +211,7 @@ impl Along {
             }
             ended
         });
-        Along {
+        StorageCopy {
             disks,
             finish,
             status: seen,

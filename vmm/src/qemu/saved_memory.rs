@@ -29,7 +29,8 @@ async fn in_time<T>(asked: impl Future<Output = Result<T, DiskError>>) -> Result
 /// Has a QEMU whose guest stands still send its machine into `file`.
 pub(super) async fn save(stream: &dyn OwnStream, file: &dyn Disk) -> Result<(), HostError> {
     let mut says = stream.begin(0).await?;
-    let (mut sum, mut piece, mut length, mut passport) = (Xxh3::new(), BytesMut::new(), 0, None);
+    let (mut sum, mut piece, mut length, mut compatibility) =
+        (Xxh3::new(), BytesMut::new(), 0, None);
     loop {
         let said = tokio::time::timeout(PATIENCE, says.recv()).await;
         let said = said.ok().flatten().ok_or("QEMU sends no more")??;
@@ -37,8 +38,8 @@ pub(super) async fn save(stream: &dyn OwnStream, file: &dyn Disk) -> Result<(), 
         match said {
             Streamed::Bytes(bytes) => {
                 sum.update(&bytes);
-                match passport {
-                    None => passport = Some(bytes),
+                match compatibility {
+                    None => compatibility = Some(bytes),
                     Some(_) => piece.extend_from_slice(&bytes),
                 }
             }
@@ -54,9 +55,9 @@ pub(super) async fn save(stream: &dyn OwnStream, file: &dyn Disk) -> Result<(), 
             break;
         }
     }
-    let passport = passport.unwrap_or_default();
-    let numbers = [sum.digest(), length, passport.len() as u64].map(u64::to_le_bytes);
-    let head = [numbers.as_flattened(), &passport].concat();
+    let compatibility = compatibility.unwrap_or_default();
+    let numbers = [sum.digest(), length, compatibility.len() as u64].map(u64::to_le_bytes);
+    let head = [numbers.as_flattened(), &compatibility].concat();
     if head.len() as u64 > HEAD_BYTES {
         return Err("QEMU says too much of itself".into());
     }
@@ -68,11 +69,12 @@ pub(super) async fn save(stream: &dyn OwnStream, file: &dyn Disk) -> Result<(), 
 pub(super) async fn load(sink: Arc<dyn MemorySink>, file: &dyn Disk) -> Result<(), HostError> {
     const DAMAGED: &str = "its file is damaged";
     let mut head = in_time(file.read(0, HEAD_BYTES as u32)).await?;
-    let (expected, length, passport) = (head.get_u64_le(), head.get_u64_le(), head.get_u64_le());
-    if !(1..=head.len() as u64).contains(&passport) || length > file.size_bytes() {
+    let (expected, length, compatibility) =
+        (head.get_u64_le(), head.get_u64_le(), head.get_u64_le());
+    if !(1..=head.len() as u64).contains(&compatibility) || length > file.size_bytes() {
         return Err(DAMAGED.into());
     }
-    let (mut sum, mut piece, mut done) = (Xxh3::new(), head.split_to(passport as usize), 0);
+    let (mut sum, mut piece, mut done) = (Xxh3::new(), head.split_to(compatibility as usize), 0);
     while !piece.is_empty() {
         sum.update(&piece);
         let sink = sink.clone();

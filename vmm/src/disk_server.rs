@@ -15,9 +15,13 @@ use tokio::sync::{OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, watch};
 
 use crate::qemu::nvram::Nvram;
 
-/// Whether those who have the disks may ask, and who is asking.
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::RequestGate as Asking;
+
+/// Admits or blocks the requests of NBD clients, and tracks those in flight.
 #[derive(Debug)]
-pub struct Asking {
+pub struct RequestGate {
     may: watch::Sender<bool>,
     /// Read by each request until it has its answer.
     requests: Arc<RwLock<()>>,
@@ -25,9 +29,9 @@ pub struct Asking {
     shut: Mutex<Option<OwnedRwLockWriteGuard<()>>>,
 }
 
-impl Default for Asking {
-    fn default() -> Asking {
-        Asking {
+impl Default for RequestGate {
+    fn default() -> RequestGate {
+        RequestGate {
             may: watch::Sender::new(false),
             requests: Arc::default(),
             shut: Mutex::default(),
@@ -35,7 +39,7 @@ impl Default for Asking {
     }
 }
 
-impl Asking {
+impl RequestGate {
     /// Lets requests through.
     pub fn allow(&self) {
         self.keep_shut(None);
@@ -69,7 +73,7 @@ impl Asking {
         *self.shut.lock().unwrap_or_else(PoisonError::into_inner) = shut;
     }
 
-    /// Waits until every request has its answer and all disks are quiet, and keeps new ones out until [`Asking::allow`].
+    /// Waits until every request has its answer and all disks are quiet, and keeps new ones out until [`RequestGate::allow`].
     ///
     /// # Errors
     /// When a disk does not drain in time.
@@ -94,7 +98,7 @@ impl Asking {
 /// The disks as exports, each called after its number. A flush of one covers `nvram` too.
 pub fn exports(
     disks: &[Arc<WatchedDisk>],
-    asking: &Arc<Asking>,
+    asking: &Arc<RequestGate>,
     nvram: Option<&Arc<Nvram>>,
 ) -> Arc<[Export]> {
     let exports = disks.iter().enumerate().map(|(number, disk)| Export {
@@ -113,7 +117,7 @@ pub fn exports(
 #[derive(Debug)]
 struct ServedDisk {
     disk: Arc<WatchedDisk>,
-    asking: Arc<Asking>,
+    asking: Arc<RequestGate>,
     nvram: Option<Arc<Nvram>>,
 }
 

@@ -3,7 +3,7 @@
 use super::Driver;
 use crate::capabilities::Capabilities;
 use crate::error::SendError;
-use crate::frame::Left;
+use crate::frame::RemainingPages;
 use crate::machine::MigrationSource;
 use crate::pages::{PAGE_SIZE, count_set};
 use crate::policy::PostCopy;
@@ -29,7 +29,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
             left_bytes,
             "the rest of the memory stays here until it is asked for"
         );
-        for left in Left::pieces(&bitmaps) {
+        for left in RemainingPages::pieces(&bitmaps) {
             self.say(0, left.encode()).await?;
         }
         // From now on it is the destination's word that it can wait for these.

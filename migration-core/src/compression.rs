@@ -97,8 +97,8 @@ fn a_byte(ns: u64, bytes: usize) -> u64 {
     ns.saturating_mul(1_000) / bytes.max(1) as u64
 }
 
-/// Packs a channel's batches, or leaves them as they are.
-pub struct Packer {
+/// Compresses a channel's batches when that is faster than sending them uncompressed.
+pub struct BatchCompressor {
     zstd: Compressor<'static>,
     costs: Costs,
     packs: bool,
@@ -111,9 +111,9 @@ pub struct Packer {
     changes: Vec<u8>,
 }
 
-/// How a batch was handed on, for the next decision.
+/// How a batch was queued, as input to the next decision.
 #[derive(Clone, Copy, Debug)]
-pub struct Handed {
+pub struct BatchOutcome {
     /// To fill it, ns.
     pub read_ns: u64,
     /// Until the writer had room for it, ns.
@@ -122,13 +122,13 @@ pub struct Handed {
     pub bytes: usize,
 }
 
-impl Packer {
+impl BatchCompressor {
     /// One that knows nothing yet.
     ///
     /// # Errors
     /// When there is no memory for it.
-    pub fn new() -> io::Result<Packer> {
-        Ok(Packer {
+    pub fn new() -> io::Result<BatchCompressor> {
+        Ok(BatchCompressor {
             zstd: Compressor::new(LEVEL)?,
             costs: Costs::default(),
             packs: false,
@@ -209,7 +209,7 @@ impl Packer {
     }
 
     /// Hears how the last batch went, and decides about the next.
-    pub fn handed(&mut self, handed: Handed, link: &Link) {
+    pub fn handed(&mut self, handed: BatchOutcome, link: &Link) {
         towards(&mut self.costs.read, a_byte(handed.read_ns, handed.bytes));
         let (ns, bytes) = link.total();
         let (ns_before, bytes_before) = std::mem::replace(&mut self.link_before, (ns, bytes));
@@ -234,19 +234,19 @@ fn malformed(what: &'static str) -> FrameError {
     }
 }
 
-/// Unpacks what arrives on a channel.
-pub struct Unpacker {
+/// Decompresses the batches that arrive on a channel.
+pub struct BatchDecompressor {
     zstd: Decompressor<'static>,
     raw: Vec<u8>,
 }
 
-impl Unpacker {
+impl BatchDecompressor {
     /// One with nothing in it.
     ///
     /// # Errors
     /// When there is no memory for it.
-    pub fn new() -> io::Result<Unpacker> {
-        Ok(Unpacker {
+    pub fn new() -> io::Result<BatchDecompressor> {
+        Ok(BatchDecompressor {
             zstd: Decompressor::new()?,
             raw: Vec::new(),
         })
@@ -355,7 +355,7 @@ mod tests {
 
     #[test]
     fn what_was_packed_comes_out_as_it_went_in() {
-        let mut packer = Packer::new().expect("a packer");
+        let mut packer = BatchCompressor::new().expect("a packer");
         let fill = |at: usize| (at / 100) as u8;
         let (plain, _) = packer.frame(batch(fill));
         assert_eq!(plain.kind(), Kind::Pages);
@@ -363,14 +363,14 @@ mod tests {
         let (packed, spare) = packer.frame(batch(fill));
         assert!(packed.kind() == Kind::Packed && spare.is_some());
         assert!(packed.wire_bytes() * 4 < plain.wire_bytes());
-        let mut unpacker = Unpacker::new().expect("an unpacker");
+        let mut unpacker = BatchDecompressor::new().expect("an unpacker");
         let packed = payload(packed);
         assert_eq!(unpacker.unpack(&packed).expect("whole"), payload(plain));
     }
 
     #[test]
     fn what_went_before_goes_as_what_has_changed_in_it_and_a_wrong_base_is_found() {
-        let mut packer = Packer::new().expect("a packer");
+        let mut packer = BatchCompressor::new().expect("a packer");
         packer.packs = true;
         packer.remember(1);
         // Contents that nothing packs, but for a byte of each page that changes.
@@ -385,7 +385,7 @@ mod tests {
         let (again, _) = packer.frame(batch(fill(1)));
         assert_eq!(again.kind(), Kind::Changes);
         assert!(again.wire_bytes() < 1_000, "{}", again.wire_bytes());
-        let mut unpacker = Unpacker::new().expect("an unpacker");
+        let mut unpacker = BatchDecompressor::new().expect("an unpacker");
         let again = payload(again);
         let (changes, changed, sum) = unpacker.unpack_changes(&again).expect("whole");
         let had = payload(batch(fill(0)).finish());
@@ -401,7 +401,7 @@ mod tests {
 
     #[test]
     fn a_link_that_holds_things_up_has_memory_packed_until_it_is_quick_again() {
-        let mut packer = Packer::new().expect("a packer");
+        let mut packer = BatchCompressor::new().expect("a packer");
         let link = Link::default();
         let mut go = |wire_ns_a_kib: u64, waited_ns: u64| {
             let (frame, _) = packer.frame(batch(|at| (at / 100) as u8));
@@ -409,7 +409,7 @@ mod tests {
                 frame.wire_bytes() / 1024 * wire_ns_a_kib,
                 frame.wire_bytes(),
             );
-            let handed = Handed {
+            let handed = BatchOutcome {
                 read_ns: 16_000,
                 waited_ns,
                 bytes: 8 * PAGE_SIZE,
@@ -427,7 +427,7 @@ mod tests {
 
     #[test]
     fn bombs_lies_and_garbage_are_refused_within_a_batch_of_memory() {
-        let mut unpacker = Unpacker::new().expect("an unpacker");
+        let mut unpacker = BatchDecompressor::new().expect("an unpacker");
         let packed = |raw: &[u8], says: usize| {
             let mut payload = u32::try_from(says)
                 .expect("a length")

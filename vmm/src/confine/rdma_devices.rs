@@ -9,24 +9,24 @@ use migration_core::tls::rdma::{self, Devices, Found};
 const FOLDER: &str = "/dev/infiniband";
 const NAME: &str = "uverbs";
 
-/// The cards that were found, and what they are opened by.
+/// The host's RDMA devices, and the files through which they are opened.
 #[derive(Debug, Default)]
-pub struct Cards {
+pub struct RdmaDevices {
     found: Option<Found>,
     files: Vec<PathBuf>,
 }
 
-impl Cards {
+impl RdmaDevices {
     /// Looks for them; there are none in a build without the feature `rdma`.
-    pub fn look() -> Cards {
+    pub fn look() -> RdmaDevices {
         let Ok(found) = rdma::look() else {
-            return Cards::default();
+            return RdmaDevices::default();
         };
         let entries = std::fs::read_dir(FOLDER).into_iter().flatten().flatten();
         let files = entries
             .filter(|entry| entry.file_name().to_string_lossy().starts_with(NAME))
             .map(|entry| entry.path());
-        Cards {
+        RdmaDevices {
             files: files.collect(),
             found: Some(found),
         }

@@ -1,7 +1,7 @@
 //! Memory that can be waited for, as userfaultfd has it: whoever touches a page that is absent stands until it is put there.
 
 use crate::fake::Fake;
-use migration_core::{HostError, LatePages, MemorySink, PAGE_SIZE};
+use migration_core::{HostError, MemorySink, PAGE_SIZE, PostCopyPages};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Condvar, Mutex, Weak};
 use std::time::Duration;
@@ -63,7 +63,7 @@ impl Late {
     }
 }
 
-impl LatePages for Late {
+impl PostCopyPages for Late {
     fn await_pages(&self, missing: &mut [Vec<u64>]) -> Result<(), HostError> {
         let machine = self.machine.upgrade().unwrap();
         // Dropped with its neighbours, though the source had not named it.

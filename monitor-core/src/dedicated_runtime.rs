@@ -1,6 +1,6 @@
 //! Work that must go on while other work waits for guest memory.
 //!
-//! A machine may run before all of its memory is there ([`migration_core::LatePages`]). Whoever touches what is missing waits, with its
+//! A machine may run before all of its memory is there ([`migration_core::PostCopyPages`]). Whoever touches what is missing waits, with its
 //! thread, until that has come. So what brings it never shares a thread with what may wait for it.
 
 use std::io;

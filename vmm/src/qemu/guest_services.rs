@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use migration_core::HostError;
-use monitor_core::hypervisor::Tidings;
+use monitor_core::hypervisor::HypervisorReport;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::agent::{self, Agent, Refused};
 use super::guest::QemuGuest;
-use super::sent::blocked;
+use super::outgoing::blocked;
 
 /// How often a machine is looked after when nothing happens, and at most when a guest has much happen.
 const EVERY: Duration = Duration::from_secs(5);
@@ -20,12 +20,12 @@ const APART: Duration = Duration::from_millis(50);
 /// For what an agent does at once.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Who looks after one guest.
+/// Talks to one VM's guest agent, and tracks the requests that are still pending.
 #[derive(Debug)]
-pub(super) struct Care {
+pub(super) struct GuestServices {
     guest: Arc<QemuGuest>,
     agent: Agent,
-    pub tidings: watch::Sender<Tidings>,
+    pub tidings: watch::Sender<HypervisorReport>,
     /// Whether its file systems may be frozen.
     pub frozen: AtomicBool,
     /// Whether they are to stay so.
@@ -42,10 +42,10 @@ fn is_settled(answer: &Result<Value, HostError>) -> bool {
         .is_none_or(|error| error.is::<Refused>())
 }
 
-impl Care {
+impl GuestServices {
     /// Begins to look after it.
-    pub fn begin(guest: Arc<QemuGuest>, agent: Agent) -> Arc<Care> {
-        let care = Arc::new(Care {
+    pub fn begin(guest: Arc<QemuGuest>, agent: Agent) -> Arc<GuestServices> {
+        let services = Arc::new(GuestServices {
             guest,
             agent,
             tidings: watch::Sender::default(),
@@ -53,8 +53,8 @@ impl Care {
             wanted_frozen: AtomicBool::new(false),
             freezer: Default::default(),
         });
-        tokio::spawn(care.clone().go_on());
-        care
+        tokio::spawn(services.clone().go_on());
+        services
     }
 
     async fn go_on(self: Arc<Self>) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use migration_core::{Fetching, ReceiveStatus, Rest};
+use migration_core::{Fetching, PostCopyStatus, ReceiveStatus};
 use tokio::sync::watch;
 
 use super::super::{Monitor, blocking};
@@ -34,7 +34,7 @@ impl Monitor {
                 _ = status.changed() => {}
                 () = tokio::time::sleep(LOOK_EVERY) => {}
             }
-            let cut_off = status.borrow_and_update().rest == Rest::CutOff;
+            let cut_off = status.borrow_and_update().rest == PostCopyStatus::CutOff;
             if cut_off && self.machine.gate().is_open() {
                 self.stand_without_memory().await;
             }

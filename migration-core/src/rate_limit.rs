@@ -1,25 +1,25 @@
 //! The cap on bandwidth: a token bucket that is told the time.
 
-use crate::options::Cap;
+use crate::options::BandwidthCap;
 
 /// How far sending may run ahead of an even pace, nanoseconds: what a timer's tick can be late by.
 const BURST_NS: u64 = 20_000_000;
 
-/// Bytes that may be sent now, refilled at a rate.
+/// A token bucket of bytes.
 ///
-/// A send takes its bytes at once, even into debt, and then waits until the debt is paid: so a frame
-/// may be larger than the bucket, and the rate over any time longer than one frame is exact.
+/// A send takes its bytes at once, even into debt, and then waits until the debt is paid. A frame may
+/// therefore be larger than the bucket, and the rate over any period longer than one frame is exact.
 #[derive(Debug)]
-pub struct Pace {
-    cap: Cap,
+pub struct RateLimiter {
+    cap: BandwidthCap,
     /// When the last byte taken would have left at an even pace.
     paid_until_ns: u64,
 }
 
-impl Pace {
+impl RateLimiter {
     /// As the cap says, whenever it is asked.
-    pub fn new(cap: Cap, now_ns: u64) -> Pace {
-        Pace {
+    pub fn new(cap: BandwidthCap, now_ns: u64) -> RateLimiter {
+        RateLimiter {
             cap,
             paid_until_ns: now_ns.saturating_sub(BURST_NS),
         }
@@ -47,13 +47,16 @@ mod tests {
 
     #[test]
     fn without_a_cap_nothing_waits() {
-        assert_eq!(Pace::new(Cap::default(), 5).take(u64::MAX, 5), 0);
+        assert_eq!(
+            RateLimiter::new(BandwidthCap::default(), 5).take(u64::MAX, 5),
+            0
+        );
     }
 
     #[test]
     fn a_cap_that_is_changed_counts_from_the_next_frame_on() {
-        let cap = Cap::new(1_000);
-        let mut pace = Pace::new(cap.clone(), 1_000_000_000);
+        let cap = BandwidthCap::new(1_000);
+        let mut pace = RateLimiter::new(cap.clone(), 1_000_000_000);
         pace.take(1_000, 1_000_000_000);
         assert_eq!(pace.take(1_000, 2_000_000_000), 0);
         cap.set(10_000);
@@ -71,7 +74,7 @@ mod tests {
             frames in proptest::collection::vec((1u64..2_000_000, 0u64..50_000_000), 1..200),
         ) {
             let start = 1_000_000_000;
-            let mut pace = Pace::new(Cap::new(bytes_s), start);
+            let mut pace = RateLimiter::new(BandwidthCap::new(bytes_s), start);
             let (mut now, mut sent) = (start, 0u128);
             for (bytes, idle_ns) in frames {
                 now += pace.take(bytes, now);
@@ -86,7 +89,7 @@ mod tests {
         /// And it is not slower than the cap either.
         #[test]
         fn a_busy_sender_gets_the_whole_rate(bytes_s in 100_000u64..1_000_000_000, frame in 1_000u64..1_000_000) {
-            let mut pace = Pace::new(Cap::new(bytes_s), 0);
+            let mut pace = RateLimiter::new(BandwidthCap::new(bytes_s), 0);
             let mut now = 0;
             for _ in 0..100 {
                 now += pace.take(frame, now);

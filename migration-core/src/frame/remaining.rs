@@ -8,9 +8,9 @@ use crate::pages::Region;
 /// Words of one piece at most: 2 GiB of memory, in 64 KiB.
 pub const LEFT_WORDS_MAX: usize = 8192;
 
-/// A piece of one region's bitmap; it begins at a whole word.
+/// A piece of one region's bitmap. It starts at a word boundary.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Left {
+pub struct RemainingPages {
     /// Region index.
     pub region: u32,
     /// The first of its words.
@@ -19,13 +19,13 @@ pub struct Left {
     pub words: Vec<u64>,
 }
 
-impl Left {
+impl RemainingPages {
     /// All of the bitmaps that is not zero, in pieces.
-    pub fn pieces(bitmaps: &[Vec<u64>]) -> impl Iterator<Item = Left> + '_ {
+    pub fn pieces(bitmaps: &[Vec<u64>]) -> impl Iterator<Item = RemainingPages> + '_ {
         bitmaps.iter().enumerate().flat_map(|(region, words)| {
             let pieces = words.chunks(LEFT_WORDS_MAX).enumerate();
             let used = pieces.filter(|(_, words)| words.iter().any(|&word| word != 0));
-            used.map(move |(piece, words)| Left {
+            used.map(move |(piece, words)| RemainingPages {
                 region: region as u32,
                 first_word: (piece * LEFT_WORDS_MAX) as u32,
                 words: words.to_vec(),
@@ -34,8 +34,8 @@ impl Left {
     }
 
     /// That one page.
-    pub fn page(region: usize, page: u64) -> Left {
-        Left {
+    pub fn page(region: usize, page: u64) -> RemainingPages {
+        RemainingPages {
             region: region as u32,
             first_word: (page / 64) as u32,
             words: vec![1 << (page % 64)],
@@ -54,7 +54,7 @@ impl Left {
     }
 
     /// From a payload; every page lies in its region.
-    pub fn decode(payload: &[u8], regions: &[Region]) -> Result<Left, FrameError> {
+    pub fn decode(payload: &[u8], regions: &[Region]) -> Result<RemainingPages, FrameError> {
         let bad = |what| malformed(Kind::Left, what);
         let mut reader = Reader::new(Kind::Left.label(), payload);
         let (region, first_word) = (reader.u32()?, reader.u32()?);
@@ -73,7 +73,7 @@ impl Left {
         if beyond && words.last().is_some_and(|last| last >> used != 0) {
             return Err(bad("pages outside of the region"));
         }
-        Ok(Left {
+        Ok(RemainingPages {
             region,
             first_word,
             words,
@@ -110,13 +110,13 @@ mod tests {
     fn pages_outside_of_their_region_are_refused() {
         let left = |region, first_word, words: &[u64]| {
             let words = words.to_vec();
-            let left = Left {
+            let left = RemainingPages {
                 region,
                 first_word,
                 words,
             };
             let frame = left.encode().into_bytes();
-            Left::decode(&frame[super::super::HEADER_BYTES..], &REGIONS).map(|_| ())
+            RemainingPages::decode(&frame[super::super::HEADER_BYTES..], &REGIONS).map(|_| ())
         };
         assert_eq!(left(0, 0, &[u64::MAX, 0b11_1111]), Ok(()));
         assert!(left(0, 1, &[1 << 6]).is_err(), "page 70 of 70");
@@ -134,9 +134,9 @@ mod tests {
                 bitmaps[1][(page / 64) as usize] |= 1 << (page % 64);
             }
             let mut arrived = vec![vec![0; 2], vec![0; LEFT_WORDS_MAX + 3]];
-            for piece in Left::pieces(&bitmaps) {
+            for piece in RemainingPages::pieces(&bitmaps) {
                 let frame = piece.encode().into_bytes();
-                let piece = Left::decode(&frame[super::super::HEADER_BYTES..], &REGIONS).unwrap();
+                let piece = RemainingPages::decode(&frame[super::super::HEADER_BYTES..], &REGIONS).unwrap();
                 piece.add_to(&mut arrived);
             }
             prop_assert_eq!(arrived, bitmaps);

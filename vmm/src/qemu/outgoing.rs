@@ -19,9 +19,9 @@ use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 
+use super::compatibility::Compatibility;
+use super::consoles::on_runtime;
 use super::guest::{QemuGuest, blocking};
-use super::passport::Passport;
-use super::wires::on_runtime;
 use crate::no_memory::NoMemory;
 
 /// Pieces that wait for the network at most.
@@ -42,25 +42,25 @@ type Says = mpsc::Sender<Result<Streamed, HostError>>;
 
 const ITS_OWN: NoMemory = NoMemory("QEMU sends this machine's memory itself");
 
-/// One attempt to send a machine.
-pub struct Sent {
+/// Guest memory on the source, for one migration attempt.
+pub struct OutgoingMemory {
     regions: Vec<Region>,
-    sending: Arc<Sending>,
+    sending: Arc<OutgoingStream>,
 }
 
-/// One stream of a machine.
-pub(super) struct Sending {
+/// One migration stream from QEMU.
+pub(super) struct OutgoingStream {
     guest: Arc<QemuGuest>,
-    passport: Arc<Passport>,
+    compatibility: Arc<Compatibility>,
     /// *Quiet* was said.
     quiet: Arc<AtomicBool>,
 }
 
-impl Sending {
-    pub fn new(guest: Arc<QemuGuest>, passport: Arc<Passport>) -> Sending {
-        Sending {
+impl OutgoingStream {
+    pub fn new(guest: Arc<QemuGuest>, compatibility: Arc<Compatibility>) -> OutgoingStream {
+        OutgoingStream {
             guest,
-            passport,
+            compatibility,
             quiet: Arc::default(),
         }
     }
@@ -84,17 +84,17 @@ pub(super) fn blocked(status: &Value, migration: &Value) -> Option<String> {
     ))
 }
 
-impl Sent {
+impl OutgoingMemory {
     /// Of the machine with that memory.
-    pub(super) fn new(sending: Sending, regions: Vec<Region>) -> Sent {
-        Sent {
+    pub(super) fn new(sending: OutgoingStream, regions: Vec<Region>) -> OutgoingMemory {
+        OutgoingMemory {
             regions,
             sending: Arc::new(sending),
         }
     }
 }
 
-impl MemorySource for Sent {
+impl MemorySource for OutgoingMemory {
     fn regions(&self) -> Vec<Region> {
         self.regions.clone()
     }
@@ -125,15 +125,15 @@ impl MemorySource for Sent {
 }
 
 #[async_trait]
-impl OwnStream for Sending {
+impl OwnStream for OutgoingStream {
     async fn begin(
         &self,
         slow_max_percent: u8,
     ) -> Result<mpsc::Receiver<Result<Streamed, HostError>>, HostError> {
         // A task of its own: an attempt that is given up meanwhile leaves no stream without a reader.
-        let (guest, passport) = (self.guest.clone(), self.passport.clone());
+        let (guest, compatibility) = (self.guest.clone(), self.compatibility.clone());
         let quiet = self.quiet.clone();
-        tokio::spawn(begin(guest, passport, quiet, slow_max_percent)).await?
+        tokio::spawn(begin(guest, compatibility, quiet, slow_max_percent)).await?
     }
 
     async fn stop_now(&self) -> Result<(), HostError> {
@@ -157,7 +157,7 @@ impl OwnStream for Sending {
 
 async fn begin(
     guest: Arc<QemuGuest>,
-    passport: Arc<Passport>,
+    compatibility: Arc<Compatibility>,
     quiet: Arc<AtomicBool>,
     slow_max_percent: u8,
 ) -> Result<mpsc::Receiver<Result<Streamed, HostError>>, HostError> {
@@ -169,22 +169,22 @@ async fn begin(
     }
     let (stream, far) = StdStream::pair()?;
     let asked = guest.clone();
-    let passport = blocking(move || {
+    let compatibility = blocking(move || {
         if asked.runs() {
-            passport.qemu.lets_go()?;
+            compatibility.qemu.lets_go()?;
         }
         let query = |command| asked.ask(command, Value::Null);
         if let Some(why) = blocked(&query("query-status")?, &query("query-migrate")?) {
             return Err(why.into());
         }
         asked.begin_to_send(&far, slow_max_percent)?;
-        Ok::<_, HostError>(serde_json::to_vec(&*passport)?)
+        Ok::<_, HostError>(serde_json::to_vec(&*compatibility)?)
     });
-    let passport = passport.await?;
+    let compatibility = compatibility.await?;
     let stream = on_runtime(stream)?;
     let (says, said) = mpsc::channel(PIECES_MAX);
     // There is room for it.
-    let _ = says.try_send(Ok(Streamed::Bytes(passport)));
+    let _ = says.try_send(Ok(Streamed::Bytes(compatibility)));
     tokio::spawn(follow(guest.clone(), says.clone()));
     tokio::spawn(pump(stream, guest, quiet, says));
     Ok(said)

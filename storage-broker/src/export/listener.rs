@@ -48,8 +48,8 @@ impl Client {
     }
 }
 
-/// An open door.
-pub(super) struct Door {
+/// A socket on which NBD clients are accepted.
+pub(super) struct ExportListener {
     address: String,
     clients: BoxStream<'static, io::Result<Client>>,
     /// Goes with the door.
@@ -66,15 +66,15 @@ impl Drop for Socket {
     }
 }
 
-impl Door {
+impl ExportListener {
     /// Listens where the arguments say.
-    pub(super) async fn open(args: &ExportArgs) -> Result<Door, ExportError> {
+    pub(super) async fn open(args: &ExportArgs) -> Result<ExportListener, ExportError> {
         let failed = |at: String| move |source| ExportError::Listen { at, source };
         let (Some(listen), None) = (args.listen, &args.socket) else {
             let path = args.socket.clone().unwrap_or_default();
             let clients = proto::unix::listen(&path).await;
             let clients = clients.map_err(failed(path.display().to_string()))?;
-            return Ok(Door {
+            return Ok(ExportListener {
                 address: format!("nbd+unix:///?socket={}", path.display()),
                 clients: clients.map(|client| client.map(Client::Unix)).boxed(),
                 _socket: Some(Socket(path)),
@@ -86,7 +86,7 @@ impl Door {
         let address = listener.local_addr().map_err(failed(listen.to_string()))?;
         let clients = TcpListenerStream::new(listener)
             .map(move |client| client.map(|stream| Client::Tcp(stream, acceptor.clone())));
-        Ok(Door {
+        Ok(ExportListener {
             address: format!("nbds://{address}/"),
             clients: clients.boxed(),
             _socket: None,

@@ -6,17 +6,17 @@ use migration_core::HostError;
 use proto::machine_file::MachineWishes;
 use tokio::io::DuplexStream;
 
-use super::{Monitor, NotForUs, blocking};
-use crate::gate::Standstill;
+use super::{CallRejected, Monitor, blocking};
+use crate::gate::PauseReason;
 use crate::hypervisor::PauseTimedOut;
 use crate::phase::Phase;
 
-/// Why wishes have to be told again.
+/// Why the requested actions must be sent again.
 #[derive(Debug, thiserror::Error)]
-pub enum WishError {
+pub enum ActionError {
     /// Not this monitor's token or nonce.
     #[error(transparent)]
-    NotForUs(#[from] NotForUs),
+    NotForUs(#[from] CallRejected),
     /// Its guest does not run.
     #[error("it is {0}; that is done when it runs")]
     NotRunning(Phase),
@@ -30,12 +30,12 @@ impl Monitor {
     /// for ever: the machine could not move meanwhile.
     ///
     /// # Errors
-    /// See [`WishError`].
+    /// See [`ActionError`].
     pub async fn take_wishes(
         &self,
         (token, nonce): (Token, u64),
         wanted: &MachineWishes,
-    ) -> Result<(), WishError> {
+    ) -> Result<(), ActionError> {
         self.check_call(token, Some(nonce), true)?;
         let _one_at_a_time = self.wishing.lock().await;
         let (heard, wishes) = (self.lock().wishes_heard, wanted.wishes);
@@ -49,7 +49,7 @@ impl Monitor {
         {
             let _operation = self.operation.lock().await;
             self.is_to_run()?;
-            self.set_standstill(Standstill::Paused, wishes.paused)
+            self.set_standstill(PauseReason::Paused, wishes.paused)
                 .await?;
             if pressed == Some(Wish::Reset) {
                 // Who is asked to reboot does not do so because it never comes up.
@@ -62,14 +62,14 @@ impl Monitor {
         }
         self.note_outcome(done);
         self.lock().wishes_heard = wishes.since;
-        self.tell();
+        self.notify();
         Ok(())
     }
 
-    fn is_to_run(&self) -> Result<(), WishError> {
+    fn is_to_run(&self) -> Result<(), ActionError> {
         match self.lock().phase {
             Phase::Running => Ok(()),
-            other => Err(WishError::NotRunning(other)),
+            other => Err(ActionError::NotRunning(other)),
         }
     }
 
@@ -84,7 +84,7 @@ impl Monitor {
 
     pub(super) async fn set_standstill(
         &self,
-        why: Standstill,
+        why: PauseReason,
         holds: bool,
     ) -> Result<(), PauseTimedOut> {
         let gate = self.machine.gate().clone();

@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use super::guest::QemuGuest;
 use crate::qemu::child::{cpu_model, installed};
 
-/// A QEMU as its machine sees it.
+/// The properties of a QEMU process that its guest depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Passport {
+pub(super) struct Compatibility {
     pub qemu: Qemu,
     /// What it was started with, but for what is another in each process.
     hardware: Vec<String>,
@@ -22,20 +22,20 @@ pub(super) struct Passport {
     features: Vec<String>,
 }
 
-impl Passport {
+impl Compatibility {
     /// Asks a QEMU that was started so.
     pub async fn of(
         guest: &Arc<QemuGuest>,
         named: &MachineQemu,
         hardware: Vec<String>,
-    ) -> Result<Passport, HostError> {
+    ) -> Result<Compatibility, HostError> {
         let version = installed::version(&guest.call("query-version", Value::Null).await?);
         let mut features = Vec::new();
         if named.cpu.is_none() {
             let model = json!({ "type": "static", "model": { "name": cpu_model(named) } });
             features = installed::features(&guest.call("query-cpu-model-expansion", model).await?);
         }
-        Ok(Passport {
+        Ok(Compatibility {
             qemu: Qemu {
                 version,
                 kvm: named.kvm,
@@ -46,7 +46,7 @@ impl Passport {
     }
 
     /// Whether a machine of `source` can go on in this one.
-    pub fn admits(&self, source: &Passport) -> Result<(), String> {
+    pub fn admits(&self, source: &Compatibility) -> Result<(), String> {
         self.qemu.follows(source.qemu)?;
         let lacks = only_in(&source.features, &self.features);
         if !lacks.is_empty() {
@@ -78,11 +78,11 @@ mod tests {
 
     use super::*;
 
-    type Change = fn(&mut Passport);
+    type Change = fn(&mut Compatibility);
 
     #[test]
     fn a_machine_goes_on_where_its_guest_finds_all_that_it_was_told_of() {
-        let here = Passport {
+        let here = Compatibility {
             qemu: Qemu {
                 version: QemuVersion(10, 0),
                 kvm: true,
