@@ -420,10 +420,16 @@ mod tests {
         let outside = path("raw").display().to_string();
         for (create, words) in [
             ("vmdk -b ../vmdk -F vmdk", "based on another"),
-            ("vmdk -o subformat=monolithicFlat", "several files"),
-            ("qcow2 -b ../raw -F raw", "not beside it"),
-            (&format!("qcow2 -b {outside} -F raw"), "not beside it"),
-            (&format!("qcow2 -o data_file={outside}"), "not beside it"),
+            ("vmdk -o subformat=monolithicFlat", "multi-file VMDK"),
+            ("qcow2 -b ../raw -F raw", "outside the image's directory"),
+            (
+                &format!("qcow2 -b {outside} -F raw"),
+                "outside the image's directory",
+            ),
+            (
+                &format!("qcow2 -o data_file={outside}"),
+                "outside the image's directory",
+            ),
         ] {
             let create = format!("create -f {create} in/leads-on 1M");
             let made = qemu_img(&create.split(' ').collect::<Vec<_>>()).unwrap();

@@ -292,7 +292,7 @@ impl BatchDecompressor {
     ) -> Result<&mut [u8], FrameError> {
         let length = u32::from_le_bytes(*length) as usize;
         if length > PAYLOAD_BYTES_MAX {
-            return Err(malformed("longer than a batch once it is unpacked"));
+            return Err(malformed("the decompressed size exceeds a batch"));
         }
         if self.raw.len() < length {
             self.raw.resize(length, 0);
@@ -300,8 +300,10 @@ impl BatchDecompressor {
         let room = &mut self.raw[..length];
         match self.zstd.decompress_to_buffer(packed, room) {
             Ok(unpacked) if unpacked == length => Ok(&mut self.raw[..length]),
-            Ok(_) => Err(malformed("shorter than it says")),
-            Err(_) => Err(malformed("no zstd, or longer than it says")),
+            Ok(_) => Err(malformed("shorter than its declared size")),
+            Err(_) => Err(malformed(
+                "invalid zstd data, or longer than its declared size",
+            )),
         }
     }
 }
@@ -438,10 +440,13 @@ mod tests {
         };
         let bomb = vec![0; 64 << 20];
         for (payload, why) in [
-            (packed(&bomb, bomb.len()), "longer than a batch"),
-            (packed(&bomb, 4_096), "longer than it says"),
-            (packed(&bomb[..100], 4_096), "shorter than it says"),
-            (vec![0, 16, 0, 0, 1, 2, 3], "no zstd"),
+            (packed(&bomb, bomb.len()), "exceeds a batch"),
+            (packed(&bomb, 4_096), "longer than its declared size"),
+            (
+                packed(&bomb[..100], 4_096),
+                "shorter than its declared size",
+            ),
+            (vec![0, 16, 0, 0, 1, 2, 3], "invalid zstd"),
             (vec![1], "too short"),
         ] {
             let refused = unpacker.unpack(&payload).expect_err(why).to_string();

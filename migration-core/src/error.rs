@@ -29,7 +29,7 @@ pub enum SendError {
         source: io::Error,
     },
     /// Nothing was heard from the destination for the bound of silence.
-    #[error("the destination has been silent for {silent_ms} ms on channel {channel}")]
+    #[error("the destination has not responded for {silent_ms} ms on channel {channel}")]
     PeerSilent {
         /// Which channel.
         channel: u16,
@@ -38,11 +38,11 @@ pub enum SendError {
     },
     /// Connections are made, again and again, and no memory gets over them.
     #[error(
-        "connections to the destination are made, and what is sent over them does not arrive: look at the MTU and the firewalls on the way"
+        "connections to the destination succeed, but data does not arrive: check the MTU and the firewalls between the nodes"
     )]
     NothingArrives,
     /// What the destination said is not of the protocol.
-    #[error("the destination's answer on channel {channel} does not verify: {source}")]
+    #[error("invalid reply from the destination on channel {channel}: {source}")]
     Protocol {
         /// Which channel.
         channel: u16,
@@ -61,7 +61,7 @@ pub enum SendError {
         source: HostError,
     },
     /// A bound passed.
-    #[error("{what} took longer than {limit_ms} ms")]
+    #[error("{what} timed out after {limit_ms} ms")]
     TimedOut {
         /// What was waited for.
         what: &'static str,
@@ -72,7 +72,7 @@ pub enum SendError {
     #[error("does not converge: {0}")]
     GaveUp(crate::policy::GiveUp),
     /// Memory changed although the machine was stopped and drained.
-    #[error("{pages} pages changed after the machine was stopped: a device still writes memory")]
+    #[error("{pages} pages changed after the VM was paused: a device is still writing to memory")]
     StillChanging {
         /// Pages dirty at the last look.
         pages: u64,
@@ -86,7 +86,7 @@ pub enum SendError {
 #[derive(Debug, Error)]
 pub enum ReceiveError {
     /// No source with the right ticket came in time.
-    #[error("no source with the ticket of migration {migration_id} came within {limit_ms} ms")]
+    #[error("no source connected with the ticket of migration {migration_id} within {limit_ms} ms")]
     NoSource {
         /// The migration waited for.
         migration_id: u64,
@@ -105,10 +105,10 @@ pub enum ReceiveError {
         source: io::Error,
     },
     /// The source closed its connections, said that it would come back, and did not.
-    #[error("the source lost its link and did not come back")]
+    #[error("the source lost its connection and did not reconnect")]
     Away,
     /// Nothing was heard from the source for the bound of silence.
-    #[error("the source has been silent for {silent_ms} ms on channel {channel}")]
+    #[error("the source has not responded for {silent_ms} ms on channel {channel}")]
     PeerSilent {
         /// Which channel.
         channel: u16,
@@ -116,7 +116,7 @@ pub enum ReceiveError {
         silent_ms: u64,
     },
     /// What the source sent is not of the protocol, or does not verify.
-    #[error("what arrived on channel {channel} does not verify: {source}")]
+    #[error("invalid data from the source on channel {channel}: {source}")]
     Protocol {
         /// Which channel.
         channel: u16,
@@ -124,10 +124,10 @@ pub enum ReceiveError {
         source: FrameError,
     },
     /// The source's memory is not laid out like this machine's.
-    #[error("the source's memory does not fit this machine: {0}")]
+    #[error("the source's memory layout does not match this VM: {0}")]
     Regions(String),
     /// The source said why it gave up.
-    #[error("the source gave up: {0}")]
+    #[error("the source aborted: {0}")]
     Source(String),
     /// The monitor's own part failed.
     #[error("could not {what}: {source}")]
@@ -138,7 +138,7 @@ pub enum ReceiveError {
         source: HostError,
     },
     /// A bound passed.
-    #[error("{what} took longer than {limit_ms} ms")]
+    #[error("{what} timed out after {limit_ms} ms")]
     TimedOut {
         /// What was waited for.
         what: &'static str,
@@ -154,28 +154,28 @@ pub enum ReceiveError {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum FrameError {
     /// Not this protocol at all.
-    #[error("the magic number is {found:#010x}: this is no migration stream")]
+    #[error("not a migration stream: the magic number is {found:#010x}")]
     Magic {
         /// What stood there.
         found: u32,
     },
     /// A header that was changed on its way.
-    #[error("the checksum of a header is wrong")]
+    #[error("wrong checksum in a frame header")]
     HeaderChecksum,
     /// A payload that was changed on its way.
-    #[error("the checksum of frame {sequence} is wrong")]
+    #[error("wrong checksum in frame {sequence}")]
     PayloadChecksum {
         /// The frame's place on its channel.
         sequence: u32,
     },
     /// A kind that this version does not know.
-    #[error("frames of kind {kind} are unknown here")]
+    #[error("unknown frame kind {kind}")]
     UnknownKind {
         /// The number that stood there.
         kind: u8,
     },
     /// Longer than its kind may be.
-    #[error("a {kind} frame of {length} bytes is longer than the {limit} that are allowed")]
+    #[error("a {kind} frame of {length} bytes exceeds the limit of {limit}")]
     TooLong {
         /// Its kind.
         kind: &'static str,
@@ -185,7 +185,7 @@ pub enum FrameError {
         limit: u32,
     },
     /// A frame is missing or came twice.
-    #[error("frame {found} came where {expected} was due")]
+    #[error("received frame {found}, expected {expected}")]
     Sequence {
         /// The number due.
         expected: u32,
@@ -201,7 +201,7 @@ pub enum FrameError {
         what: &'static str,
     },
     /// A frame that has no place here.
-    #[error("a {kind} frame has no place here: {what}")]
+    #[error("unexpected {kind} frame: {what}")]
     Unexpected {
         /// Its kind.
         kind: &'static str,
@@ -222,7 +222,7 @@ pub enum FrameError {
     },
     /// The two sides have no version in common.
     #[error(
-        "the peer speaks versions {theirs_min} to {theirs_max}, this side {ours_min} to {ours_max}"
+        "no common protocol version: the peer supports {theirs_min} to {theirs_max}, this side {ours_min} to {ours_max}"
     )]
     Version {
         /// The peer's oldest.
@@ -236,7 +236,7 @@ pub enum FrameError {
     },
     /// The source cannot do without something that the destination cannot do.
     #[error(
-        "the source requires capabilities {required}, and the destination has not {lacking} of them: upgrade the destination's node"
+        "the source requires capabilities {required}, of which the destination lacks {lacking}: upgrade the destination node"
     )]
     Capabilities {
         /// What is required.
@@ -245,7 +245,9 @@ pub enum FrameError {
         lacking: crate::capabilities::Capabilities,
     },
     /// Everything is there and the sums differ.
-    #[error("what arrived is not what was sent: {what} (sent {sent}, arrived {arrived})")]
+    #[error(
+        "the received data differs from what was sent: {what} (sent {sent}, received {arrived})"
+    )]
     Digest {
         /// Which figure.
         what: &'static str,

@@ -156,7 +156,7 @@ pub trait MemorySink: Send + Sync + 'static {
     /// Hands the next of that stream on.
     fn take_stream(&self, bytes: &[u8]) -> Result<(), HostError> {
         let _ = bytes;
-        Err("its hypervisor takes no stream".into())
+        Err("the hypervisor does not accept a migration stream".into())
     }
 
     /// How the machine can run before all of its memory is there; `None`: it cannot.

@@ -134,7 +134,8 @@ impl Connector for TcpConnector {
                     last = io::Error::new(error.kind(), format!("{address}: {error}"))
                 }
                 Err(_) => {
-                    last = io::Error::new(io::ErrorKind::TimedOut, format!("{address}: no answer"))
+                    last =
+                        io::Error::new(io::ErrorKind::TimedOut, format!("{address}: no response"))
                 }
             }
         }

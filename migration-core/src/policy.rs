@@ -187,19 +187,19 @@ impl fmt::Display for StopReason {
             StopReason::BoundReached { rounds } => {
                 write!(
                     f,
-                    "the bound was reached after {rounds} rounds, within the downtime"
+                    "reached the limit of {rounds} rounds, within the allowed downtime"
                 )
             }
             StopReason::StopAndCopy {
                 predicted_blackout_us,
             } => write!(
                 f,
-                "stop-and-copy: it does not converge, a blackout of {} ms is expected",
+                "stop-and-copy: the migration does not converge; expected downtime is {} ms",
                 predicted_blackout_us / 1000
             ),
             StopReason::PostCopy { remaining_bytes } => write!(
                 f,
-                "post-copy: it does not converge, and {} MiB follow",
+                "post-copy: the migration does not converge; {} MiB will follow the cutover",
                 remaining_bytes >> 20
             ),
         }
@@ -231,8 +231,8 @@ impl fmt::Display for GiveUp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "after {} rounds the blackout would be {} ms and {} ms are allowed; the guest dirties {} MiB/s, \
-             {} MiB/s get across, {} MiB remained{}; allow more downtime or bandwidth{}",
+            "after {} rounds the downtime would be {} ms, and the limit is {} ms; the guest dirties {} MiB/s, {} MiB/s are \
+         transferred, {} MiB remained{}; allow more downtime or bandwidth{}",
             self.rounds,
             self.predicted_blackout_us / 1000,
             self.downtime_max_ms,
@@ -241,7 +241,7 @@ impl fmt::Display for GiveUp {
             self.remaining_bytes >> 20,
             match self.slowed_percent {
                 0 => String::new(),
-                percent => format!(", though it was slowed down by {percent} %"),
+                percent => format!(", although the guest was throttled by {percent} %"),
             },
             self.remedy
         )
@@ -326,7 +326,7 @@ pub fn judge(policy: &Policy, progress: &Progress<'_>) -> Verdict {
             slowed_percent: slowed(progress.rounds),
             remedy: match (policy.slow_max_percent, policy.stop_max_ms) {
                 _ if policy.post_copy == PostCopy::Impossible => {
-                    ". Post-copy was allowed, and the destination's host lets no monitor wait for pages: it needs /dev/userfaultfd"
+                    ". Post-copy was allowed, but the destination host does not support it: it needs /dev/userfaultfd"
                 }
                 (0, _) => ", or `hot_guest=slow`",
                 (_, 0) => ", or `hot_guest=stop`",

@@ -234,9 +234,12 @@ impl<S: MigrationSink + ?Sized> Driver<S> {
             }
             self.end_channels().await?;
             (self.life, self.lost) = (life, None);
-            self.expect("the source's setting up again", self.options.setup_timeout);
+            self.expect(
+                "setup after the source reconnected",
+                self.options.setup_timeout,
+            );
         } else if channel == 0 {
-            tracing::debug!(version = agreed.version, capabilities = %agreed.capabilities, "what both sides speak");
+            tracing::debug!(version = agreed.version, capabilities = %agreed.capabilities, "negotiated the protocol");
             self.announced = channels;
             self.expect("setting up", self.options.setup_timeout);
             self.status.send_modify(|status| {
@@ -329,7 +332,7 @@ impl<S: MigrationSink + ?Sized> Driver<S> {
     }
 
     async fn wait_again(&mut self, lost: ReceiveError, said_so: bool) -> Result<(), ReceiveError> {
-        tracing::warn!(error = %lost, "the link to the source is lost: waiting for it to come back");
+        tracing::warn!(error = %lost, "lost the connection to the source; waiting for it to reconnect");
         self.end_channels().await?;
         let bound = match lost {
             _ if !said_so => self.options.rejoin_timeout.min(MUTE_WAIT),
@@ -340,7 +343,7 @@ impl<S: MigrationSink + ?Sized> Driver<S> {
             }
             _ => self.options.rejoin_timeout,
         };
-        self.expect("waiting for the source to come back", bound);
+        self.expect("waiting for the source to reconnect", bound);
         self.lost = Some(lost);
         Ok(())
     }
@@ -356,7 +359,7 @@ impl<S: MigrationSink + ?Sized> Driver<S> {
         timeout(WRITES_MAX, ended)
             .await
             .map_err(|_| ReceiveError::TimedOut {
-                what: "the end of a thread that writes guest memory",
+                what: "waiting for a thread that writes guest memory",
                 limit_ms: WRITES_MAX.as_millis() as u64,
             })?;
         self.ended.clear();
@@ -449,10 +452,10 @@ impl<S: MigrationSink + ?Sized> Driver<S> {
 
     /// The source has memory that is missing here. Loading the device state may touch it already, so it is fetched from now on.
     async fn fetch(&mut self, left: Vec<Vec<u64>>) -> Result<(), ReceiveError> {
-        let what = "wait for pages of guest memory";
+        let what = "prepare guest memory for post-copy";
         let host = |source| ReceiveError::Host { what, source };
         let late = self.sink.late_pages();
-        let late = late.ok_or_else(|| host("it was not offered".into()))?;
+        let late = late.ok_or_else(|| host("post-copy was not offered".into()))?;
         // The next connections are of another kind.
         self.tasks.shutdown().await;
         let fetch = Fetch {
@@ -499,7 +502,9 @@ impl<S: MigrationSink + ?Sized> Driver<S> {
             inside.shutdown().await;
         };
         if timeout(GOODBYE_MAX, ended).await.is_err() {
-            tracing::warn!("a thread still writes guest memory: the monitor is slow to answer it");
+            tracing::warn!(
+                "a thread is still writing guest memory: the monitor is responding slowly"
+            );
             self.inside.detach_all();
         }
         let status = self.status.borrow().clone();
@@ -534,7 +539,7 @@ impl<S: MigrationSink + ?Sized> Driver<S> {
     }
 
     fn expect_more(&mut self) {
-        self.expect("the rest of the hand-over", self.options.final_timeout);
+        self.expect("waiting for the final transfer", self.options.final_timeout);
     }
 
     fn expect(&mut self, what: &'static str, limit: Duration) {

@@ -103,7 +103,7 @@ pub struct Sent {
 ///   under the permit it has; else it never stopped.
 /// - `true`: the machine stays stopped until the log says *abort* (and the monitor was re-keyed).
 #[derive(Debug, thiserror::Error)]
-#[error("could not send the machine{}: {cause}", if *said_quiet { " (after quiet)" } else { "" })]
+#[error("could not send the VM{}: {cause}", if *said_quiet { " (after quiet)" } else { "" })]
 pub struct SendFailed {
     /// Whether *Quiet* was sent, or may have been.
     pub said_quiet: bool,
@@ -242,14 +242,14 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         };
         let mut why = reason.to_string();
         if self.slowed_percent != 0 {
-            why += &format!("; the guest was slowed down by {} %", self.slowed_percent);
+            why += &format!("; the guest was throttled by {} %", self.slowed_percent);
         }
         let links_lost = self.status.borrow().links_lost;
         if links_lost != 0 {
-            why += &format!("; the link was lost and came back, {links_lost} times in all");
+            why += &format!("; the connection was lost and restored {links_lost} times");
         }
         if self.path.takes_small_packets_only() {
-            why += "; large packets are lost on the way to the destination, small ones get through: compare the MTUs on the way";
+            why += "; large packets to the destination are lost while small ones arrive: check the MTUs along the path";
         }
         self.status
             .send_modify(|status| status.why_stopped_copying = why);
@@ -266,18 +266,18 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         let refused = |what: String| Err(SendError::Refused(what));
         if self.options.channels > CHANNELS_MAX {
             return refused(format!(
-                "{} channels; at most {CHANNELS_MAX}",
+                "{} channels requested; the limit is {CHANNELS_MAX}",
                 self.options.channels
             ));
         }
         if self.regions.is_empty() || self.regions.len() > REGIONS_MAX {
             return refused(format!(
-                "{} memory regions; 1 to {REGIONS_MAX}",
+                "{} memory regions; expected 1 to {REGIONS_MAX}",
                 self.regions.len()
             ));
         }
         if self.regions.iter().any(|region| region.pages == 0) {
-            return refused("an empty memory region".into());
+            return refused("a memory region is empty".into());
         }
         Ok(())
     }
@@ -315,14 +315,14 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
     /// What was agreed on the first channel holds for all: payloads are written in it.
     fn agree(&self, channel: u16, agreed: Agreed) -> Result<(), SendError> {
         if channel == 0 && self.life == 0 {
-            tracing::debug!(version = agreed.version, capabilities = %agreed.capabilities, "what both sides speak");
+            tracing::debug!(version = agreed.version, capabilities = %agreed.capabilities, "negotiated the protocol");
             self.status.send_modify(|status| status.agreed = agreed);
             return Ok(());
         }
         if self.status.borrow().agreed != agreed {
             let source = FrameError::Malformed {
                 kind: Kind::Accepted.label(),
-                what: "another version or other capabilities than on channel 0",
+                what: "the version or capabilities differ from those of channel 0",
             };
             return Err(SendError::Protocol { channel, source });
         }
@@ -344,8 +344,8 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
             // No memory moves meanwhile, and that is no standstill: each look begins anew.
             match self.attend(timeout(DISKS_LOOK, disks.changed())).await {
                 Ok(Ok(Err(_))) => {
-                    let source = "the copying has ended".into();
-                    let what = "bring the disks along";
+                    let source = "the copy ended unexpectedly".into();
+                    let what = "copy the disks";
                     return Err(SendError::Host { what, source });
                 }
                 Ok(_) => {}
@@ -405,7 +405,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         let prediction = predict(&progress);
         let verdict = judge(&self.options.policy, &progress);
         let round = self.rounds.last();
-        tracing::debug!(?round, ?prediction, ?verdict, "a round of copying is done");
+        tracing::debug!(?round, ?prediction, ?verdict, "finished a copy round");
         self.status.send_modify(|status| {
             status.remaining_bytes = prediction.remaining_bytes;
             status.dirty_bytes_s = prediction.dirty_bytes_s;
@@ -421,7 +421,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         }
         tracing::info!(
             percent,
-            "the guest is slowed down: it writes faster than its memory gets across"
+            "throttling the guest: it dirties memory faster than it can be sent"
         );
         self.slowed_percent = percent;
         self.source.slow_down(percent);
@@ -457,7 +457,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         }
         let marked = self.source.mark_quiet();
         marked.map_err(|source| SendError::Host {
-            what: "say quiet",
+            what: "report that the VM is quiesced",
             source,
         })?;
         // The promise counts as given, whatever becomes of the bytes.
@@ -568,7 +568,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         if leaves {
             let ready = self.wait_until(|driver| driver.ready || driver.complete);
             within(
-                "the destination's word that it can wait for memory",
+                "waiting for the destination to prepare for post-copy",
                 bound,
                 ready,
             )
@@ -576,7 +576,12 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
             self.serving = Some(self.serve_what_is_left());
         }
         let complete = self.wait_until(|driver| driver.complete);
-        within("the destination's verifying and loading", bound, complete).await
+        within(
+            "waiting for the destination to verify and load the VM",
+            bound,
+            complete,
+        )
+        .await
     }
 
     /// Ends the attempt: goodbye, threads, dirty log, status.
@@ -590,13 +595,13 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
             self.tell(1, || encode_error(&why), GOODBYE_MAX).await;
         }
         if let Err(error) = self.end_channels().await {
-            tracing::warn!(%error, "the monitor is slow to answer");
+            tracing::warn!(%error, "the monitor is responding slowly");
         }
         if self.logging {
             let source = Arc::clone(&self.source);
             let stopped = tokio::task::spawn_blocking(move || source.stop_dirty_log()).await;
             if let Err(error) = flatten("stop the dirty log", stopped) {
-                tracing::warn!(%error, "dirty logging may still be on: the guest would be slow");
+                tracing::warn!(%error, "dirty logging may still be enabled, which slows the guest");
             }
         }
         self.publish();

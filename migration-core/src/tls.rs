@@ -64,7 +64,7 @@ const ALERT_WASTE_BYTES: u64 = 64 << 10;
 
 /// The stack refuses to be set up as it must be; a fault of the build, not of the peer.
 #[derive(Debug, thiserror::Error)]
-#[error("TLS 1.3 cannot be set up: {0}")]
+#[error("cannot set up TLS 1.3: {0}")]
 pub struct SetupError(#[from] rustls::Error);
 
 /// The algorithms, the fastest here first; the destination takes the source's order.
@@ -274,7 +274,7 @@ async fn secure(
         Ok(secured) => secured,
         Err((error, stream)) => {
             let _ = timeout(ALERT_MAX, let_read(stream)).await;
-            return Err(unproved("who connected", error));
+            return Err(unproved("the client", error));
         }
     };
     let session = secured.get_ref().1;
@@ -284,7 +284,7 @@ async fn secure(
         .map(Fingerprint::of);
     // Asked again: another source may have been announced during this handshake.
     if !shown.is_some_and(|shown| expected.prove(&shown)) {
-        return Err(refusal("another source was announced meanwhile"));
+        return Err(refusal("another source was announced during the handshake"));
     }
     go_on(secured.into(), devices, rdma::End::Destination).await
 }
@@ -302,7 +302,7 @@ fn refusal(why: &str) -> io::Error {
 }
 
 fn unproved(who: &str, error: io::Error) -> io::Error {
-    let why = format!("{who} did not prove to be the announced monitor: {error}");
+    let why = format!("{who} did not authenticate as the announced monitor: {error}");
     io::Error::new(error.kind(), why)
 }
 
@@ -315,9 +315,7 @@ async fn go_on(
     match (tls.get_ref().1.alpn_protocol(), devices) {
         (Some(ALPN), _) => Ok(Box::new(tls)),
         (Some(rdma::ALPN), Some(devices)) => rdma::detour(tls, devices, end).await,
-        _ => Err(refusal(
-            "the peer does not speak the memory stream's protocol",
-        )),
+        _ => Err(refusal("the peer does not support the migration protocol")),
     }
 }
 
@@ -340,7 +338,7 @@ enum Expectation {
 
 /// Another source has proved its key already.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a source with the certificate {present} is connected; {announced} would be a second one")]
+#[error("a source with certificate {present} is already connected; cannot also accept {announced}")]
 pub struct AlreadyProved {
     /// The one that is connected, or was.
     pub present: Fingerprint,

@@ -118,7 +118,7 @@ impl FrameReader {
             Kind::Error => Err(Ok(crate::frame::decode_error(&buffer))),
             other => Err(Err(FrameError::Unexpected {
                 kind: other.label(),
-                what: "the handshake is not done",
+                what: "the handshake is incomplete",
             }
             .into())),
         }

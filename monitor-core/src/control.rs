@@ -329,7 +329,7 @@ impl monitor_server::Monitor for Control {
     ) -> Result<Response<Self::DisksStream>, Status> {
         let exports = self.monitor.exports().ok_or_else(|| {
             Status::failed_precondition(
-                "its disks are its guest's: stop it, then have them exported",
+                "the VM's disks are in use by its guest: stop the VM, then export them",
             )
         })?;
         let bytes = request.into_inner().map(|sent| sent.map(|sent| sent.data));
@@ -338,7 +338,7 @@ impl monitor_server::Monitor for Control {
         tokio::spawn(async move {
             let served = ended.run_until_cancelled(nbd::serve(client, &exports));
             if let Some(Err(error)) = served.await {
-                tracing::warn!(%error, "a program that had the disks is gone");
+                tracing::warn!(%error, "an NBD client disconnected");
             }
         });
         let answers = answers.map(|data| Ok(wire::DiskBytes { data: data? }));
@@ -443,7 +443,7 @@ impl TryFrom<&wire::SendMigrationRequest> for SendRequest {
         let malformed = |what: String| SendRefused::Malformed(what);
         if request.addresses.is_empty() || request.addresses.len() > ADDRESSES_MAX {
             return Err(malformed(format!(
-                "give 1 to {ADDRESSES_MAX} addresses of the destination"
+                "specify 1 to {ADDRESSES_MAX} destination addresses"
             )));
         }
         let address = |text: &String| {
@@ -457,7 +457,7 @@ impl TryFrom<&wire::SendMigrationRequest> for SendRequest {
             .collect::<Result<_, _>>()?;
         let own_address = |text: &String| {
             text.parse()
-                .map_err(|_| malformed(format!("`{text}` is no IP address of this host")))
+                .map_err(|_| malformed(format!("`{text}` is not an IP address of this host")))
         };
         let from: Vec<_> = request
             .from_addresses
@@ -466,24 +466,24 @@ impl TryFrom<&wire::SendMigrationRequest> for SendRequest {
             .collect::<Result<_, _>>()?;
         if !from.is_empty() && from.len() != request.addresses.len() {
             return Err(malformed(format!(
-                "{} addresses to call {} others from",
+                "got {} source addresses for {} destination addresses",
                 from.len(),
                 request.addresses.len()
             )));
         }
         let ticket = Ticket::try_from(request.ticket.as_slice())
-            .map_err(|_| malformed(format!("a ticket has {TICKET_BYTES} bytes")))?;
+            .map_err(|_| malformed(format!("the ticket must have {TICKET_BYTES} bytes")))?;
         let destination = request.destination_fingerprint.as_slice();
         let destination = Fingerprint::try_from(destination).map_err(|_| {
             malformed(format!(
-                "the fingerprint of the destination's certificate has {} bytes",
+                "the fingerprint of the destination's certificate must have {} bytes",
                 FINGERPRINT_BYTES
             ))
         })?;
         let asked = request.options.unwrap_or_default();
         let mut options = SendOptions {
             channels: u16::try_from(asked.channels.max(1))
-                .map_err(|_| malformed(format!("{} channels are too many", asked.channels)))?,
+                .map_err(|_| malformed(format!("too many channels: {}", asked.channels)))?,
             cap: BandwidthCap::new(asked.bandwidth_max_bytes_s),
             ..SendOptions::default()
         };

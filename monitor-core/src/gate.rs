@@ -152,7 +152,7 @@ impl Gate {
             return Ok(self.guest.let_go(permit));
         }
         if let Err(error) = self.guest.stand(permit, PAUSE_TIMEOUT) {
-            tracing::warn!(%error, "a guest that was stopped does not stand still");
+            tracing::warn!(%error, "cannot keep the guest paused");
         }
         Ok(clock::monotonic_ns())
     }
@@ -300,7 +300,7 @@ impl Gate {
         );
         if let Err(error) = armed {
             // Cannot happen with a valid time; without a timer there is no lease.
-            tracing::error!(%error, "the lease timer cannot be set: this monitor ends");
+            tracing::error!(%error, "cannot set the lease timer; exiting");
             std::process::abort();
         }
     }
@@ -330,7 +330,7 @@ fn watch(gate: &Weak<Gate>, timer: &TimerFd, lapsed: impl Fn(Lapsed)) {
         match timer.wait() {
             Ok(()) | Err(nix::errno::Errno::EINTR) => {}
             Err(error) => {
-                tracing::error!(%error, "the lease timer failed: this monitor ends");
+                tracing::error!(%error, "the lease timer failed; exiting");
                 std::process::abort();
             }
         }

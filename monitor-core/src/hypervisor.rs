@@ -82,7 +82,7 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// When it cannot be asked.
     async fn press_power_button(&self) -> Result<(), HostError> {
-        Err("it has no power button".into())
+        Err("the VM has no power button".into())
     }
 
     /// Has the guest write out its file systems and keep them still, where it can be asked; within seconds, or not at all.
@@ -103,7 +103,7 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// When the file is of no use.
     async fn save_memory(&self, _file: &dyn Disk) -> Result<(), HostError> {
-        Err("this monitor saves no memory".into())
+        Err("this monitor cannot save memory".into())
     }
 
     /// Shows its screen to one more viewer, which speaks RFB (RFC 6143).
@@ -111,7 +111,7 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// When it has none, or none now.
     async fn show_screen(&self, _viewer: DuplexStream) -> Result<(), HostError> {
-        Err("a machine without a firmware has no screen; try: clusterctl vm console".into())
+        Err("a VM without firmware has no screen; try: clusterctl vm console".into())
     }
 
     /// What was last heard from its hypervisor and from the agent in its guest.
@@ -205,7 +205,7 @@ pub enum MachineEvent {
 
 /// A reason in [`HypervisorReport::move_blocked`] that lasts only as long as the VM is paused.
 pub const SENT_WHILE_PAUSED: &str =
-    "QEMU has sent it once since it was paused, and does not again: resume it first";
+    "QEMU cannot migrate a VM twice while it is paused: resume it first";
 
 /// The latest information from the hypervisor and the guest agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

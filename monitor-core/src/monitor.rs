@@ -260,11 +260,11 @@ impl Monitor {
     }
 
     fn fail(&self, reason: &str) {
-        tracing::error!(reason, "the machine has failed");
+        tracing::error!(reason, "the VM has failed");
         self.lock().failure = reason.to_owned();
         // A failure is possible in every phase.
         if let Err(error) = self.step(Event::Failed) {
-            tracing::error!(%error, "a failure in a phase that knows none");
+            tracing::error!(%error, "cannot record the failure in this phase");
         }
     }
 
@@ -290,7 +290,7 @@ impl Monitor {
             self.fail(&error.to_string());
         }
         if let Err(error) = self.step(event) {
-            tracing::error!(%error, "a freeze in a phase that knows none");
+            tracing::error!(%error, "cannot record the freeze in this phase");
         }
     }
 

@@ -89,7 +89,7 @@ pub struct VcpuRunLog {
 
 /// The file cannot be kept.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot keep the log of runs {}: {source}", path.display())]
+#[error("cannot write the run log {}: {source}", path.display())]
 pub struct RunLogError {
     path: PathBuf,
     source: io::Error,
@@ -247,7 +247,7 @@ pub fn read(path: &Path) -> io::Result<Runs> {
         return Err(io::ErrorKind::UnexpectedEof.into());
     };
     if (magic, version) != (MAGIC, VERSION) {
-        let why = format!("{} is not a log of runs", path.display());
+        let why = format!("{} is not a run log", path.display());
         return Err(io::Error::new(io::ErrorKind::InvalidData, why));
     }
     let vcpus = (0..vcpus as u32).map(|vcpu| spells(&file, vcpu));

@@ -108,7 +108,7 @@ pub fn lies_under(span: &tracing::Span, traceparent: &str) {
     let carrier = HashMap::from([("traceparent".to_owned(), traceparent.to_owned())]);
     let parent = TraceContextPropagator::new().extract(&carrier);
     if let Err(error) = span.set_parent(parent) {
-        tracing::debug!(%error, "a span of its own");
+        tracing::debug!(%error, "starting a new trace");
     }
 }
 
@@ -120,7 +120,7 @@ fn exporter(program: &'static str, file: &MachineFile) -> Option<SdkTracerProvid
         Ok(exporter) => exporter,
         Err(error) => {
             // Logging has not begun, and stderr is where it goes.
-            eprintln!("{program}: no traces: {error}");
+            eprintln!("{program}: tracing is disabled: {error}");
             return None;
         }
     };
@@ -150,7 +150,7 @@ impl Telemetry {
             return;
         };
         if let Err(error) = traces.shutdown_with_timeout(GOODBYE_MAX) {
-            tracing::debug!(%error, "the last traces are lost");
+            tracing::debug!(%error, "cannot flush the last traces");
         }
     }
 }

@@ -69,7 +69,7 @@ pub fn certify_directory() -> Certificate {
     Certificate {
         class: FenceClass::None,
         settle_ms: SETTLE_MS_MIN,
-        report: "no storage server checks tokens in a directory: machines fail over by themselves only where every host that mounts it has a watchdog (clusterd --watchdog)".into(),
+        report: "a directory does not enforce fencing tokens: VMs fail over automatically only if every host that mounts it has a watchdog (clusterd --watchdog)".into(),
         is_whole: true,
     }
 }
@@ -77,10 +77,10 @@ pub fn certify_directory() -> Certificate {
 /// What a whole device is good for: it takes writes from whoever has it open, and no watchdog of this host stops another's.
 pub fn certify_device(is_unique: bool) -> Certificate {
     let mut report =
-        "a device takes writes from every host that sees it, whoever owns it: failover only by hand".to_owned();
+        "a device accepts writes from every host that can access it, regardless of ownership: manual failover only".to_owned();
     if !is_unique {
         report.push_str(
-            "\nWARNING: it has no world-wide name (WWN): make sure that the same path is the same device on every node that reaches it",
+            "\nWARNING: the device has no world-wide name (WWN): make sure that this path is the same device on every node that uses it",
         );
     }
     Certificate {
@@ -102,7 +102,7 @@ pub async fn certify_export(
     let (owner, holder) = (&sides.owner_side, &sides.holder_side);
     certify(owner, holder, sides.broker_uid, flood_rounds)
         .await
-        .map_err(|error| sides.failed("create a file to try the fence with", error))
+        .map_err(|error| sides.failed("create a file for the fencing test", error))
 }
 
 /// Tries the fence, with so many swaps under a flood of WRITEs. `owner_side` and `holder_side` are connections to the
@@ -133,7 +133,7 @@ pub async fn certify(
     let lag = match ended {
         Ok(lag) => lag,
         Err(error) => {
-            trial.note(false, &format!("a trial did not end: {error}"));
+            trial.note(false, &format!("a test did not complete: {error}"));
             Duration::ZERO
         }
     };
@@ -147,15 +147,21 @@ pub async fn certify(
         .await;
     let said = link.as_ref().err().map(|error| format!(": {error}"));
     let said = said.unwrap_or_default();
-    let what = format!("a file is given a second name (LINK), as every new disk is{said}");
+    let what = format!("the server supports hard links (LINK), which new disks need{said}");
     trial.note(link.is_ok(), &what);
     if link.is_ok()
         && let Err(error) = owner_side.remove(broker, directory, &linked).await
     {
-        trial.note(true, &format!("the file `{linked}` stays behind: {error}"));
+        trial.note(
+            true,
+            &format!("cannot remove the test file `{linked}`: {error}"),
+        );
     }
     if let Err(error) = owner_side.remove(broker, directory, &name).await {
-        trial.note(true, &format!("the file `{name}` stays behind: {error}"));
+        trial.note(
+            true,
+            &format!("cannot remove the test file `{name}`: {error}"),
+        );
     }
     Ok(Certificate {
         is_whole,
@@ -172,7 +178,7 @@ fn certificate(ok: bool, lag: Duration, mut report: String) -> Certificate {
         Err(needed_ms) => {
             let _ = writeln!(
                 report,
-                "FAIL a takeover would have to wait {needed_ms} ms for late WRITEs, over the {SETTLE_MS_MAX} ms that any takeover waits: failover only by hand"
+                "FAIL a failover would have to wait {needed_ms} ms for late WRITEs, which exceeds the limit of {SETTLE_MS_MAX} ms: manual failover only"
             );
             (FenceClass::None, SETTLE_MS_MAX)
         }
@@ -264,19 +270,23 @@ impl Trial<'_> {
         );
         self.note(
             kept,
-            &format!("the server keeps owner, group and mode as given: {facts}"),
+            &format!("the server preserves owner, group and mode: {facts}"),
         );
 
         let result = self.write(OLD).await;
-        self.expect(true, "the token's holder writes", result)?;
+        self.expect(true, "the fencing token's holder can write", result)?;
         let result = self.write(NEW).await;
         self.expect(false, "another token's holder is refused", result)?;
         let result = self.swap(NEW).await;
-        self.expect(true, "the broker moves the file to another token", result)?;
+        self.expect(
+            true,
+            "the broker can change the file's fencing token",
+            result,
+        )?;
         let result = self.write(OLD).await;
         self.expect(false, "the old token's holder is refused", result)?;
         let result = self.write(NEW).await;
-        self.expect(true, "the new token's holder writes", result)?;
+        self.expect(true, "the new token's holder can write", result)?;
 
         let group = SetAttributes {
             gid: Some(OLD.gid()),
@@ -287,8 +297,8 @@ impl Trial<'_> {
             ..SetAttributes::default()
         };
         for (who, credential) in [
-            ("a holder", self.holder(NEW)),
-            ("an old holder", self.holder(OLD)),
+            ("the current holder", self.holder(NEW)),
+            ("a former holder", self.holder(OLD)),
             (
                 "root (export with root_squash)",
                 Credential { uid: 0, gid: 0 },
@@ -309,7 +319,7 @@ impl Trial<'_> {
             .await?;
         let committed = self.holder_side.commit(holder, &self.file).await?;
         let same = wrote.verifier == committed.verifier;
-        self.note(same, "WRITE and COMMIT carry the same verifier");
+        self.note(same, "WRITE and COMMIT return the same verifier");
         if !self.ok {
             return Ok(Duration::ZERO);
         }
@@ -317,7 +327,7 @@ impl Trial<'_> {
         self.note(
             true,
             &format!(
-                "{} swaps under load: the last old WRITE was answered {lag:?} after",
+                "{} token changes under load: the last old WRITE was answered {lag:?} after the change",
                 self.flood_rounds
             ),
         );

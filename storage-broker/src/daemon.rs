@@ -31,13 +31,13 @@ const RELAYED_MAX: usize = 4096;
 /// Requests under way may go on for so long when the daemon is asked to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How the daemon is started.
+/// The daemon's command-line options.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ServeArgs {
-    /// The Unix socket to serve on, for its owner only.
+    /// Unix socket to listen on; only its owner can connect.
     #[arg(long, value_name = "PATH")]
     pub socket: PathBuf,
-    /// The address of this host from which connections to storage servers are made.
+    /// Local address for connections to storage servers.
     #[arg(long, value_name = "IP")]
     pub source_address: Option<IpAddr>,
     /// Require a source port below 1024. By default an ordinary port is used if none is available.
@@ -67,7 +67,7 @@ pub async fn serve(args: ServeArgs, stop: impl Future<Output = ()>) -> Result<()
         dialer,
         writers: Writers::default(),
     };
-    tracing::info!(socket = %args.socket.display(), "the storage broker serves");
+    tracing::info!(socket = %args.socket.display(), "the storage broker is ready");
     let stopping = tokio_util::sync::CancellationToken::new();
     let server = tonic::transport::Server::builder()
         .add_service(BrokerServer::new(service))
@@ -89,7 +89,7 @@ pub async fn serve(args: ServeArgs, stop: impl Future<Output = ()>) -> Result<()
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// The socket cannot be taken.
-    #[error("cannot serve on {}: {source}; is a storage broker running there already?", socket.display())]
+    #[error("cannot listen on {}: {source}; check whether another storage broker is already running", socket.display())]
     Listen {
         /// The socket.
         socket: PathBuf,
@@ -97,7 +97,7 @@ pub enum ServeError {
         source: std::io::Error,
     },
     /// The gRPC server ended.
-    #[error("the broker's server ended: {0}")]
+    #[error("the broker's gRPC server failed: {0}")]
     Serve(tonic::transport::Error),
 }
 
@@ -189,9 +189,7 @@ impl Broker for BrokerService {
         let request = request.into_inner();
         let volume = volume(request.volume)?;
         if request.volume_uuid.is_empty() || request.volume_uuid.len() > 100 {
-            return Err(Status::invalid_argument(
-                "the request gives the volume no id of its own",
-            ));
+            return Err(Status::invalid_argument("the request has no volume ID"));
         }
         if !request
             .volume_uuid
@@ -199,7 +197,7 @@ impl Broker for BrokerService {
             .all(|c| c.is_ascii_alphanumeric() || c == '-')
         {
             return Err(Status::invalid_argument(
-                "the volume's id may have letters, digits and `-`",
+                "the volume ID may contain only letters, digits and `-`",
             ));
         }
         let adopted = self.store.adopt(&volume, &request.volume_uuid).await;
@@ -310,9 +308,7 @@ impl Broker for BrokerService {
         let request = request.into_inner();
         let (volume, path) = (volume(request.volume)?, path(&request.path)?);
         let file = request.file.ok_or_else(|| {
-            Status::invalid_argument(
-                "which file it is to be is missing: look at it first (StatDisks)",
-            )
+            Status::invalid_argument("the request does not identify the file: call StatDisks first")
         })?;
         let disk = DiskToDelete {
             path,
@@ -408,7 +404,7 @@ impl Broker for BrokerService {
         let result = self.store.claim(&files, token).await;
         let duration_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         if let Err(error) = &result {
-            tracing::warn!(%token, %error, "a claim is not acknowledged");
+            tracing::warn!(%token, %error, "a claim was not acknowledged");
         }
         Ok(Response::new(wire::ClaimReply {
             acknowledged: result.is_ok(),
@@ -429,7 +425,7 @@ impl Broker for BrokerService {
         let (files, token) = (files(request.files)?, token(request.token)?);
         let result = self.store.verify_and_commit(&files, token).await;
         if let Err(error) = &result {
-            tracing::warn!(%token, %error, "a takeover's files could not be verified");
+            tracing::warn!(%token, %error, "cannot verify the claimed files");
         }
         Ok(Response::new(wire::VerifyAndCommitReply {
             ok: result.is_ok(),
@@ -510,8 +506,11 @@ impl Broker for BrokerService {
             };
             admitted.insert(ticket, url.host);
         }
-        let listen = request.listen.parse().map_err(|_| bad("no IP address"))?;
-        let port = |port: u32| u16::try_from(port).map_err(|_| bad("no port"));
+        let listen = request
+            .listen
+            .parse()
+            .map_err(|_| bad("an invalid IP address"))?;
+        let port = |port: u32| u16::try_from(port).map_err(|_| bad("an invalid port"));
         let ports = port(request.port_first)?..=port(request.port_last)?;
         let offer = self.relay.admit(admitted, listen, ports).await;
         let offer = offer.map_err(|error| Status::unavailable(error.to_string()))?;

@@ -36,41 +36,41 @@ const LOOK_PAUSE: Duration = Duration::from_secs(5);
 /// How long data that clients wrote may take to stable storage when we are asked to stop.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Which disk, and for whom.
+/// The command-line options of `storage-broker export`.
 #[derive(Clone, Debug, clap::Args)]
 #[group(skip)]
 pub struct ExportArgs {
-    /// The volume as it was added: `nfs://HOST/EXPORT` or `dir:PATH`
+    /// Address of the volume, as given to `clusterctl volume add`: `nfs://HOST/EXPORT` or `dir:PATH`
     #[arg(long, value_name = "URL")]
     pub volume: String,
-    /// The disk's file on it
+    /// Path of the disk file on the volume
     #[arg(long, value_name = "PATH")]
     pub disk: DiskPath,
-    /// The token that the disk is under: `clusterctl volume files` shows it
+    /// Current fencing token of the disk, as shown by `clusterctl volume files`
     #[arg(long, value_name = "TOKEN", value_parser = parse_token)]
     pub token: Token,
-    /// As which user the storage server is asked; not the one who owns the volume's files
+    /// User ID for requests to the storage server; must not be the owner of the volume's files
     #[arg(long, value_name = "UID", default_value_t = STRANGER_UID)]
     pub uid: u32,
-    /// A PEM file of the authority that vouches for the storage server
+    /// Certificate authority that signs the storage server's certificate (PEM)
     #[arg(long, value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
-    /// Refuse every change
+    /// Reject all writes
     #[arg(long)]
     pub read_only: bool,
-    /// Serve on this Unix socket, for its owner only
+    /// Listen on this Unix socket; only its owner can connect
     #[arg(long, value_name = "PATH", required_unless_present = "listen")]
     pub socket: Option<PathBuf>,
-    /// Serve on this address, under TLS, clients that show a certificate
+    /// Listen on this address with TLS; clients must present a certificate
     #[arg(long, value_name = "ADDRESS:PORT", conflicts_with = "socket", requires_all = ["tls_cert", "tls_key", "tls_client_ca"])]
     pub listen: Option<SocketAddr>,
-    /// The certificate to show to clients (PEM, its own first, then those that signed it)
+    /// Certificate to present to clients (PEM: the server certificate, then its chain)
     #[arg(long, value_name = "FILE", requires = "listen")]
     pub tls_cert: Option<PathBuf>,
-    /// Its private key (PEM)
+    /// Private key of the certificate (PEM)
     #[arg(long, value_name = "FILE", requires = "listen")]
     pub tls_key: Option<PathBuf>,
-    /// Who signs the certificates of those that may use the disk (PEM)
+    /// Certificate authority that signs the certificates of authorized clients (PEM)
     #[arg(long, value_name = "FILE", requires = "listen")]
     pub tls_client_ca: Option<PathBuf>,
 }
@@ -79,7 +79,7 @@ pub struct ExportArgs {
 fn parse_token(text: &str) -> Result<Token, String> {
     match text.strip_prefix('t').unwrap_or(text).parse() {
         Ok(number) if (1..Token::LIMIT).contains(&number) => Ok(Token(number)),
-        _ => Err("a token is a number such as t12".into()),
+        _ => Err("expected a fencing token such as t12".into()),
     }
 }
 
@@ -94,7 +94,7 @@ pub enum ExportError {
     Open(#[from] OpenError),
     /// The fence does not hold for who owns the files.
     #[error(
-        "user {uid} owns the volume's files, and the storage server does not hold it to the token: choose another --uid"
+        "user {uid} owns the volume's files, so the storage server would not fence it: choose another --uid"
     )]
     OwnersUid {
         /// As given.
@@ -102,7 +102,7 @@ pub enum ExportError {
     },
     /// Somebody else has the disk, or had it since.
     #[error(
-        "disk `{path}` is under {present}, not {given}: its machine has been started since; `clusterctl volume files VOLUME` shows the tokens"
+        "disk `{path}` has fencing token {present}, not {given}: its VM has been started since; `clusterctl volume files VOLUME` shows the tokens"
     )]
     OtherToken {
         /// The disk.
@@ -124,7 +124,8 @@ pub enum ExportError {
     },
     /// The storage server refuses the token, by what it says or by what it has forgotten.
     #[error(
-        "disk `{path}` cannot be used under {token} any more: {reason}; see with `clusterctl volume files VOLUME` who has it, and export it again under its present token"
+        "disk `{path}` no longer accepts fencing token {token}: {reason}; find its owner with `clusterctl volume files \
+         VOLUME`, and export it again with its current token"
     )]
     Refused {
         /// The disk.
@@ -143,7 +144,7 @@ pub enum ExportError {
         reason: String,
     },
     /// What clients wrote may be lost.
-    #[error("not everything that was written to disk `{path}` is on stable storage: {source}")]
+    #[error("cannot flush all writes to disk `{path}`: {source}")]
     Drain {
         /// The disk.
         path: DiskPath,
@@ -162,7 +163,7 @@ pub enum ExportError {
     #[error(transparent)]
     Tls(#[from] ServerTlsError),
     /// The socket or address.
-    #[error("cannot serve on {at}: {source}")]
+    #[error("cannot listen on {at}: {source}")]
     Listen {
         /// As given.
         at: String,

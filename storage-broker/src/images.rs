@@ -95,10 +95,12 @@ pub(crate) async fn fill(
     broker: (&Store, &Dialer),
     mut parts: Streaming<wire::WriteDiskPart>,
 ) -> Result<wire::DiskContent, Status> {
-    let silent = |_| Status::deadline_exceeded("nothing more came");
+    let silent = |_| Status::deadline_exceeded("timed out waiting for more data");
     let first = tokio::time::timeout(SILENCE, parts.message()).await;
     let first = first.map_err(silent)??.and_then(|part| part.disk);
-    let disk = named(first.ok_or_else(|| Status::invalid_argument("which disk is not said"))?)?;
+    let disk = named(
+        first.ok_or_else(|| Status::invalid_argument("the request does not specify a disk"))?,
+    )?;
     let opener = opener(broker, &disk);
     let opened = opener.open(&disk.path, Some(disk.token)).await?;
     let size_bytes = opened.size_bytes();
@@ -116,7 +118,7 @@ pub(crate) async fn fill(
             let begins = part.offset.is_multiple_of(BLOCK_BYTES as u64);
             if !(whole && fits && begins) || part.data.len() > PIECE_BYTES_MAX {
                 return Err(Status::invalid_argument(format!(
-                    "{} bytes at {} are no next blocks of a disk of {size_bytes}",
+                    "{} bytes at {} are not valid next blocks for a disk of {size_bytes} bytes",
                     part.data.len(),
                     part.offset
                 )));

@@ -16,7 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 /// `json` makes the log one JSON object a line.
 const LOG_FORMAT: &str = "BATON_LOG_FORMAT";
 
-/// Volumes, disks and the storage fence of a Baton node.
+/// Manage the volumes, disks and storage fencing of a Baton node.
 #[derive(Debug, Parser)]
 #[command(name = "storage-broker", version)]
 struct Cli {
@@ -26,7 +26,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Serve `clusterd` on this node.
+    /// Run the storage broker daemon for `clusterd` on this node.
     Serve {
         #[command(flatten)]
         args: daemon::ServeArgs,
@@ -36,23 +36,23 @@ enum Command {
     },
     /// Serve a directory over NFSv3, for clusters without a storage server of their own.
     ServeNfs(nfs_server::Config),
-    /// Let programs that speak NBD (`qemu-img`, `nbdcopy`) use a disk, under its token: while its machine is stopped.
+    /// Export a stopped VM's disk to NBD clients such as `qemu-img` and `nbdcopy`.
     Export(export::ExportArgs),
-    /// List the backups of its cluster on a volume, or copy one here: for the day when no node is left.
+    /// List or download the cluster backups on a volume, without a running node.
     Backups(BackupsArgs),
 }
 
 #[derive(Debug, clap::Args)]
 struct BackupsArgs {
-    /// The volume as it was added: `nfs://HOST/EXPORT` or `dir:PATH`.
+    /// Address of the volume, as given to `clusterctl volume add`: `nfs://HOST/EXPORT` or `dir:PATH`.
     url: String,
-    /// A PEM file of the authority that vouches for the server.
+    /// Certificate authority that signs the storage server's certificate (PEM).
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
-    /// Copy this one of the list here.
+    /// Download this backup.
     #[arg(long, value_name = "NAME")]
     get: Option<DiskPath>,
-    /// Into this file, which must not be there yet [its name, in the present folder].
+    /// Write the backup to this new file [default: the backup's name, in the current directory].
     #[arg(long, value_name = "FILE", requires = "get")]
     to: Option<PathBuf>,
 }
@@ -69,7 +69,7 @@ async fn backups(args: BackupsArgs) -> anyhow::Result<()> {
     let found = store.probe(&nobody).await?;
     let identity = found
         .identity
-        .context("this volume belongs to no cluster: is it the right one?")?;
+        .context("this volume belongs to no cluster: check its address")?;
     let volume = VolumeRef {
         cluster_id: identity.cluster_id,
         broker_uid: found.owner_uid,
@@ -84,7 +84,7 @@ async fn backups(args: BackupsArgs) -> anyhow::Result<()> {
     let to = args.to.unwrap_or_else(|| name.as_str().into());
     store.read_backup(&volume, &name, &to).await?;
     println!(
-        "{name} is here; next, on a host whose node belongs to no cluster: clusterctl cluster backup restore {}",
+        "Downloaded {name}. To restore it, run this on a host whose node belongs to no cluster: clusterctl cluster backup restore {}",
         to.display()
     );
     Ok(())

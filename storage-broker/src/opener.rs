@@ -73,7 +73,7 @@ impl<'b> Opener<'b> {
                 let found = self.store.stat(&self.volume, &path).await;
                 let found = found.map_err(to_status)?;
                 let (_, stat) = found.ok_or_else(|| {
-                    Status::not_found(format!("there is no {name} on {}", self.volume.url))
+                    Status::not_found(format!("{name} does not exist on {}", self.volume.url))
                 })?;
                 // In a directory nobody looks at it.
                 Token::from_gid(stat.gid).unwrap_or(Token(1))
@@ -106,7 +106,7 @@ impl<'b> Opener<'b> {
     pub(crate) async fn refused(&self) -> Status {
         self.until(|state| {
             let refused = matches!(state, DiskState::NeedsRekey { .. });
-            refused.then(|| Status::unavailable("the disk has changed its owner"))
+            refused.then(|| Status::unavailable("the disk's owner has changed"))
         })
         .await
     }

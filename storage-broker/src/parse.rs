@@ -11,7 +11,8 @@ use tonic::{Code, Status};
 const FILES_MAX: usize = 256;
 
 pub(crate) fn volume(wire: Option<wire::Volume>) -> Result<VolumeRef, Status> {
-    let wire = wire.ok_or_else(|| Status::invalid_argument("the request names no volume"))?;
+    let wire =
+        wire.ok_or_else(|| Status::invalid_argument("the request does not specify a volume"))?;
     let volume = VolumeRef::parse(&wire.url, &wire.tls_ca, &wire.cluster_id, wire.broker_uid);
     let relay = wire.relay.map(|relay| {
         storage_disk::relay::Relay::parse(&relay.address, &relay.certificate, &relay.ticket)

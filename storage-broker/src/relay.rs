@@ -54,7 +54,7 @@ pub struct Offer {
 pub enum RelayServerError {
     /// No port is free.
     #[error(
-        "no port of {first} to {last} is free on {address}: {source}; give the node more of them (--migration-ports)"
+        "no port from {first} to {last} is free on {address}: {source}; configure a larger range (--migration-ports)"
     )]
     NoPort {
         /// Where it would listen.
@@ -67,7 +67,7 @@ pub enum RelayServerError {
         source: io::Error,
     },
     /// No certificate can be made.
-    #[error("cannot make a certificate for the relay: {0}")]
+    #[error("cannot generate a certificate for the relay: {0}")]
     Certificate(String),
 }
 
@@ -120,7 +120,7 @@ impl Relay {
         }
         let (listener, port) = listen(address, ports).await?;
         let (acceptor, certificate) = identity()?;
-        tracing::info!(%address, port, "other nodes reach storage servers through this one");
+        tracing::info!(%address, port, "relaying storage connections for other nodes");
         let (sender, admitted) = watch::channel(Arc::new(admitted));
         let offer = Offer { port, certificate };
         let mut serving = JoinSet::new();
@@ -191,13 +191,13 @@ async fn serve(
         };
         match accepted {
             Ok((_, from)) if open.len() >= CONNECTIONS_MAX => {
-                tracing::warn!(%from, "closing a connection: {CONNECTIONS_MAX} pass already");
+                tracing::warn!(%from, "closing a connection: the limit of {CONNECTIONS_MAX} is reached");
             }
             Ok((stream, from)) => {
                 let passing = pass(stream, acceptor.clone(), dialer.clone(), admitted.clone());
                 open.spawn(async move {
                     if let Err(error) = passing.await {
-                        tracing::debug!(%from, %error, "a connection through this node has ended");
+                        tracing::debug!(%from, %error, "a relayed connection has ended");
                     }
                 });
             }
@@ -254,7 +254,7 @@ async fn greet(
             .connect_plain(host, port)
             .await
             .map_err(|error| error.to_string()),
-        None => Err("it does not know this ticket (any more)".to_owned()),
+        None => Err("unknown or revoked ticket".to_owned()),
     };
     let reason = connected.as_ref().err().map_or("", String::as_str);
     let told = &reason.as_bytes()[..reason.len().min(u8::MAX.into())];

@@ -60,7 +60,7 @@ async fn open(opener: &Opener<'_>, file: &wire::SnapshotFile) -> Result<Snapshot
 }
 
 async fn in_time<T>(work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let late = |_| Status::unavailable("the storage does not answer");
+    let late = |_| Status::unavailable("the storage is not responding");
     tokio::time::timeout(WORK_FOR + PATIENCE, work)
         .await
         .map_err(late)?
@@ -78,7 +78,7 @@ pub(crate) async fn read(
         let disk = opener.open(&request.path, None).await?;
         let disk_bytes = request.disk_bytes;
         if disk_bytes > disk.size_bytes() {
-            return Err(Status::invalid_argument("the disk is smaller than that"));
+            return Err(Status::invalid_argument("the range exceeds the disk size"));
         }
         let through = self::through(&opener, &request.through).await?;
         let view = SnapshotView::new(through, disk.clone(), disk_bytes);
@@ -240,7 +240,7 @@ pub(crate) async fn merge(
         || !is_aligned
     {
         return Err(Status::invalid_argument(
-            "a merge goes into an older file of the same disk, from a block boundary",
+            "a merge must target an older file of the same disk and start at a block boundary",
         ));
     }
     let volume = volume(request.volume)?;

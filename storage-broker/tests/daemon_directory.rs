@@ -133,7 +133,7 @@ async fn an_image_is_copied_in_and_a_bad_one_leaves_nothing_behind() {
         .unwrap_err();
     assert_eq!(missing.code(), Code::NotFound, "{missing}");
     let large = create(&mut daemon, &image, 1000).await.unwrap_err();
-    assert!(large.message().contains("make the disk larger"), "{large}");
+    assert!(large.message().contains("use a larger disk"), "{large}");
     let qcow = directory.path().join("qcow");
     std::fs::write(&qcow, b"vhdxfile").unwrap();
     let format = create(&mut daemon, &qcow, MIB).await.unwrap_err();
@@ -254,7 +254,7 @@ async fn volumes_that_cannot_be_reached_say_what_to_try() {
     let nowhere = "nfs://127.0.0.1:9/export";
     let probe = daemon.probe(nowhere).await;
     assert!(
-        !probe.reachable && probe.error.contains("is the server running"),
+        !probe.reachable && probe.error.contains("that the server is running"),
         "{}",
         probe.error
     );
@@ -262,7 +262,7 @@ async fn volumes_that_cannot_be_reached_say_what_to_try() {
     assert_eq!(error.code(), Code::Unavailable);
     let gone = daemon.probe("dir:/nonexistent/baton").await;
     assert!(
-        !gone.reachable && gone.error.contains("does the directory exist"),
+        !gone.reachable && gone.error.contains("that the directory exists"),
         "{}",
         gone.error
     );

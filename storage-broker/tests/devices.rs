@@ -151,12 +151,12 @@ async fn a_device_is_a_volume_of_one_disk_that_is_never_written_and_known_by_its
     assert!(url.contains("?id=size-1048576-loop-"), "{url}");
     let adopted = daemon.adopt(&url).await.unwrap();
     assert_eq!(adopted.fence_class, "none");
-    assert!(adopted.report.contains("failover only by hand"));
+    assert!(adopted.report.contains("manual failover only"));
 
     assert!(daemon.claim(&url, "device", 7).await.acknowledged);
     assert!(daemon.verify(&url, "device", 7).await.ok);
     let refused = daemon.create(&url, "a.raw", BYTES, 7).await.unwrap_err();
-    assert!(refused.message().contains("no files"), "{refused}");
+    assert!(refused.message().contains("cannot hold files"), "{refused}");
     daemon.delete(&url, "device", 7).await.unwrap();
     let list = wire::ListDisksRequest {
         volume: Some(volume(&url)),
@@ -170,7 +170,7 @@ async fn a_device_is_a_volume_of_one_disk_that_is_never_written_and_known_by_its
     let other = format!("{}?id=naa.6001405", device.url());
     let probe = daemon.probe(&other).await;
     assert!(
-        !probe.reachable && probe.error.contains("another device"),
+        !probe.reachable && probe.error.contains("a different device"),
         "{}",
         probe.error
     );

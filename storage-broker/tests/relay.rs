@@ -289,7 +289,7 @@ async fn who_is_not_admitted_any_more_is_cut_off_and_told_why() {
         .unwrap();
     assert_eq!(scene.admit(&[&other]).await, offer, "it is the same relay");
     let mut status = disk.watch();
-    let refused = |status: &storage_disk::disk::DiskStatus| matches!(&status.state, DiskState::Reconnecting { error } if error.contains("does not know this ticket"));
+    let refused = |status: &storage_disk::disk::DiskStatus| matches!(&status.state, DiskState::Reconnecting { error } if error.contains("unknown or revoked ticket"));
     soon("a refusal", status.wait_for(refused)).await.unwrap();
     disk.take_ways(&StorageRoutes::new());
     soon("the direct way", disk.flush()).await.unwrap();

@@ -235,7 +235,10 @@ async fn a_link_that_is_lost_while_memory_is_copied_costs_no_migration() -> anyh
         "it went on as slowly: {end:?}"
     );
     ensure!(end.state() == MigrationState::CutOver, "{end:?}");
-    ensure!(end.why_stopped_copying.contains("link was lost"), "{end:?}");
+    ensure!(
+        end.why_stopped_copying.contains("connection was lost"),
+        "{end:?}"
+    );
     let now = cluster.vm("vm-a").await?;
     ensure!(now.node == to && now.token > before.token, "{now:?}");
     cluster.wait_progress("vm-a").await?;

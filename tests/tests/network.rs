@@ -149,7 +149,7 @@ async fn over_its_networks(
     let end = cluster.migrate("vm-a", "n1").await?;
     ensure!(end.state() == MigrationState::CutOver, "{end:?}");
     ensure!(
-        end.why_stopped_copying.contains("compare the MTUs"),
+        end.why_stopped_copying.contains("check the MTUs"),
         "{end:?}"
     );
 

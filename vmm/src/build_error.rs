@@ -20,7 +20,8 @@ pub enum BuildError {
     Disk(#[from] OpenError),
     /// A disk is not the one that the log has.
     #[error(
-        "disk {index} has {found} bytes and should have {expected}: it was resized after the state that the cluster was recovered from, or another file is in its place; below level 3, adopt a larger size with `clusterctl cluster upgrade finalize`"
+        "disk {index} has {found} bytes, expected {expected}: it was resized after the state that the cluster was \
+         recovered from, or the file was replaced; below level 3, adopt a larger size with `clusterctl cluster upgrade finalize`"
     )]
     DiskSize {
         /// Which.
@@ -31,13 +32,13 @@ pub enum BuildError {
         expected: u64,
     },
     /// It is told of a disk that it has not.
-    #[error("disk {number} is to come along, and the machine has none of that number")]
+    #[error("cannot migrate disk {number}: the VM has no such disk")]
     NoSuchDisk {
         /// Which.
         number: usize,
     },
     /// There are no descriptors left.
-    #[error("a disk that comes along cannot be opened twice: {0}")]
+    #[error("cannot open a second handle for a disk that is being migrated: {0}")]
     DiskHandle(#[source] std::io::Error),
     /// The hardware.
     #[error(transparent)]

@@ -48,7 +48,7 @@ const LOCKED_MAX: u64 = 96 << 20;
 pub enum ConfineError {
     /// It was to become a user of its own, and is not.
     #[error(
-        "cannot become the user {uid}: {source}; clusterd's --monitor-uids says which users machines get"
+        "cannot switch to user {uid}: {source}; clusterd's --monitor-uids configures the users for VMs"
     )]
     User {
         /// Which.
@@ -57,7 +57,7 @@ pub enum ConfineError {
         source: std::io::Error,
     },
     /// It still has what it gave up.
-    #[error("cannot give up its capabilities: {0}")]
+    #[error("cannot drop capabilities: {0}")]
     Capabilities(std::io::Error),
 }
 
@@ -85,18 +85,18 @@ pub fn enter(
     if !cards.is_empty()
         && let Err(error) = setrlimit(Resource::RLIMIT_MEMLOCK, LOCKED_MAX, LOCKED_MAX)
     {
-        tracing::debug!(%error, "memory for network cards is bounded as the host has it");
+        tracing::debug!(%error, "cannot raise the locked-memory limit for RDMA");
     }
     measures.push(if privileged {
         measure("mounts", root::empty(folder, cards.files()), |()| {
-            "an empty root of its own; IPC and host name of its own".into()
+            "private empty root; private IPC and host name namespaces".into()
         })
     } else {
         not_root("mounts")
     });
     measures.push(become_user(asked.uid)?);
     privileges::drop_all().map_err(ConfineError::Capabilities)?;
-    measures.push(holds("capabilities", "none, and none to be had"));
+    measures.push(holds("capabilities", "none, and none can be gained"));
     measures.push(measure(
         "landlock",
         files::restrict(privileged, child.is_some(), cards.files()),
@@ -107,12 +107,12 @@ pub fn enter(
     measures.push(match &filtered {
         Ok(()) => holds(
             "network",
-            "the host's, for storage and memory channels: TCP alone, no local sockets",
+            "host network for storage and migration: TCP only, no Unix sockets",
         ),
         Err(_) => Measure {
             name: "network".into(),
             applied: false,
-            detail: "the host's, as any process has it".into(),
+            detail: "host network, unrestricted".into(),
         },
     });
 
@@ -126,10 +126,10 @@ fn become_user(uid: Option<u32>) -> Result<Measure, ConfineError> {
     Ok(match uid {
         Some(uid) => {
             privileges::become_user(uid).map_err(|source| ConfineError::User { uid, source })?;
-            holds("uid", format!("runs as {uid}, alone"))
+            holds("uid", format!("runs as dedicated user {uid}"))
         }
         None if nix::unistd::geteuid().is_root() => {
-            Measure::missing("uid", "no user of its own was given to it")
+            Measure::missing("uid", "no dedicated user is configured")
         }
         None => not_root("uid"),
     })
@@ -142,9 +142,9 @@ static WIDE_THREAD: OnceLock<String> = OnceLock::new();
 /// Where that fails, [`as_they_hold`] tells.
 pub fn narrow(kind: ThreadKind) {
     if let Err(error) = syscalls::enter_thread(kind) {
-        tracing::warn!(?kind, %error, "a thread keeps the rights of its process");
+        tracing::warn!(?kind, %error, "cannot install a thread's seccomp filter");
         WIDE_THREAD
-            .get_or_init(|| format!("a {kind:?} thread has no filter but the process's: {error}"));
+            .get_or_init(|| format!("a {kind:?} thread has only the process-wide filter: {error}"));
     }
 }
 
@@ -188,7 +188,7 @@ fn bound_resources() {
         setrlimit(Resource::RLIMIT_NOFILE, most, most)
     });
     if let Err(error) = bounded {
-        tracing::debug!(%error, "the number of descriptors is not bounded");
+        tracing::debug!(%error, "cannot limit the number of file descriptors");
     }
 }
 

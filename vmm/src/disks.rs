@@ -39,7 +39,7 @@ impl OtherFiles {
         token: Token,
         ways: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError> {
-        let known = self.spec.disks().get(disk).ok_or("there is no such disk")?;
+        let known = self.spec.disks().get(disk).ok_or("no such disk")?;
         let mut open = known.snapshot(path.parse()?, token);
         open.arrives = false;
         if let Some(ways) = ways {
@@ -61,7 +61,7 @@ impl OtherFiles {
             return Ok(open_disk(open, &dialer(&self.spec)).await?);
         }
         let file = self.handed.take(open.path.as_str());
-        let file = file.ok_or("it was not handed over before")?;
+        let file = file.ok_or("clusterd has not passed the file to the monitor")?;
         Ok(Arc::new(LocalDisk::from_file(file, open)))
     }
 }

@@ -110,7 +110,7 @@ pub async fn start(
 }
 
 /// There is no guest.
-const NOBODY: NoMemory = NoMemory("programs have the disks of this machine, and it has no guest");
+const NOBODY: NoMemory = NoMemory("the VM's disks are exported, and it has no running guest");
 
 #[async_trait]
 impl Hypervisor for ExportDriver {

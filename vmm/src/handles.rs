@@ -131,7 +131,7 @@ impl Handles {
             .is_some_and(|incoming| incoming.post_copy);
         let user_faults = may_come_late.then(UserFaults::open).transpose();
         if let Err(error) = &user_faults {
-            tracing::debug!(%error, "all of the guest's memory has to come before it runs");
+            tracing::debug!(%error, "post-copy is unavailable");
         }
         Ok(Handles {
             accelerator,

@@ -29,20 +29,20 @@ use vmm::telemetry;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Runs one virtual machine on KVM.
+/// Run one VM for `clusterd`, with the built-in VMM or QEMU.
 #[derive(Debug, Parser)]
 #[command(version, arg_required_else_help = true)]
 struct Cli {
-    /// Print what this host's processor can do, as guests can be told of it, and end.
+    /// Print the CPU features that this host can offer to guests, and exit.
     #[arg(long, exclusive = true)]
     cpu_features: bool,
     /// Print the optional migration features that work on this host, as JSON, and exit.
     #[arg(long, exclusive = true)]
     migration_support: bool,
-    /// Print what that QEMU can be on this host with that accelerator (kvm or tcg), as JSON, and end.
+    /// Print the capabilities of a QEMU binary with an accelerator (kvm or tcg), as JSON, and exit.
     #[arg(long, exclusive = true, num_args = 2, value_names = ["PROGRAM", "ACCELERATOR"])]
     qemu_facts: Vec<String>,
-    /// Start that QEMU with the hardware of each guest profile, print the failures as JSON, and exit.
+    /// Start a QEMU binary with the hardware of each guest profile, print the failures as JSON, and exit.
     #[arg(long, exclusive = true, num_args = 2, value_names = ["PROGRAM", "ACCELERATOR"])]
     qemu_probe: Vec<String>,
     #[command(flatten)]
@@ -51,13 +51,13 @@ struct Cli {
 
 #[derive(Debug, clap::Args)]
 struct Arguments {
-    /// The machine file (JSON).
+    /// Path of the machine file, which configures the VM (JSON).
     #[arg(long)]
     config: PathBuf,
-    /// The Unix socket to be told things on.
+    /// Path of the Unix control socket to listen on.
     #[arg(long)]
     control: PathBuf,
-    /// Wait for the machine to arrive, as the machine file's `incoming` says.
+    /// Wait for an incoming migration, as configured by `incoming` in the machine file.
     #[arg(long)]
     incoming: bool,
 }
@@ -155,14 +155,18 @@ fn begin(arguments: &Arguments) -> anyhow::Result<Prepared> {
     let spec = ValidatedSpec::read(&arguments.config)?;
     ensure!(
         arguments.incoming == spec.is_incoming(),
-        "--incoming goes with an `incoming` in the machine file, and only with it"
+        "--incoming must be given exactly when the machine file has `incoming`"
     );
     let user = nix::unistd::geteuid().as_raw();
     let control = &arguments.control;
     let socket = proto::unix::bind(control)
         .with_context(|| format!("cannot listen on {}", control.display()))?;
-    let files = proto::unix::bind(&passed_files::socket(control))
-        .with_context(|| format!("cannot listen beside {}", control.display()))?;
+    let files = proto::unix::bind(&passed_files::socket(control)).with_context(|| {
+        format!(
+            "cannot create the file-passing socket next to {}",
+            control.display()
+        )
+    })?;
     let ports = spec
         .file()
         .confinement
@@ -191,7 +195,11 @@ fn begin(arguments: &Arguments) -> anyhow::Result<Prepared> {
 async fn run(begun: Prepared) -> anyhow::Result<()> {
     let telemetry = telemetry::start("vmm", begun.spec.file());
     for measure in begun.measures.iter().filter(|measure| !measure.applied) {
-        tracing::warn!(measure = measure.name, why = measure.detail, "not confined");
+        tracing::warn!(
+            measure = measure.name,
+            why = measure.detail,
+            "a confinement measure is not applied"
+        );
     }
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
@@ -240,9 +248,9 @@ async fn run(begun: Prepared) -> anyhow::Result<()> {
 
 /// SIGTERM: the machine is stopped as it would be by request.
 async fn terminated(monitor: &Arc<Monitor>) {
-    tracing::info!("told to terminate: stopping the machine");
+    tracing::info!("received a termination signal; stopping the VM");
     if let Err(error) = monitor.stop(None, false).await {
-        tracing::warn!(%error, "the machine was not stopped in order");
+        tracing::warn!(%error, "the VM did not stop cleanly");
     }
     monitor.ended().cancel();
 }

@@ -60,7 +60,7 @@ impl PassedFiles {
                     io::Result::Ok(())
                 };
                 if let Err(error) = taken.await {
-                    tracing::warn!(%error, "a file was not handed over");
+                    tracing::warn!(%error, "cannot receive a file from clusterd");
                 }
             }
         });
@@ -96,7 +96,7 @@ pub(crate) async fn receive(
             let flags = RecvFlags::CMSG_CLOEXEC;
             let received = recvmsg(connection.as_fd(), &mut parts, &mut beside, flags)?;
             if received.flags.contains(ReturnFlags::CTRUNC) {
-                return Err(io::Error::other("more than one descriptor came"));
+                return Err(io::Error::other("received more than one descriptor"));
             }
             let file = beside.drain().find_map(|message| match message {
                 RecvAncillaryMessage::ScmRights(mut files) => files.next(),
@@ -110,7 +110,7 @@ pub(crate) async fn receive(
 async fn take(connection: &UnixStream) -> io::Result<(String, LocalFile)> {
     let mut name = [0; NAME_BYTES_MAX];
     let (length, file) = receive(connection, &mut name).await?;
-    let file = file.ok_or_else(|| io::Error::other("no descriptor came along"))?;
+    let file = file.ok_or_else(|| io::Error::other("received no descriptor"))?;
     let name = String::from_utf8_lossy(&name[..length]).into_owned();
     Ok((name, LocalFile::handed(File::from(file))?))
 }

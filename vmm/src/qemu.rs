@@ -134,7 +134,7 @@ impl Hypervisor for QemuDriver {
             .call("balloon", json!({ "value": left_mib << 20 }))
             .await?;
         let loaded = self.drives.load(&wanted.cdroms, &self.files).await;
-        loaded.map_err(|error| format!("its CD was not changed: {error}").into())
+        loaded.map_err(|error| format!("cannot change the CD: {error}").into())
     }
 
     async fn press_power_button(&self) -> Result<(), HostError> {
@@ -156,7 +156,8 @@ impl Hypervisor for QemuDriver {
 
     async fn show_screen(&self, viewer: DuplexStream) -> Result<(), HostError> {
         let seat = self.viewers.clone().try_acquire_owned();
-        let seat = seat.map_err(|_| format!("{VIEWERS_MAX} viewers have its screen; close one"))?;
+        let seat =
+            seat.map_err(|_| format!("the screen already has {VIEWERS_MAX} viewers; close one"))?;
         let name = format!("viewer{}", clock::monotonic_ns());
         let server = consoles::on_runtime(self.guest.connect(&name).await?)?;
         // Who comes here has shown a token to `clusterd`.
@@ -233,11 +234,11 @@ impl Hypervisor for QemuDriver {
             return;
         }
         if let Err(error) = self.guest.process.thaw() {
-            tracing::warn!(%error, "QEMU does not go on");
+            tracing::warn!(%error, "cannot resume the QEMU process");
         }
         let over = sends.wait_for(|sends| !sends);
         if tokio::time::timeout(SETTLED_MAX, over).await.is_err() {
-            tracing::warn!("QEMU still sends a machine that stays");
+            tracing::warn!("QEMU is still sending the VM after the migration ended");
         }
     }
 
@@ -278,10 +279,7 @@ impl Hypervisor for QemuDriver {
         }
         let once = json!({ "initial": 1, "max": 1, "rounds": 1, "step": 1 });
         if let Err(error) = self.guest.call("announce-self", once).await {
-            tracing::warn!(
-                error = &*error,
-                "the network was not told where the machine is now"
-            );
+            tracing::warn!(error = &*error, "cannot announce the VM on the network");
         }
     }
 

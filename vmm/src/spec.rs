@@ -65,7 +65,7 @@ pub enum SpecError {
         source: ReadMachineFileError,
     },
     /// A value is out of its range.
-    #[error("the machine file's `{field}` is not usable: {problem}")]
+    #[error("invalid `{field}` in the machine file: {problem}")]
     Field {
         /// Which.
         field: String,
@@ -131,7 +131,10 @@ impl ValidatedSpec {
     /// See [`SpecError`].
     pub fn new(file: MachineFile) -> Result<ValidatedSpec, SpecError> {
         if file.token == Token::NONE || file.token.0 >= Token::LIMIT {
-            return Err(field("token", format!("{} was never granted", file.token)));
+            return Err(field(
+                "token",
+                format!("{} is not a valid fencing token", file.token),
+            ));
         }
         limits::check(&Measures {
             memory_mib: file.memory_mib,
@@ -160,7 +163,7 @@ impl ValidatedSpec {
                 limits::parse_mac(&nic.mac).ok_or_else(|| {
                     field(
                         format!("nics[{index}].mac"),
-                        "write six bytes as aa:bb:cc:dd:ee:ff, not a group's address",
+                        "expected a unicast address in the form aa:bb:cc:dd:ee:ff",
                     )
                 })
             })
@@ -264,7 +267,7 @@ fn check_disk(file: &MachineFile, index: usize, disk: &MachineDisk) -> Result<Di
         return Err(field(
             "on_isolation",
             format!(
-                "run-until-fenced needs storage that fences; disk {index} has class {}",
+                "run-until-fenced needs storage that enforces fencing; disk {index} has class {}",
                 disk.fence_class
             ),
         ));
@@ -273,7 +276,7 @@ fn check_disk(file: &MachineFile, index: usize, disk: &MachineDisk) -> Result<Di
         return Err(field(
             "node_uid",
             format!(
-                "{} owns the disk files: a server favours the owner over the token",
+                "{} owns the disk files, so the server would not fence it",
                 file.node_uid
             ),
         ));
@@ -306,7 +309,7 @@ fn check_snapshots(
     if recorded.snapshots.len() > SNAPSHOTS_MAX {
         return Err(field(
             format!("disks[{index}].snapshots"),
-            format!("{SNAPSHOTS_MAX} at most"),
+            format!("at most {SNAPSHOTS_MAX} are allowed"),
         ));
     }
     let snapshots = recorded.snapshots.iter().map(|snapshot| {
@@ -330,7 +333,7 @@ fn check_tap(index: usize, tap: &str) -> Result<(), SpecError> {
     if tap.is_empty() || tap.len() > NAME_BYTES_MAX || !tap.bytes().all(plain) {
         return Err(field(
             format!("nics[{index}].tap"),
-            "write the name of a tap device, 15 bytes at most",
+            "expected a tap device name of at most 15 bytes",
         ));
     }
     Ok(())
@@ -340,7 +343,7 @@ fn check_incoming(incoming: &Incoming) -> Result<Ticket, SpecError> {
     if incoming.listen.is_empty() || incoming.listen.len() > LISTEN_MAX {
         return Err(field(
             "incoming.listen",
-            format!("give 1 to {LISTEN_MAX} addresses"),
+            format!("expected 1 to {LISTEN_MAX} addresses"),
         ));
     }
     parse_hex(&incoming.ticket)
@@ -348,7 +351,7 @@ fn check_incoming(incoming: &Incoming) -> Result<Ticket, SpecError> {
         .ok_or_else(|| {
             field(
                 "incoming.ticket",
-                format!("write {TICKET_BYTES} bytes in hexadecimal"),
+                format!("expected {TICKET_BYTES} bytes in hexadecimal"),
             )
         })
 }

@@ -54,12 +54,12 @@ pub struct Tap {
 pub enum TapError {
     /// Not a name.
     #[error(
-        "{0:?} is no name for a network interface: 1 to {NAME_BYTES_MAX} letters, digits, dots, dashes"
+        "{0:?} is not a valid network interface name: use 1 to {NAME_BYTES_MAX} letters, digits, dots or dashes"
     )]
     Name(String),
     /// The bridge does not take it.
     #[error(
-        "cannot plug {name} into the bridge {bridge}: {source}; {}",
+        "cannot attach {name} to the bridge {bridge}: {source}; {}",
         if source.kind() == io::ErrorKind::PermissionDenied {
             "this needs CAP_NET_ADMIN".to_owned()
         } else {
@@ -87,7 +87,7 @@ pub enum TapError {
         source: VlanError,
     },
     /// The host refused.
-    #[error("cannot {doing} {name}: {source}; it needs CAP_NET_ADMIN, and the tun module")]
+    #[error("cannot {doing} {name}: {source}; this needs CAP_NET_ADMIN and the tun module")]
     Refused {
         /// What was tried.
         doing: &'static str,
@@ -114,10 +114,10 @@ impl PluggedTap {
             source,
         };
         let mut interface = request(name)?;
-        let file = make(&mut interface).map_err(|source| refused("make the tap", source))?;
+        let file = make(&mut interface).map_err(|source| refused("create the tap", source))?;
         let control = socket().map_err(|source| refused("open a control socket for", source))?;
         // A new port is in the bridge's default VLAN at first; without a carrier no frame passes meanwhile.
-        set_carrier(&file, false).map_err(|source| refused("take the carrier from", source))?;
+        set_carrier(&file, false).map_err(|source| refused("turn off the carrier of", source))?;
         let bridge_error = |source| TapError::Bridge {
             name: name.into(),
             bridge: bridge.into(),
@@ -137,7 +137,7 @@ impl PluggedTap {
         }
         // The interface is up for good, its carrier comes and goes: a bridge looks at both, and only the first
         // takes a privilege.
-        take_up(&control, name).map_err(|source| refused("take up", source))?;
+        take_up(&control, name).map_err(|source| refused("bring up", source))?;
         Ok(PluggedTap {
             name: name.into(),
             file,
@@ -171,7 +171,7 @@ impl Tap {
     /// [`TapError::Refused`] when it cannot be waited for.
     pub fn new(plugged: PluggedTap) -> Result<Self, TapError> {
         let tap = Self::from_file(plugged.file).map_err(|source| TapError::Refused {
-            doing: "wait for",
+            doing: "poll",
             name: plugged.name,
             source,
         })?;

@@ -112,7 +112,7 @@ async fn a_source_sends_nothing_to_a_destination_with_another_certificate() {
     there.channel_fingerprint = meant.status().await.channel_fingerprint;
     source.send_to_monitor(1, &there).await.unwrap();
     let why = failure(&mut source, 1).await;
-    assert!(why.contains("did not prove"), "{why}");
+    assert!(why.contains("did not authenticate"), "{why}");
     let status = lured.status().await;
     assert_eq!(status.phase(), Phase::Incoming);
     assert_eq!(status.migration.unwrap().sent_bytes, 0, "not a byte");

@@ -808,7 +808,7 @@ async fn parameters_that_are_damaged_end_the_machine() {
         .await
         .unwrap();
     assert!(
-        matches!(&event, Some(MachineEvent::Failed(why)) if why.contains("gave up")),
+        matches!(&event, Some(MachineEvent::Failed(why)) if why.contains("guest failed")),
         "{event:?}"
     );
     assert!(begun.elapsed() < LONG);

@@ -61,7 +61,7 @@ async fn a_guest_moves_by_rdma_between_monitors_that_have_given_up_their_rights(
     assert_eq!(after.guest.unwrap().error, "");
     for name in ["source", "destination"] {
         let log = std::fs::read_to_string(folder.path().join(format!("{name}.log"))).unwrap();
-        assert_eq!(log.matches("memory goes by RDMA").count(), 4, "{log}");
-        assert!(!log.contains("not confined"), "{log}");
+        assert_eq!(log.matches("migrating over RDMA").count(), 4, "{log}");
+        assert!(!log.contains("confinement measure is not applied"), "{log}");
     }
 }

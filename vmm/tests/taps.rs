@@ -146,7 +146,7 @@ fn a_tap_that_would_not_be_in_its_vlan_is_refused() {
             ("tap-x", 30, "ip link set br0 type bridge vlan_filtering 1"),
             ("tap-x", 0, "1 to 4094"),
             ("tap-x", 4095, "1 to 4094"),
-            ("old", 30, "another bridge"),
+            ("old", 30, "a bridge other than"),
         ] {
             let refused = PluggedTap::open(tap, "br0", Some(vlan)).unwrap_err();
             assert!(refused.to_string().contains(words), "{refused}");

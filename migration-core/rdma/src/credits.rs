@@ -21,7 +21,7 @@ pub struct Credits {
 
 /// The peer gave back more than it ever had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the peer promised {promised} buffers of {has} that it has")]
+#[error("the peer granted {promised} buffers but has only {has}")]
 pub struct TooMany {
     /// With these, so many would be posted.
     pub promised: u64,

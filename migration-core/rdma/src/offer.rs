@@ -54,7 +54,7 @@ impl Offer {
             u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
         };
         if bytes[..4] != MAGIC {
-            return Err(wrong("the peer speaks another version of RDMA's beginning"));
+            return Err(wrong("the peer uses another version of the RDMA handshake"));
         }
         if bytes[4..].iter().all(|byte| *byte == 0) {
             return Ok(None);
@@ -71,7 +71,7 @@ impl Offer {
             && offer.receives >= RECEIVES_MIN
             && offer.buffer_bytes >= BUFFER_BYTES_MIN;
         if !can_be {
-            return Err(wrong("the peer offers a queue pair that cannot be"));
+            return Err(wrong("the peer offered an invalid queue pair"));
         }
         Ok(Some(offer))
     }

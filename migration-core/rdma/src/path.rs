@@ -181,7 +181,7 @@ impl Own {
 /// What fails on the way to a path is no error: the bytes stay where they are.
 fn said<T>(tried: io::Result<T>) -> Option<T> {
     tried
-        .inspect_err(|error| tracing::warn!(%error, "a connection cannot go by RDMA"))
+        .inspect_err(|error| tracing::warn!(%error, "cannot use RDMA for a connection"))
         .ok()
 }
 

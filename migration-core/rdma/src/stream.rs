@@ -147,7 +147,7 @@ struct End<S> {
 }
 
 fn cut() -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionReset, "the peer is gone")
+    io::Error::new(io::ErrorKind::ConnectionReset, "the peer has disconnected")
 }
 
 fn wrong(why: &str) -> io::Error {
@@ -231,7 +231,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> End<S> {
 
     fn hear(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.heard.len() + bytes.len() > TOTAL_BYTES {
-            return Err(wrong("the peer goes on beside the path that it agreed to"));
+            return Err(wrong("the peer sent data over TCP after switching to RDMA"));
         }
         self.heard.extend_from_slice(bytes);
         Ok(())

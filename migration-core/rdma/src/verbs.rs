@@ -104,7 +104,7 @@ impl Found {
         let context = unsafe { (library.open_device)(entry) };
         let Some(context) = NonNull::new(context) else {
             let error = io::Error::last_os_error();
-            tracing::warn!(device = name, %error, "an RDMA device cannot be opened");
+            tracing::warn!(device = name, %error, "cannot open an RDMA device");
             return None;
         };
         // SAFETY: an open device's context, whose operations do not change.

@@ -60,7 +60,7 @@ pub async fn take_disks(
         };
         match ended {
             Err(error @ (ReceiveError::Connection { .. } | ReceiveError::PeerSilent { .. })) => {
-                tracing::warn!(%error, "the connection that disks come along on broke");
+                tracing::warn!(%error, "the storage migration connection broke");
             }
             ended => ended?,
         }
@@ -117,7 +117,9 @@ impl Taking {
         tasks.spawn(listen(reader, sender));
         let ours: Vec<u64> = self.disks.iter().map(|disk| disk.size_bytes()).collect();
         if sizes != ours {
-            let why = format!("the disks that come along have {sizes:?} bytes, and here {ours:?}");
+            let why = format!(
+                "disk sizes differ: {sizes:?} bytes on the source, {ours:?} on the destination"
+            );
             return Err(refuse(&answers, &mut frames, why).await);
         }
         let _ = answers.send(Frame::new(Kind::Ready, &[])).await;
@@ -153,7 +155,7 @@ impl Taking {
                 other => {
                     return Err(wrong(FrameError::Unexpected {
                         kind: other.label(),
-                        what: "disks come along here",
+                        what: "this connection carries only disk data",
                     }));
                 }
             }
@@ -274,7 +276,7 @@ impl Writes {
 }
 
 fn host(source: HostError) -> ReceiveError {
-    let what = "write on a disk that comes along";
+    let what = "write a disk for the storage migration";
     ReceiveError::Host { what, source }
 }
 

@@ -138,7 +138,7 @@ impl Copy {
             {
                 return Err(error);
             }
-            tracing::warn!(%error, "the connection that disks come along on broke: trying again");
+            tracing::warn!(%error, "the storage migration connection broke; reconnecting");
             // Nothing is gained by waiting while nothing goes.
             self.let_write();
             tell(&self.status, |status| status.links_lost += 1);
@@ -175,7 +175,7 @@ impl Copy {
             reader.set_dead_after(self.options.dead_after);
             Ok((reader, writer))
         };
-        let what = "connecting for the disks";
+        let what = "connecting for the storage migration";
         let limit_ms = limit.as_millis() as u64;
         let late = SendError::TimedOut { what, limit_ms };
         timeout(limit, connect).await.unwrap_or(Err(late))
@@ -237,7 +237,7 @@ impl Copy {
                     self.unconfirmed.retain(|(by, _)| *by > confirmed);
                 }
                 Some((piece, data)) = reads.next(), if !idle => {
-                    let what = "read a disk that comes along";
+                    let what = "read a disk for the storage migration";
                     let data = data.map_err(|source| SendError::Host { what, source })?;
                     self.reading.pop_front();
                     self.unconfirmed.push_back((asked + 1, piece));
@@ -415,7 +415,7 @@ impl Line {
             },
             () = self.dead.cancelled() => Err(self.last_word().await),
             () = sleep(STALL_MAX) => Err(SendError::TimedOut {
-                what: "the next piece of a disk",
+                what: "waiting for the disk copy to make progress",
                 limit_ms: STALL_MAX.as_millis() as u64,
             }),
         }
@@ -466,7 +466,7 @@ async fn next_answer(
         Kind::Error => Ok(Some(Err(SendError::Destination(decode_error(payload))))),
         other => Err(WireError::Frame(FrameError::Unexpected {
             kind: other.label(),
-            what: "disks come along here",
+            what: "this connection carries only disk data",
         })),
     }
 }

@@ -35,7 +35,7 @@ impl Disks {
         };
         let count = reader.u32()? as usize;
         if count == 0 || count > DISKS_MAX {
-            return Err(malformed(Kind::Disks, "so many disks do not come along"));
+            return Err(malformed(Kind::Disks, "invalid number of disks"));
         }
         let sizes = (0..count).map(|_| reader.u64());
         let sizes = sizes.collect::<Result<_, _>>()?;
@@ -113,10 +113,10 @@ impl Blank {
 
 fn check(kind: Kind, sizes: &[u64], disk: u32, offset: u64, length: u64) -> Result<(), FrameError> {
     let size = sizes.get(disk as usize);
-    let size = size.ok_or(malformed(kind, "there is no such disk"))?;
+    let size = size.ok_or(malformed(kind, "no such disk"))?;
     match offset.checked_add(length) {
         Some(end) if end <= *size && length > 0 => Ok(()),
-        _ => Err(malformed(kind, "it reaches beyond the disk's end")),
+        _ => Err(malformed(kind, "the range exceeds the disk size")),
     }
 }
 

@@ -76,7 +76,7 @@ fn split_runs(kind: Kind, payload: &[u8]) -> Result<(&[u8], &[u8]), FrameError> 
         .ok_or(malformed(kind, "too short"))?;
     let count = u32::from_le_bytes(*count) as usize;
     if count == 0 || count > RUNS_MAX {
-        return Err(malformed(kind, "no runs, or too many"));
+        return Err(malformed(kind, "invalid number of runs"));
     }
     body.split_at_checked(body.len().wrapping_sub(count * RUN_BYTES))
         .ok_or(malformed(kind, "too short for its runs"))
@@ -93,10 +93,7 @@ pub fn decode_pages<'a>(
     let runs = decode_runs(Kind::Pages, runs, regions, channel, channels)?;
     let pages: u64 = runs.iter().map(|run| u64::from(run.count)).sum();
     if data.len() as u64 != pages * PAGE_SIZE as u64 {
-        return Err(malformed(
-            Kind::Pages,
-            "the runs are not those of the contents",
-        ));
+        return Err(malformed(Kind::Pages, "the runs do not match the contents"));
     }
     Ok((runs, data))
 }

@@ -132,7 +132,7 @@ impl Hello {
         if role != role_due || zero != 0 {
             return Err(malformed(
                 Kind::Hello,
-                "the role is not that of the channel",
+                "the role does not match the channel",
             ));
         }
         if hello.channels == 0
@@ -140,7 +140,7 @@ impl Hello {
             || hello.channel >= hello.channels
             || hello.version_min > hello.version_max
         {
-            return Err(malformed(Kind::Hello, "impossible numbers"));
+            return Err(malformed(Kind::Hello, "invalid field values"));
         }
         Ok(hello)
     }
@@ -236,11 +236,11 @@ impl Setup {
     pub fn decode(payload: &[u8]) -> Result<Setup, FrameError> {
         let mut reader = Reader::new(Kind::Setup.label(), payload);
         if reader.u32()? as usize != PAGE_SIZE {
-            return Err(malformed(Kind::Setup, "another page size"));
+            return Err(malformed(Kind::Setup, "unsupported page size"));
         }
         let count = reader.u32()? as usize;
         if count == 0 || count > REGIONS_MAX {
-            return Err(malformed(Kind::Setup, "no regions, or too many"));
+            return Err(malformed(Kind::Setup, "invalid number of regions"));
         }
         let regions = (0..count)
             .map(|_| {
@@ -295,7 +295,7 @@ impl RoundMark {
             portion: rest >> 1,
         };
         if mark.last && mark.portion != 0 {
-            return Err(malformed(kind, "more follows the last of it"));
+            return Err(malformed(kind, "trailing data"));
         }
         Ok(mark)
     }
@@ -329,10 +329,10 @@ impl<'a> DeviceStateChunk<'a> {
         let (total, offset) = (reader.u64()?, reader.u64()?);
         let bytes = reader.rest;
         if total > DEVICE_STATE_BYTES_MAX as u64 {
-            return Err(malformed(kind, "larger than any device state"));
+            return Err(malformed(kind, "the device state is too large"));
         }
         if offset != arrived as u64 || bytes.is_empty() || offset + bytes.len() as u64 > total {
-            return Err(malformed(kind, "not the piece that was due"));
+            return Err(malformed(kind, "chunk out of order"));
         }
         Ok(DeviceStateChunk {
             total,

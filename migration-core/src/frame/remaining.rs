@@ -59,7 +59,7 @@ impl RemainingPages {
         let mut reader = Reader::new(Kind::Left.label(), payload);
         let (region, first_word) = (reader.u32()?, reader.u32()?);
         let due = regions.get(region as usize);
-        let due = due.ok_or(bad("there is no such region"))?;
+        let due = due.ok_or(bad("no such region"))?;
         let mut words = Vec::with_capacity(reader.rest.len() / 8);
         while !reader.rest.is_empty() {
             words.push(reader.u64()?);

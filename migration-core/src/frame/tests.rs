@@ -152,7 +152,7 @@ fn a_peer_that_can_do_nothing_more_than_its_version_says_so_by_silence() {
         ..wish
     };
     let refused = decode_accepted(&answer, need).unwrap_err().to_string();
-    assert!(refused.contains("has not 2"), "{refused}");
+    assert!(refused.contains("lacks 2"), "{refused}");
 }
 
 #[test]

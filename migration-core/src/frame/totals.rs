@@ -95,7 +95,7 @@ impl Final {
         let round = reader.u32()?;
         let count = reader.u32()?;
         if count == 0 || count > u32::from(CHANNELS_MAX) {
-            return Err(malformed(Kind::Final, "no channels, or too many"));
+            return Err(malformed(Kind::Final, "invalid number of channels"));
         }
         let (device_state_bytes, device_state_sum) = (reader.u64()?, reader.u64()?);
         let timings = SendTimings {

@@ -238,7 +238,7 @@ fn what_slowing_down_does_not_help_is_stopped_or_given_up_after_a_while() {
     };
     assert!(rounds.len() < 10, "{}", rounds.len());
     let words = why.to_string();
-    assert!(words.contains("slowed down by 95 %"), "{words}");
+    assert!(words.contains("throttled by 95 %"), "{words}");
     assert!(words.ends_with("`hot_guest=stop`"), "{words}");
     policy.stop_max_ms = 60_000;
     let (_, verdict) = hotter.copy(&policy);

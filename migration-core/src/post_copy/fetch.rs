@@ -44,7 +44,7 @@ impl Fetching {
     pub async fn whole(&mut self) -> Result<(), ReceiveError> {
         let whole = (&mut self.0).await;
         whole.unwrap_or_else(|panic| {
-            let what = "fetch the rest of the memory";
+            let what = "fetch the remaining memory";
             let source = panic.into();
             Err(ReceiveError::Host { what, source })
         })
@@ -179,7 +179,7 @@ impl Fetch {
         let mut lost_at = Some(Instant::now());
         let mut tick = tokio::time::interval(PUBLISH_EVERY);
         let host = |source| ReceiveError::Host {
-            what: "fetch the rest of the memory",
+            what: "fetch the remaining memory",
             source,
         };
         while missing.count() != 0 {
@@ -189,7 +189,7 @@ impl Fetch {
                     let visitor: Admitted = match visitor {
                         Ok(visitor) => visitor,
                         Err(error) => {
-                            tracing::warn!(%error, "the source is waited for anew");
+                            tracing::warn!(%error, "waiting for the source to reconnect");
                             visitors = self.open_door(&mut tasks);
                             continue;
                         }
@@ -211,7 +211,7 @@ impl Fetch {
                     if let ReceiveError::Host { .. } = error {
                         return Err(error);
                     }
-                    tracing::warn!(%error, "the rest of the memory does not come");
+                    tracing::warn!(%error, "cannot fetch the remaining memory");
                     connected.shutdown().await;
                     // What was still to be heard of them is of no interest.
                     life = None;
@@ -383,7 +383,7 @@ async fn take(
             (put(channel, &header, payload, &*late, &here), buffer)
         });
         let host = |source| ReceiveError::Host {
-            what: "put memory into its place",
+            what: "write fetched pages to guest memory",
             source,
         };
         let (put, back) = putting.await.map_err(|panic| host(panic.into()))?;
@@ -402,7 +402,7 @@ fn put(
 ) -> Result<(), ReceiveError> {
     let bad = |source| ReceiveError::Protocol { channel, source };
     let host = |source| ReceiveError::Host {
-        what: "put memory into its place",
+        what: "write fetched pages to guest memory",
         source,
     };
     header.verify(payload).map_err(bad)?;
@@ -433,7 +433,7 @@ fn put(
         Kind::Error => Err(ReceiveError::Source(decode_error(payload))),
         other => Err(bad(FrameError::Unexpected {
             kind: other.label(),
-            what: "the rest of the memory is being fetched",
+            what: "post-copy is in progress",
         })),
     }
 }

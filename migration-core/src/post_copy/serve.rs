@@ -71,7 +71,7 @@ pub fn serve<S: MemorySource + ?Sized>(served: Served<S>) -> Serving {
         for life in 0.. {
             match server.life(life).await {
                 Ok(()) => return,
-                Err(error) => tracing::warn!(%error, "the rest of the memory is not served"),
+                Err(error) => tracing::warn!(%error, "cannot serve the remaining memory"),
             }
             sleep(PAUSE).await;
         }
@@ -159,7 +159,7 @@ impl<S: MemorySource + ?Sized> Server<S> {
     async fn life(self: &Arc<Self>, life: u32) -> Result<(), SendError> {
         let mut options = self.served.options.clone();
         options.channels = options.channels.clamp(1, CHANNELS_MAX - 1) + 1;
-        let what = "setting up to serve the rest of the memory";
+        let what = "post-copy setup";
         let bound = options.setup_timeout;
         let limit_ms = bound.as_millis() as u64;
         let setting_up = async {
@@ -219,7 +219,7 @@ impl<S: MemorySource + ?Sized> Server<S> {
         }
         match ended {
             Ok(Err(error)) => Err(error),
-            _ => Err(SendError::Refused("a connection has ended".into())),
+            _ => Err(SendError::Refused("a connection was closed".into())),
         }
     }
 
@@ -244,7 +244,7 @@ impl<S: MemorySource + ?Sized> Server<S> {
                 Kind::Error => Err(SendError::Destination(decode_error(payload))),
                 other => Err(protocol(FrameError::Unexpected {
                     kind: other.label(),
-                    what: "the rest of the memory is being served",
+                    what: "post-copy is in progress",
                 })),
             };
         }
@@ -268,7 +268,7 @@ impl<S: MemorySource + ?Sized> Server<S> {
             }
             answered
         };
-        let silent = SendError::Refused("channel 0 has ended".into());
+        let silent = SendError::Refused("channel 0 was closed".into());
         timeout(WORD_WAIT, word).await.unwrap_or(Err(silent))
     }
 
@@ -285,7 +285,7 @@ impl<S: MemorySource + ?Sized> Server<S> {
                     let beat = Frame::new(Kind::Heartbeat, &[]);
                     self.write(0, &mut writer, vec![beat]).await?;
                 }
-                Ok(None) => return Err(SendError::Refused("channel 0 has ended".into())),
+                Ok(None) => return Err(SendError::Refused("channel 0 was closed".into())),
                 Ok(Some(said)) => match said? {
                     None => {}
                     Some(Said::Whole) => return Ok(()),

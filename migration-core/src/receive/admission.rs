@@ -129,7 +129,7 @@ pub async fn keep(
                         }
                     }
                     Err(reason) => {
-                        tracing::warn!(%reason, "a migration connection was turned away");
+                        tracing::warn!(%reason, "rejected a migration connection");
                         if refusals.len() < HANDSHAKES_MAX {
                             refusals.spawn(refuse(reason, reader, writer));
                         }
@@ -160,7 +160,7 @@ async fn introduce(
 }
 
 /// One answer for every reason, so that a guesser learns nothing.
-const NOT_EXPECTED: &str = "the ticket is not one for a migration that is expected here";
+const NOT_EXPECTED: &str = "the ticket does not match an expected migration";
 
 fn is_due(shown: &Credentials, due: &Credentials) -> bool {
     shown.ticket.matches(&due.ticket) && shown.migration_id == due.migration_id
@@ -189,16 +189,16 @@ fn admit(
     let agreed = hello.agree(ours).map_err(|error| error.to_string())?;
     if opened.taken.is_empty() {
         if hello.channel != 0 {
-            return Err("channel 0 comes first".into());
+            return Err("channel 0 must connect first".into());
         }
         opened.taken = vec![false; usize::from(hello.channels)];
         (opened.agreed, opened.life) = (agreed, hello.life);
     }
     if opened.taken.len() != usize::from(hello.channels) {
-        return Err("another number of channels was announced".into());
+        return Err("the number of channels differs from the one announced".into());
     }
     if opened.agreed != agreed {
-        return Err("another version or other capabilities were offered on channel 0".into());
+        return Err("the version or capabilities differ from those of channel 0".into());
     }
     if hello.life > opened.life
         && hello.channel == 0
@@ -209,14 +209,16 @@ fn admit(
         opened.life = hello.life;
     }
     if hello.life != opened.life {
-        return Err("a connection of another life of this migration".into());
+        return Err(
+            "the connection belongs to another connection attempt of this migration".into(),
+        );
     }
     match opened.taken.get_mut(usize::from(hello.channel)) {
         Some(slot) if !*slot => {
             *slot = true;
             Ok(agreed)
         }
-        _ => Err("the ticket was used already".into()),
+        _ => Err("the ticket has already been used".into()),
     }
 }
 
@@ -362,7 +364,7 @@ mod tests {
         let refused = admit(&hello(0, 0b1111, 0b1010), &DUE, ours, &mut opened);
         let reason = refused.unwrap_err();
         assert!(
-            reason.contains("requires capabilities 1,3") && reason.contains("has not 3"),
+            reason.contains("requires capabilities 1,3") && reason.contains("lacks 3"),
             "{reason}"
         );
         assert!(opened.taken.is_empty(), "it opened nothing");

@@ -186,7 +186,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
             Kind::Zero => self.zero(header, payload).map(|()| None),
             Kind::Stream => {
                 let taken = self.sink.take_stream(payload);
-                taken.map_err(host("take the hypervisor's stream"))?;
+                taken.map_err(host("pass the stream to the hypervisor"))?;
                 self.count(header, (payload.len() / PAGE_SIZE) as u64, 0);
                 Ok(None)
             }
@@ -218,7 +218,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
                 self.ended = mark.last;
                 if !mark.last {
                     let arrived = self.sink.round_arrived(mark.round);
-                    arrived.map_err(host("take up a round"))?;
+                    arrived.map_err(host("finish a round"))?;
                 }
                 Ok(Some(Arrived::RoundEnd(mark, self.totals)))
             }
@@ -262,7 +262,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
                 })))
             }
             Kind::Disks | Kind::Blocks | Kind::Blank | Kind::Flush => {
-                let what = "disks come along on connections of their own";
+                let what = "disk data needs its own connection";
                 let kind = kind.label();
                 Err(bad(FrameError::Unexpected { kind, what }))
             }
@@ -272,7 +272,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
             | Kind::RoundAck
             | Kind::Complete
             | Kind::Flushed => {
-                let what = "a source does not say that here";
+                let what = "not valid from a source at this stage";
                 Err(bad(FrameError::Unexpected {
                     kind: kind.label(),
                     what,
@@ -287,11 +287,11 @@ impl<S: MemorySink + ?Sized> Intake<S> {
         let control = self.channel == 0;
         match kind {
             Kind::Heartbeat | Kind::Error | Kind::Away => Ok(()),
-            _ if self.finished => Err("everything has arrived"),
-            Kind::Setup if !control => Err("it belongs on channel 0"),
-            Kind::Setup if set_up => Err("it came before"),
+            _ if self.finished => Err("the migration is already complete"),
+            Kind::Setup if !control => Err("only valid on channel 0"),
+            Kind::Setup if set_up => Err("already received"),
             Kind::Setup => Ok(()),
-            _ if !set_up => Err("Setup comes first"),
+            _ if !set_up => Err("Setup must come first"),
             Kind::Pages
             | Kind::Packed
             | Kind::Changes
@@ -300,16 +300,18 @@ impl<S: MemorySink + ?Sized> Intake<S> {
             | Kind::RoundEnd
                 if self.ended =>
             {
-                Err("the last round is over")
+                Err("the last round has ended")
             }
             Kind::Stream | Kind::Quiet | Kind::Left | Kind::DeviceState | Kind::Final
                 if !control =>
             {
-                Err("it belongs on channel 0")
+                Err("only valid on channel 0")
             }
-            Kind::Quiet if self.quiet => Err("it came before"),
-            Kind::Left | Kind::DeviceState | Kind::Final if !self.quiet => Err("Quiet comes first"),
-            Kind::Final if !self.ended => Err("the last round is not over"),
+            Kind::Quiet if self.quiet => Err("already received"),
+            Kind::Left | Kind::DeviceState | Kind::Final if !self.quiet => {
+                Err("Quiet must come first")
+            }
+            Kind::Final if !self.ended => Err("the last round has not ended"),
             _ => Ok(()),
         }
     }
@@ -317,7 +319,9 @@ impl<S: MemorySink + ?Sized> Intake<S> {
     fn unpacker(&mut self) -> Result<BatchDecompressor, ReceiveError> {
         match self.unpacker.take() {
             Some(unpacker) => Ok(unpacker),
-            None => BatchDecompressor::new().map_err(|error| host("unpack memory")(error.into())),
+            None => {
+                BatchDecompressor::new().map_err(|error| host("decompress memory")(error.into()))
+            }
         }
     }
 
@@ -347,7 +351,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
         let sum = xxhash_rust::xxh3::xxh3_64(raw);
         if sum != due {
             return Err(self.bad(FrameError::Digest {
-                what: "pages put together from their changes",
+                what: "pages rebuilt from deltas",
                 sent: due,
                 arrived: sum,
             }));
@@ -469,7 +473,7 @@ fn host(what: &'static str) -> impl Fn(HostError) -> ReceiveError {
 fn compare(theirs: &[Region], ours: &[Region]) -> Result<(), String> {
     if theirs.len() != ours.len() {
         return Err(format!(
-            "{} regions there, {} here",
+            "{} regions on the source, {} on the destination",
             theirs.len(),
             ours.len()
         ));
@@ -482,7 +486,7 @@ fn compare(theirs: &[Region], ours: &[Region]) -> Result<(), String> {
     {
         None => Ok(()),
         Some((index, (theirs, ours))) => Err(format!(
-            "region {index} is {} pages at {:#x} there, {} pages at {:#x} here",
+            "region {index} is {} pages at {:#x} on the source, {} pages at {:#x} on the destination",
             theirs.pages, theirs.guest_address, ours.pages, ours.guest_address
         )),
     }

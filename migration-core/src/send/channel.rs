@@ -303,7 +303,7 @@ fn understand(
         Kind::RoundAck => Ok(Heard::RoundAck(channel, RoundMark::decode(kind, payload)?)),
         Kind::Error => Err(SendError::Destination(decode_error(payload))),
         other => {
-            let what = "a destination does not say that on this channel";
+            let what = "not valid from a destination on this channel";
             return Err(FrameError::Unexpected {
                 kind: other.label(),
                 what,

@@ -180,7 +180,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
                         let due = region.bitmap_words();
                         let found = bits.len();
                         return Err(format!(
-                            "region {index} has {due} words of bitmap, {found} came"
+                            "the bitmap of region {index} has {found} words, expected {due}"
                         )
                         .into());
                     }

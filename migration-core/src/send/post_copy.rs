@@ -27,7 +27,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         let left_bytes = pages * PAGE_SIZE as u64;
         tracing::info!(
             left_bytes,
-            "the rest of the memory stays here until it is asked for"
+            "switching to post-copy: the destination will fetch the remaining memory"
         );
         for left in RemainingPages::pieces(&bitmaps) {
             self.say(0, left.encode()).await?;

@@ -40,14 +40,12 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         match self.path.broke(arrived, sent_bytes, self.options.channels) {
             Advice::AsBefore => {}
             Advice::SmallPackets => {
-                tracing::warn!(
-                    "connections are made, and what is sent over them is lost: trying smaller packets"
-                );
+                tracing::warn!("connections succeed but data is lost; trying smaller packets");
                 self.connector.send_small_packets();
             }
             Advice::GiveUp => return Err(SendError::NothingArrives),
         }
-        tracing::warn!(error = %lost, "the link to the destination is lost: trying to come back");
+        tracing::warn!(error = %lost, "lost the connection to the destination; reconnecting");
         let note = |status: &mut SendStatus, lost: u32| {
             status.links_lost += lost;
             status.link_away = lost != 0;
@@ -62,7 +60,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
             self.end_channels().await?;
             self.life += 1;
             let bound = self.options.setup_timeout;
-            let error = match within("coming back", bound, self.connect()).await {
+            let error = match within("reconnecting", bound, self.connect()).await {
                 Ok(()) => break,
                 Err(error) => error,
             };
@@ -86,7 +84,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         }
         let away_ms = began.elapsed().as_millis() as u64;
         self.source.slow_down(self.slowed_percent);
-        tracing::info!(away_ms, "the link to the destination is back");
+        tracing::info!(away_ms, "reconnected to the destination");
         self.status.send_modify(|status| note(status, 0));
         Ok(())
     }
@@ -101,7 +99,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         // A thread that still clears the dirty log would take away what the next ones have to see.
         if timeout(SCANS_MAX, self.ended.recv()).await.is_err() {
             return Err(SendError::TimedOut {
-                what: "the end of a thread that reads guest memory",
+                what: "waiting for a thread that reads guest memory",
                 limit_ms: SCANS_MAX.as_millis() as u64,
             });
         }

@@ -30,7 +30,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         self.begin_streamed(total_pages(&self.regions));
         let began = Instant::now();
         let slow_max_percent = self.options.policy.slow_max_percent;
-        let (hypervisor, what) = (Arc::clone(stream), "have the hypervisor send its machine");
+        let (hypervisor, what) = (Arc::clone(stream), "start the hypervisor's migration");
         let begun = self.attend(async move { hypervisor.begin(slow_max_percent).await });
         let mut says = begun
             .await?
@@ -55,7 +55,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
                         Verdict::Stop(why) => {
                             reason = Some(why);
                             let hypervisor = Arc::clone(stream);
-                            let what = "have the hypervisor stop its machine";
+                            let what = "pause the VM in the hypervisor";
                             let told = self.attend(async move { hypervisor.stop_now().await });
                             let told = told.await?;
                             told.map_err(|source| SendError::Host { what, source })?;
@@ -105,7 +105,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
 
     async fn next_streamed(&mut self, says: &mut Says) -> Result<Streamed, SendError> {
         let said = self.attend(says.recv()).await?;
-        let what = "send its machine";
+        let what = "read the hypervisor's migration stream";
         said.ok_or_else(ended_early)?
             .map_err(|source| SendError::Host { what, source })
     }
@@ -122,7 +122,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
 
 fn ended_early() -> SendError {
     SendError::Host {
-        what: "send its machine",
-        source: "the hypervisor's stream ended before its time".into(),
+        what: "read the hypervisor's migration stream",
+        source: "the stream ended early".into(),
     }
 }

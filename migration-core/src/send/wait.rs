@@ -86,7 +86,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
 
     fn note_complete(&mut self) -> Result<(), SendError> {
         if self.status.borrow().stage != SendStage::FinalSent {
-            let what = "not everything was sent";
+            let what = "the source has not sent everything yet";
             let source = FrameError::Unexpected {
                 kind: Kind::Complete.label(),
                 what,
@@ -128,7 +128,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         if self.meter.still_for(Instant::now()) > STALL_MAX {
             let limit_ms = STALL_MAX.as_millis() as u64;
             return Err(SendError::TimedOut {
-                what: "the next sign of progress",
+                what: "waiting for the transfer to make progress",
                 limit_ms,
             });
         }

@@ -56,7 +56,7 @@ impl fmt::Debug for Fingerprint {
 
 /// A key or certificate could not be generated.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot draw a key for the memory channels: {0}")]
+#[error("cannot generate a key for the migration channels: {0}")]
 pub struct IdentityError(String);
 
 /// A key and its self-signed certificate. Clones are the same one; the key leaves the process on no path.

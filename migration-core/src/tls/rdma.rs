@@ -19,7 +19,7 @@ pub(super) const ALPN: &[u8] = b"baton-memory-rdma/1";
 
 /// Why memory goes over TCP alone.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no memory goes by RDMA: {0}")]
+#[error("RDMA is unavailable: {0}")]
 pub struct NoRdma(String);
 
 /// Looks for this host's RDMA devices; to be done before this process gives up its rights, and [`Devices::open`] after it.
@@ -31,7 +31,7 @@ pub fn look() -> Result<Found, NoRdma> {
     let found = Found::look().map_err(|error| NoRdma(error.to_string()))?;
     if found.is_empty() {
         return Err(NoRdma(
-            "this host has no device for it (see `rdma link`)".into(),
+            "this host has no RDMA device (see `rdma link`)".into(),
         ));
     }
     Ok(found)
@@ -61,7 +61,7 @@ impl Devices {
 /// Always.
 #[cfg(not(feature = "rdma"))]
 pub fn look() -> Result<Found, NoRdma> {
-    Err(NoRdma("this program was built without it".into()))
+    Err(NoRdma("this program was built without RDMA support".into()))
 }
 
 /// Which end of a connection this is.
@@ -94,7 +94,7 @@ pub(super) async fn detour(
         tracing::warn!(%own, "no RDMA device has this address");
     }
     let Some(path) = agree(&mut tls, place, peer, turn).await? else {
-        tracing::warn!(%own, %peer, "memory goes over TCP: not both hosts can take it by RDMA");
+        tracing::warn!(%own, %peer, "migrating over TCP: RDMA is not available on both hosts");
         return Ok(Box::new(tls));
     };
     let under = tls.get_mut().0;
@@ -104,7 +104,7 @@ pub(super) async fn detour(
     let tcp = std::mem::replace(under.get_mut(), nothing);
     let stream: BoxStream = Box::new(RdmaStream::new(path, tcp, &heard)?);
     *under = BufReader::with_capacity(super::READ_AHEAD_BYTES, stream);
-    tracing::info!(%own, %peer, "memory goes by RDMA");
+    tracing::info!(%own, %peer, "migrating over RDMA");
     Ok(Box::new(tls))
 }
 

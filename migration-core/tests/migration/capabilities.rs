@@ -56,7 +56,7 @@ async fn what_a_source_requires_and_its_destination_lacks_ends_it_in_words_befor
     assert!(!failed.machine_stopped && !failed.said_quiet);
     assert!(
         matches!(&failed.cause, SendError::Destination(why)
-            if why.contains("requires capabilities 0,2") && why.contains("has not 2")),
+            if why.contains("requires capabilities 0,2") && why.contains("lacks 2")),
         "{}",
         failed.cause
     );

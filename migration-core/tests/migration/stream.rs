@@ -164,7 +164,7 @@ async fn a_destination_that_takes_no_such_stream_says_so_before_anything_is_sent
     let refused = attempt.run(&source, &Fake::new()).await;
     let refused = refused.source.unwrap_err();
     assert!(
-        matches!(&refused.cause, SendError::Destination(why) if why.contains("has not 4")),
+        matches!(&refused.cause, SendError::Destination(why) if why.contains("lacks 4")),
         "{refused}"
     );
     assert!(hypervisor.said.lock().unwrap().is_empty() && source.is_running());

@@ -333,7 +333,7 @@ async fn a_source_says_nothing_to_a_destination_with_another_certificate() {
     let failed = fails(scene.caller(&scene.source, address), credentials()).await;
     assert!(
         matches!(&failed, SendError::Connect { channel: 0, source }
-            if source.to_string().contains("the destination did not prove")),
+            if source.to_string().contains("the destination did not authenticate")),
         "{failed}"
     );
     assert!(lured.await.unwrap().is_some(), "it even heard a frame");

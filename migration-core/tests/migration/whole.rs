@@ -214,7 +214,7 @@ async fn a_destination_with_other_memory_is_refused_and_the_source_learns_why() 
     assert!(matches!(outcome.destination, Err(ReceiveError::Regions(_))));
     let failed = outcome.source.unwrap_err();
     assert!(
-        matches!(&failed.cause, SendError::Destination(why) if why.contains("2 regions there")),
+        matches!(&failed.cause, SendError::Destination(why) if why.contains("2 regions on the source")),
         "{failed}"
     );
     assert!(!failed.said_quiet && source.is_running());
@@ -282,7 +282,7 @@ async fn a_guest_that_writes_too_fast_is_slowed_down_until_it_converges() {
     let slowed = |round: &RoundStats| round.slowed_percent > 0;
     assert!(status.rounds.iter().any(slowed), "{:?}", status.rounds);
     assert!(
-        status.why_stopped_copying.contains("slowed down"),
+        status.why_stopped_copying.contains("throttled"),
         "{}",
         status.why_stopped_copying
     );

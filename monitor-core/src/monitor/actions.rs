@@ -18,7 +18,7 @@ pub enum ActionError {
     #[error(transparent)]
     NotForUs(#[from] CallRejected),
     /// Its guest does not run.
-    #[error("it is {0}; that is done when it runs")]
+    #[error("the VM is {0}; the action will be applied when it runs")]
     NotRunning(Phase),
     /// A vCPU does not stop.
     #[error(transparent)]
@@ -77,7 +77,7 @@ impl Monitor {
     pub(super) fn note_outcome(&self, done: Result<(), HostError>) {
         let why = done.err().map(|error| error.to_string());
         if let Some(why) = &why {
-            tracing::warn!(why, "what was wanted is not done");
+            tracing::warn!(why, "cannot apply a requested action");
         }
         self.lock().could_not = why.unwrap_or_default();
     }

@@ -65,7 +65,7 @@ impl EventChannels {
                 .blocking_send(MonitorEvent::Lapsed(lapsed))
                 .is_err()
             {
-                tracing::debug!("the lease lapsed as the monitor ended");
+                tracing::debug!("the lease expired while the monitor was exiting");
             }
         }
     }
@@ -111,15 +111,15 @@ impl Monitor {
                 }
                 if let Err(error) = lapsed.stopped {
                     if !self.lock().misses_memory() {
-                        self.fail(&format!("the lease ran out and {error}"));
+                        self.fail(&format!("the lease expired and {error}"));
                         return;
                     }
                     // It waits for a page, in the kernel or in a device, and finds the deadline when that has come.
-                    tracing::warn!(%error, "a vCPU waits for memory");
+                    tracing::warn!(%error, "a vCPU is waiting for post-copy memory");
                 }
-                tracing::warn!("the lease ran out: frozen");
+                tracing::warn!("the lease expired; the VM is frozen");
                 if let Err(error) = self.step(Event::LeaseLapsed) {
-                    tracing::error!(%error, "a lapse in a phase that knows none");
+                    tracing::error!(%error, "cannot record the lease expiry in this phase");
                 }
             }
             // What was said may be of a life that is over by now: only what the guest still asks for is acted on.
@@ -138,7 +138,7 @@ impl Monitor {
             (GuestEnd::Over, _) => {}
             // The machine remembers it, saves it, and says it again when the guest is let go.
             (GuestEnd::WhereItRunsNext, event) => {
-                tracing::info!(?event, %phase, "what the guest asked for waits for the cutover's end");
+                tracing::info!(?event, %phase, "deferring the guest's request until the cutover ends");
             }
             (GuestEnd::Now, MachineEvent::Failed(reason)) => {
                 self.freeze(Event::Failed);
@@ -158,7 +158,7 @@ impl Monitor {
         if self.lock().reboots_too_often() {
             self.freeze(Event::Failed);
             self.fail(&format!(
-                "the guest reboots again and again: {REBOOTS_MAX} times within {} s",
+                "the guest is in a reboot loop: {REBOOTS_MAX} reboots within {} s",
                 REBOOTS_WITHIN.as_secs()
             ));
             return;
@@ -167,31 +167,31 @@ impl Monitor {
         let misses_memory = self.lock().misses_memory();
         let permit = match blocking(move || gate.stop_vcpus()).await {
             Ok((permit, _)) => permit,
-            Err(error) => return self.fail(&format!("the guest asked for a reset, and {error}")),
+            Err(error) => return self.fail(&format!("the guest requested a reset, but {error}")),
         };
         let machine = self.machine.clone();
         // What is still on its way belongs to the guest as it was.
         let reset = match misses_memory {
-            true => Err("not all of its memory is here".into()),
+            true => Err("post-copy has not finished".into()),
             false => blocking(move || machine.reset()).await,
         };
         if let Err(error) = reset {
             tracing::warn!(
                 error = &*error,
-                "the guest cannot reboot here; it is to be started anew"
+                "cannot reboot the guest in place; the VM will be restarted"
             );
             self.lock().to_restart = true;
             return self.guest_shut_down(phase).await;
         }
         self.lock().reboots += 1;
-        tracing::info!("the guest reboots");
+        tracing::info!("the guest is rebooting");
         if let Some(permit) = permit
             && let Err(error) = self.machine.gate().run(permit)
         {
-            tracing::warn!(%error, "frozen as its guest was to reboot");
+            tracing::warn!(%error, "the VM was frozen during a reboot");
             self.machine.gate().hold();
             if let Err(error) = self.step(Event::LeaseLapsed) {
-                tracing::error!(%error, "a lapse in a phase that knows none");
+                tracing::error!(%error, "cannot record the lease expiry in this phase");
             }
         }
         self.notify();
@@ -203,9 +203,9 @@ impl Monitor {
         }
         tracing::info!("the guest has shut down");
         if let Err(error) = self.shut_down(phase, false).await {
-            self.fail(&format!("the guest has shut down, and {error}"));
+            self.fail(&format!("the guest has shut down, but {error}"));
         } else if let Err(error) = self.step(Event::ShutDown) {
-            tracing::error!(%error, "a shutdown in a phase that knows none");
+            tracing::error!(%error, "cannot record the shutdown in this phase");
         }
     }
 
@@ -220,21 +220,21 @@ impl Monitor {
                 tracing::warn!(
                     index,
                     error,
-                    "a disk's server cannot be reached; its requests wait"
+                    "a disk's storage server is unreachable; I/O is waiting"
                 );
             }
             DiskState::Stalled { reason, .. } => {
                 tracing::warn!(
                     index,
                     reason,
-                    "a disk's server cannot do what is asked; its requests wait"
+                    "a disk's storage server cannot complete requests; I/O is waiting"
                 );
             }
             DiskState::NeedsRekey {
                 reason,
                 writes_unanswered,
             } => {
-                tracing::warn!(index, %reason, writes_unanswered, "a disk wants a re-key");
+                tracing::warn!(index, %reason, writes_unanswered, "a disk needs a new fencing token");
                 let counts = !matches!(self.lock().phase, Phase::Incoming | Phase::Complete);
                 if counts {
                     self.freeze(Event::DiskRefused);

@@ -28,12 +28,10 @@ pub struct NewDeadline {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallRejected {
     /// Another life of the monitor.
-    #[error(
-        "the call carries the nonce of another monitor: ask this one for its own with Describe"
-    )]
+    #[error("the call has another monitor's nonce: get this monitor's nonce with Describe")]
     OtherMonitor,
     /// An older token.
-    #[error("the call carries {offered}, and this monitor has seen {highest}")]
+    #[error("the call has fencing token {offered}, but this monitor has already seen {highest}")]
     OlderToken {
         /// The call's.
         offered: Token,
@@ -41,7 +39,7 @@ pub enum CallRejected {
         highest: Token,
     },
     /// A newer token than the disks'.
-    #[error("the call carries {offered}, and the disks are under {disks}: re-key first")]
+    #[error("the call has fencing token {offered}, but the disks use {disks}: re-key first")]
     NotRekeyed {
         /// The call's.
         offered: Token,

@@ -65,13 +65,13 @@ pub struct SendRequest {
 #[derive(Debug, thiserror::Error)]
 pub enum SendRefused {
     /// The request itself.
-    #[error("cannot send the machine: {0}")]
+    #[error("cannot send the VM: {0}")]
     Malformed(String),
     /// Another migration is under way.
-    #[error("cannot send the machine: migration {0} is under way")]
+    #[error("cannot send the VM: migration {0} is in progress")]
     Busy(MigrationId),
     /// It does not run.
-    #[error("cannot send the machine while it is {0}")]
+    #[error("cannot send the VM while it is {0}")]
     NotRunning(Phase),
 }
 
@@ -79,10 +79,10 @@ pub enum SendRefused {
 #[derive(Debug, thiserror::Error)]
 pub enum CancelError {
     /// There is no such migration here.
-    #[error("this monitor does not send migration {0}")]
+    #[error("this monitor is not the source of migration {0}")]
     Unknown(MigrationId),
     /// The attempt does not end.
-    #[error("the attempt did not end within {CANCEL_TIMEOUT:?}; ask again")]
+    #[error("the migration did not stop within {CANCEL_TIMEOUT:?}; try again")]
     TimedOut,
 }
 
@@ -90,7 +90,7 @@ pub enum CancelError {
 #[derive(Debug, thiserror::Error)]
 pub enum IncomingError {
     /// An address cannot be listened on.
-    #[error("cannot accept a memory stream on {address}: {source}")]
+    #[error("cannot listen for the migration on {address}: {source}")]
     Listen {
         /// Where.
         address: SocketAddr,
@@ -98,10 +98,10 @@ pub enum IncomingError {
         source: io::Error,
     },
     /// Its channels cannot be sealed.
-    #[error("cannot accept a memory stream: {0}")]
+    #[error("cannot accept the migration: {0}")]
     Setup(#[from] SetupError),
     /// The host has no threads left for it.
-    #[error("cannot wait for a memory stream: {0}")]
+    #[error("cannot start threads for the migration: {0}")]
     Threads(#[source] io::Error),
 }
 
@@ -197,7 +197,7 @@ impl Monitor {
                 running_ns: 0,
             });
         }
-        tracing::info!(migration = %request.id, to = ?request.addresses, "sending the machine");
+        tracing::info!(migration = %request.id, to = ?request.addresses, "sending the VM");
         let span = tracing::info_span!("send the machine", migration = %request.id);
         crate::telemetry::lies_under(&span, &request.traceparent);
         let monitor = self.clone();
@@ -212,10 +212,10 @@ impl Monitor {
             let attempt = monitor.attempt(request, (status, copied), cancel);
             let ended = tokio::select! {
                 ended = attempt => ended,
-                () = abandon.cancelled() => Err("the log says abort".into()),
+                () = abandon.cancelled() => Err("the cluster aborted the migration".into()),
             };
             if let Err(reason) = ended {
-                tracing::warn!(reason, "the machine was not sent");
+                tracing::warn!(reason, "could not send the VM");
                 failure.send_replace(reason);
                 monitor.give_up_cutover().await;
             }
@@ -248,7 +248,7 @@ impl Monitor {
     async fn open_leaving(&self, request: &SendRequest) -> Result<Vec<OutgoingDisk>, String> {
         let own = |number: usize| {
             let disk = self.machine.disks().get(number);
-            disk.ok_or("a disk that is to go along is none of the machine's")
+            disk.ok_or("a disk to be copied does not belong to the VM")
         };
         let mut leaving = Vec::new();
         for number in &request.disks {
@@ -307,7 +307,7 @@ impl Monitor {
             Ok(sent) => {
                 let agreed = sent.status.agreed;
                 tracing::debug!(version = agreed.version, capabilities = %agreed.capabilities, "sent");
-                tracing::info!(status = ?sent.status.timings, "the destination has the machine");
+                tracing::info!(status = ?sent.status.timings, "the destination has received the VM");
                 self.lock().serving = sent.serving;
                 Ok(())
             }
@@ -342,7 +342,7 @@ impl Monitor {
     /// Ends an attempt that has not said quiet; one that has stays as it is.
     pub(super) async fn end_send(&self, reason: &str) {
         if let Err(error) = self.end_send_inner(reason, false).await {
-            tracing::warn!(%error, "a migration goes on");
+            tracing::warn!(%error, "cannot stop the migration");
         }
     }
 
@@ -375,7 +375,7 @@ impl Monitor {
             }
             return Ok(true);
         }
-        tracing::info!(reason, "ending the migration");
+        tracing::info!(reason, "stopping the migration");
         cancel.cancel();
         let ended = async {
             // The promise may be given at any moment until the attempt has ended.
@@ -418,7 +418,7 @@ impl Monitor {
                     self.step(Event::Permitted)
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "frozen after a cutover given up");
+                    tracing::warn!(%error, "the VM is frozen after an aborted cutover");
                     self.machine.gate().hold();
                     Ok(Phase::Frozen)
                 }
@@ -429,7 +429,7 @@ impl Monitor {
             }
         });
         if let Err(error) = stepped {
-            tracing::error!(%error, "a cutover given up in a phase that knows none");
+            tracing::error!(%error, "cannot record the aborted cutover in this phase");
         }
     }
 
@@ -500,7 +500,7 @@ impl Monitor {
             match received.await {
                 Ok(received) => {
                     let bytes = received.status.received_bytes;
-                    tracing::info!(bytes, "the machine is here");
+                    tracing::info!(bytes, "received the VM");
                     if let Some(fetching) = received.fetching {
                         // It waits for locks that who waits for memory may hold.
                         others.spawn(monitor.clone().fetch_rest(fetching, rest));
@@ -508,9 +508,9 @@ impl Monitor {
                 }
                 // Once the state is loaded, what becomes of the source's connection changes nothing.
                 Err(reason) if monitor.lock().phase != Phase::Incoming => {
-                    tracing::info!(reason, "the source went away after its machine was here");
+                    tracing::info!(reason, "the source disconnected after the VM was received");
                 }
-                Err(reason) => monitor.fail(&format!("the machine did not arrive: {reason}")),
+                Err(reason) => monitor.fail(&format!("could not receive the VM: {reason}")),
             }
             if let Err(error) = failpoint::reach("sink.after_complete").await {
                 monitor.fail(&error.to_string());
@@ -533,7 +533,7 @@ impl Monitor {
         let monitor = self.clone();
         let taking = tokio::spawn(async move {
             if let Err(error) = take_disks(taken, sinks).await {
-                monitor.fail(&format!("its disks did not arrive: {error}"));
+                monitor.fail(&format!("could not receive the VM's disks: {error}"));
             }
         });
         self.lock().taking = Some(taking);
@@ -611,6 +611,6 @@ async fn final_sent(mut status: watch::Receiver<SendStatus>, over: CancellationT
         () = over.cancelled() => false,
     };
     if sent && let Err(error) = failpoint::reach("source.after_final").await {
-        tracing::warn!(%error, "nothing can fail after final");
+        tracing::warn!(%error, "ignoring a failure injected after the final frame");
     }
 }

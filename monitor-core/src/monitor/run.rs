@@ -79,7 +79,7 @@ impl Monitor {
             }
         }
         self.step(Event::Permitted)?;
-        tracing::info!(%log_index, from = %was, "the guest runs");
+        tracing::info!(%log_index, from = %was, "the guest is running");
         self.announce();
         self.check_disks();
         failpoint::reach("run.after").await?;
@@ -109,7 +109,7 @@ impl Monitor {
             .iter()
             .any(|disk| wants_rekey(&disk.watch().borrow().state));
         if refused {
-            tracing::warn!("a disk wants a re-key");
+            tracing::warn!("a disk needs a new fencing token");
             self.freeze(Event::DiskRefused);
         }
     }

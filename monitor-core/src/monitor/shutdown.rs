@@ -35,7 +35,7 @@ pub enum StopError {
     Pause(#[from] PauseTimedOut),
     /// The disks do not complete their I/O.
     #[error(
-        "the vCPUs are stopped, the disks do not drain: {0}; force the stop to leave unflushed writes behind"
+        "the vCPUs are stopped, but the disks cannot be flushed: {0}; force the stop to discard unflushed writes"
     )]
     Drain(#[from] DrainError),
 }
@@ -104,7 +104,7 @@ impl Monitor {
         if let Some(token) = token {
             self.check_call(token, None, false)?;
         }
-        self.end_send("the machine is being stopped").await;
+        self.end_send("the VM is being stopped").await;
         let asks = {
             let mut state = self.lock();
             state.phase.after(Event::ShutDown)?;
@@ -196,7 +196,7 @@ impl Monitor {
     /// When it is.
     pub fn quit(&self, token: Token, reason: &str) -> Result<(), CallRejected> {
         self.check_call(token, None, false)?;
-        tracing::info!(%token, reason, "told to quit");
+        tracing::info!(%token, reason, "exiting on request");
         self.ended.cancel();
         Ok(())
     }
@@ -205,7 +205,7 @@ impl Monitor {
     pub async fn end(&self) {
         let gate = self.machine.gate().clone();
         if let Err(error) = blocking(move || gate.close()).await {
-            tracing::error!(%error, "the machine ends with its process");
+            tracing::error!(%error, "cannot pause the VM before exiting");
         }
     }
 }

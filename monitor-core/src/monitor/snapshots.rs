@@ -44,7 +44,7 @@ pub enum SnapshotError {
     #[error(transparent)]
     NotForUs(#[from] CallRejected),
     /// A file cannot be had.
-    #[error("the snapshot's file {path} cannot be opened: {source}")]
+    #[error("cannot open the snapshot file {path}: {source}")]
     Open {
         /// Which.
         path: String,
@@ -52,7 +52,7 @@ pub enum SnapshotError {
         source: HostError,
     },
     /// It is none of a snapshot of that disk.
-    #[error("the snapshot's file {path} has {found} bytes and should have {expected}")]
+    #[error("the snapshot file {path} has {found} bytes, expected {expected}")]
     Size {
         /// Which.
         path: String,
@@ -62,19 +62,19 @@ pub enum SnapshotError {
         expected: u64,
     },
     /// Something newer was decided, and is done.
-    #[error("this was decided before what its disks do by now")]
+    #[error("the request is older than the disks' current snapshot configuration")]
     Late,
     /// Its guest neither runs nor is about to.
-    #[error("it is {0}; the snapshot is taken when it runs")]
+    #[error("the VM is {0}; the snapshot will be taken when it runs")]
     NotRunning(Phase),
     /// Its storage does not do what is asked.
-    #[error("the storage does not answer; the snapshot is taken when it does")]
+    #[error("the storage is not responding; the snapshot will be taken when it recovers")]
     StorageWaits,
     /// It is busy with another snapshot.
-    #[error("its memory is being saved for another snapshot")]
+    #[error("the VM's memory is being saved for another snapshot")]
     Saving,
     /// The guest was not told of a larger disk.
-    #[error("its guest does not know of the larger disk yet: {0}")]
+    #[error("the guest has not been notified of the new disk size yet: {0}")]
     Growth(#[source] HostError),
 }
 
@@ -226,7 +226,7 @@ impl Monitor {
     ) {
         let saved = tokio::select! {
             biased;
-            () = self.has_stopped_running() => Err("the machine was stopped meanwhile".into()),
+            () = self.has_stopped_running() => Err("the VM was stopped in the meantime".into()),
             saved = self.save_memory(&snapshot, call.0) => saved,
         };
         self.machine.settled().await;
@@ -234,7 +234,7 @@ impl Monitor {
         let went_on = self.set_standstill(PauseReason::Saving, false).await;
         let done = saved.and(kept.map_err(Into::into));
         let saved = done.is_ok().then_some(snapshot.id);
-        let done = done.map_err(|error| format!("its memory was not saved: {error}").into());
+        let done = done.map_err(|error| format!("cannot save the VM's memory: {error}").into());
         self.note_outcome(done.and(went_on.map_err(Into::into)));
         {
             let mut state = self.lock();
@@ -245,7 +245,7 @@ impl Monitor {
 
     async fn save_memory(&self, snapshot: &ActiveSnapshot, token: Token) -> Result<(), HostError> {
         let path = snapshot.files.get(self.machine.disks().len());
-        let path = path.ok_or("no file is named for it")?;
+        let path = path.ok_or("no memory file was specified")?;
         let ways = self.lock().ways.clone();
         let file = self
             .machine
@@ -326,7 +326,7 @@ impl Monitor {
             for disk in disks {
                 disk.keeping().let_go(&ids);
             }
-            tracing::info!(?ids, "keeps up these snapshots");
+            tracing::info!(?ids, "updated the active snapshots");
             return Ok(());
         }
         // Another way may have been named since they were opened.
@@ -344,7 +344,7 @@ impl Monitor {
             _ => return Err(SnapshotError::NotRunning(phase)),
         }
         self.lock().quiesce = quiesce;
-        tracing::info!(?ids, "keeps up these snapshots");
+        tracing::info!(?ids, "updated the active snapshots");
         Ok(())
     }
 

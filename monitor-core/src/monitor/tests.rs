@@ -230,7 +230,7 @@ async fn a_guest_that_only_reboots_has_crashed() {
     }
     machine.guest.say(MachineEvent::Reset);
     until(&monitor, Phase::Failed).await;
-    assert!(monitor.lock().failure.contains("again and again"));
+    assert!(monitor.lock().failure.contains("reboot loop"));
     monitor.end().await;
 }
 

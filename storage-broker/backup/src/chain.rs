@@ -54,7 +54,10 @@ impl<'d> Chain<'d> {
                 return Err(BackupError::Converted { file, feature });
             }
             if layers.len() >= UNRECORDED_LAYERS_MAX || !seen.insert(file.clone()) {
-                return Err(BackupError::damaged(&file, "its backing files never end"));
+                return Err(BackupError::damaged(
+                    &file,
+                    "its chain of backing files is too long or circular",
+                ));
             }
             next = reader.backing.clone();
             let checksum = record.and_then(|record| record.checksum.clone());

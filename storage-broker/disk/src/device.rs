@@ -53,7 +53,7 @@ pub enum DeviceError {
         source: io::Error,
     },
     /// It is something else.
-    #[error("{} is {what}; give a whole block device, as /dev/disk/by-id/… names it", path.display())]
+    #[error("{} is {what}; specify a whole block device by its path in /dev/disk/by-id", path.display())]
     NotWhole {
         /// The path.
         path: PathBuf,
@@ -62,7 +62,7 @@ pub enum DeviceError {
     },
     /// The path is another device than the volume.
     #[error(
-        "{} is another device on this host: {found}, and the volume is {expected}; nothing of it was used", path.display()
+        "{} is a different device on this host: found {found}, but the volume is {expected}; the device was not used", path.display()
     )]
     Another {
         /// The path.
@@ -74,21 +74,22 @@ pub enum DeviceError {
     },
     /// This host uses it.
     #[error(
-        "the device {} is in use on this host: mounted, swap, part of LVM or RAID, or another machine's; free it first (see: lsblk)", path.display()
+        "the device {} is in use on this host (mounted, swap, part of LVM or RAID, or attached to another VM); release it first (see: lsblk)", path.display()
     )]
     InUse {
         /// The device.
         path: PathBuf,
     },
     /// It has no room for anything else.
-    #[error("the device {} is one disk and holds no files; use another volume", path.display())]
+    #[error("the device {} is a single disk and cannot hold files; use another volume", path.display())]
     NoFiles {
         /// The device.
         path: PathBuf,
     },
     /// Its blocks are larger than guests are told.
     #[error(
-        "the device {} has blocks of {block_bytes} bytes and guests write {BLOCK_BYTES}: format it for {BLOCK_BYTES} (nvme format, sg_format), or have the array export it so", path.display()
+        "the device {} has {block_bytes}-byte blocks, but guests need {BLOCK_BYTES}: reformat it with \
+         {BLOCK_BYTES}-byte blocks (nvme format, sg_format), or configure the array to export that size", path.display()
     )]
     Blocks {
         /// The device.
@@ -122,14 +123,14 @@ pub fn look(url: &DeviceUrl) -> Result<DeviceInfo> {
     let path = &url.path;
     let failed = |source| DeviceError::Io {
         path: path.clone(),
-        what: "look at",
+        what: "inspect",
         source,
     };
     let metadata = std::fs::metadata(path).map_err(failed)?;
     if !metadata.file_type().is_block_device() {
         return Err(DeviceError::NotWhole {
             path: path.clone(),
-            what: "no block device",
+            what: "not a block device",
         });
     }
     let facts = facts(path, &metadata)?;
@@ -165,8 +166,8 @@ fn facts(path: &Path, metadata: &Metadata) -> Result<DeviceInfo> {
     let Some(sectors) = count("size").filter(|sectors| *sectors > 0) else {
         return Err(DeviceError::Io {
             path: path.to_owned(),
-            what: "find the size of",
-            source: io::Error::other("the kernel says none"),
+            what: "get the size of",
+            source: io::Error::other("the kernel reports no size"),
         });
     };
     let block_bytes = count("queue/logical_block_size").unwrap_or(BLOCK_BYTES);
@@ -266,7 +267,9 @@ fn open_as(url: &DeviceUrl, facts: &DeviceInfo, how: OFlag) -> Result<File> {
         .map_err(failed)?;
     let opened = file.metadata().map_err(failed)?;
     if opened.rdev() != facts.number {
-        return Err(failed(io::Error::other("it was replaced by another")));
+        return Err(failed(io::Error::other(
+            "it was replaced by another device",
+        )));
     }
     Ok(file)
 }
@@ -341,7 +344,7 @@ mod tests {
             id: None,
         };
         for (path, word) in [
-            ("/dev/null", "no block device"),
+            ("/dev/null", "not a block device"),
             ("/dev/nowhere", "attached"),
         ] {
             let error = look(&url(path)).unwrap_err().to_string();

@@ -97,7 +97,7 @@ pub enum DialError {
         source: RelayError,
     },
     /// Somebody does, and cannot be trusted.
-    #[error("no secure connection to {host} port {port}: {source}")]
+    #[error("cannot establish TLS with {host} port {port}: {source}")]
     Tls {
         /// The server as named in the volume's address.
         host: String,
@@ -260,7 +260,7 @@ impl Dialer {
     ) -> Result<TcpStream, DialError> {
         let attempt = tokio::time::timeout(self.connect_timeout, connecting).await;
         let result = attempt.unwrap_or_else(|_| {
-            let text = format!("no answer within {:?}", self.connect_timeout);
+            let text = format!("no response within {:?}", self.connect_timeout);
             Err(io::Error::new(io::ErrorKind::TimedOut, text))
         });
         result.map_err(|source| DialError::Connect {
@@ -279,7 +279,10 @@ async fn attempt(
     port: u16,
     source_ports: Option<&[u16]>,
 ) -> io::Result<TcpStream> {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let mut last = io::Error::new(
+        io::ErrorKind::NotFound,
+        "the name does not resolve to an address",
+    );
     for address in tokio::net::lookup_host((host, port)).await? {
         match connect_address(source, address, source_ports).await {
             Ok(stream) => {
@@ -312,7 +315,7 @@ async fn connect_address(
     if source.is_ipv4() != address.is_ipv4() {
         return Err(io::Error::new(
             io::ErrorKind::AddrNotAvailable,
-            format!("{address} is of another address family than the source address {source}"),
+            format!("{address} and the source address {source} are of different address families"),
         ));
     }
     if let Some(ports) = source_ports {
@@ -335,7 +338,7 @@ fn socket(to: SocketAddr) -> io::Result<TcpSocket> {
 fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => {
-            "is the server running, and is the port in the volume's address right?"
+            "check that the server is running and that the port in the volume's address is correct"
         }
         io::ErrorKind::TimedOut => {
             "check the network path and firewalls between this node and the server"
@@ -344,7 +347,7 @@ fn advice(error: &io::Error) -> &'static str {
             "check that `storage-address` in clusterd.toml is an address of this host"
         }
         io::ErrorKind::PermissionDenied => {
-            "ports below 1024 need the privilege; or export with `insecure`"
+            "source ports below 1024 require root; alternatively, export with `insecure`"
         }
         io::ErrorKind::AddrInUse => "add `insecure` to the export's options",
         _ => "check the server's name and the network",
@@ -380,6 +383,6 @@ mod tests {
             .await
             .unwrap_err()
             .to_string();
-        assert!(error.contains("is the server running"), "{error}");
+        assert!(error.contains("that the server is running"), "{error}");
     }
 }

@@ -145,13 +145,13 @@ pub enum DiskState {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RekeyReason {
     /// The server refuses the token (or the file handle).
-    #[error("the server refused the token: {status}")]
+    #[error("the server rejected the fencing token: {status}")]
     Refused {
         /// Its answer.
         status: Status,
     },
     /// The connection was lost while WRITEs were unanswered.
-    #[error("the connection was lost while WRITEs were unanswered: {why}")]
+    #[error("the connection was lost with WRITEs in flight: {why}")]
     ConnectionLost {
         /// How it was lost.
         why: String,
@@ -185,9 +185,7 @@ pub struct DiskStatistics {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiskError {
     /// The guest asked for bytes that the disk does not have.
-    #[error(
-        "the request for {length} bytes at {offset} reaches beyond the disk's end ({size_bytes})"
-    )]
+    #[error("the request for {length} bytes at {offset} exceeds the disk size ({size_bytes})")]
     OutOfRange {
         /// First byte.
         offset: u64,
@@ -197,7 +195,7 @@ pub enum DiskError {
         size_bytes: u64,
     },
     /// The guest asked for parts of blocks, which a device does not have.
-    #[error("the request for {length} bytes at {offset} is not one of whole blocks")]
+    #[error("the request for {length} bytes at {offset} is not aligned to whole blocks")]
     NotWhole {
         /// First byte.
         offset: u64,
@@ -205,7 +203,7 @@ pub enum DiskError {
         length: u64,
     },
     /// The server refused the write for now, and the disk was told to give it back ([`Disk::give_back`]).
-    #[error("the server refused the write, which was given back")]
+    #[error("the server refused the write, which was returned to the caller")]
     GivenBack,
     /// The disk has been closed.
     #[error("the disk was closed")]
@@ -222,10 +220,10 @@ pub enum DiskError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DrainError {
     /// It is held while requests or uncommitted data are left.
-    #[error("the disk is held while requests or uncommitted data are left: release it first")]
+    #[error("the disk is held with pending requests or uncommitted data: release it first")]
     Held,
     /// It needs a re-key first.
-    #[error("the disk needs a re-key first: {0}")]
+    #[error("the disk needs a new fencing token first: {0}")]
     NeedsRekey(RekeyReason),
     /// It took too long.
     #[error("the server did not complete all I/O within {0:?}")]
@@ -239,7 +237,7 @@ pub enum DrainError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RekeyError {
     /// Tokens only grow.
-    #[error("the disk is under {present} and was offered {offered}: ask for a fresh token")]
+    #[error("the disk has fencing token {present} and was offered {offered}: request a new token")]
     NotFresh {
         /// Under which it is.
         present: Token,
@@ -247,7 +245,7 @@ pub enum RekeyError {
         offered: Token,
     },
     /// The server refuses the new token too, or the path broke again: the next re-key decides.
-    #[error("the re-key to {token} failed: {reason}; ask for another token")]
+    #[error("cannot switch to fencing token {token}: {reason}; request another token")]
     Again {
         /// The token tried.
         token: Token,
@@ -255,7 +253,7 @@ pub enum RekeyError {
         reason: RekeyReason,
     },
     /// The server took nothing for so long; the replay goes on.
-    #[error("the server took nothing of the replay within {0:?}; it goes on")]
+    #[error("the server accepted no replayed write within {0:?}; the replay continues")]
     TimedOut(Duration),
     /// The disk has been closed.
     #[error(transparent)]

@@ -75,7 +75,7 @@ pub async fn create_file(
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimError {
     /// The server did not do it.
-    #[error("the claim of {token} on `{path}` was refused: {why}")]
+    #[error("cannot claim `{path}` with fencing token {token}: {why}")]
     Refused {
         /// The token.
         token: Token,
@@ -87,7 +87,7 @@ pub enum ClaimError {
         for_good: bool,
     },
     /// The server may have done it, or may yet do it.
-    #[error("the claim of {token} on `{path}` has no certain answer: {why}")]
+    #[error("the result of claiming `{path}` with fencing token {token} is unknown: {why}")]
     Unknown {
         /// The token.
         token: Token,
@@ -161,9 +161,9 @@ async fn claim_one(file: &Claimed, token: Token) -> Result<(), ClaimError> {
 fn claim_advice(status: Status) -> &'static str {
     match status {
         Status::NFS3ERR_PERM | Status::NFS3ERR_ACCES => {
-            "the file must belong to the broker's uid, and the export must keep uids and groups as they are (no all_squash)"
+            "the file must belong to the broker's uid, and the export must not map uids or groups (no all_squash)"
         }
-        Status::NFS3ERR_STALE | Status::NFS3ERR_NOENT => "the file is gone",
+        Status::NFS3ERR_STALE | Status::NFS3ERR_NOENT => "the file no longer exists",
         Status::NFS3ERR_NOSPC | Status::NFS3ERR_DQUOT => "free space on the volume",
         Status::NFS3ERR_ROFS => "export the volume read-write",
         _ => "see the server's log",
@@ -175,7 +175,7 @@ fn claim_advice(status: Status) -> &'static str {
 pub enum VerifyError {
     /// The file is not under the token (any more).
     #[error(
-        "`{path}` is not under {token}: owner {uid}, group {gid:#x}, mode {mode:o}; claim it again under a fresh token"
+        "`{path}` does not have fencing token {token}: owner {uid}, group {gid:#x}, mode {mode:o}; claim it again with a new token"
     )]
     NotOurs {
         /// The file.
@@ -190,7 +190,7 @@ pub enum VerifyError {
         mode: u32,
     },
     /// The server did not answer as it should.
-    #[error("`{path}` could not be verified: {source}")]
+    #[error("cannot verify `{path}`: {source}")]
     Nfs {
         /// The file.
         path: String,

@@ -58,13 +58,13 @@ pub struct Relay {
 #[derive(Debug, thiserror::Error)]
 pub enum RelayError {
     /// What was said of it is no relay.
-    #[error("what is said of the relay cannot be used: {problem}")]
+    #[error("invalid relay configuration: {problem}")]
     Malformed {
         /// What is wrong.
         problem: String,
     },
     /// Nobody listens there.
-    #[error("the relay at {relay} is not reached: {problem}")]
+    #[error("the relay at {relay} is unreachable: {problem}")]
     Unreachable {
         /// Where it should be.
         relay: SocketAddr,
@@ -72,13 +72,13 @@ pub enum RelayError {
         problem: String,
     },
     /// It did not answer in time.
-    #[error("the relay at {relay} does not answer")]
+    #[error("the relay at {relay} is not responding")]
     Silent {
         /// Where it is.
         relay: SocketAddr,
     },
     /// The connection broke, or somebody else is there.
-    #[error("the relay at {relay}: {source}")]
+    #[error("the connection to the relay at {relay} failed: {source}")]
     Broken {
         /// Where it is.
         relay: SocketAddr,
@@ -86,7 +86,7 @@ pub enum RelayError {
         source: io::Error,
     },
     /// It does not reach the server either, or does not know the ticket.
-    #[error("the relay at {relay} says: {reason}")]
+    #[error("the relay at {relay} refused the connection: {reason}")]
     Refused {
         /// Where it is.
         relay: SocketAddr,
@@ -105,8 +105,11 @@ impl Relay {
         let address = address
             .parse()
             .map_err(|_| malformed(format!("`{address}` is not an IP address and a port")))?;
-        let ticket = parse_ticket(ticket)
-            .ok_or_else(|| malformed(format!("its ticket is not {TICKET_BYTES} bytes in hex")))?;
+        let ticket = parse_ticket(ticket).ok_or_else(|| {
+            malformed(format!(
+                "the ticket is not {TICKET_BYTES} bytes in hexadecimal"
+            ))
+        })?;
         base(certificate).map_err(|error| malformed(error.to_string()))?;
         Ok(Relay {
             address,

@@ -477,11 +477,11 @@ fn judge_existing(
     if !ours {
         Err("it does not belong to this cluster's broker")
     } else if token.is_none_or(|token| token < wanted.since) {
-        Err("it is under a token that this machine never had")
+        Err("it has a fencing token that this VM never had")
     } else if token > Some(wanted.token) {
-        Err("it is under a newer token")
+        Err("it has a newer fencing token")
     } else if size_bytes != wanted.size_bytes {
-        Err("it has another size")
+        Err("it has a different size")
     } else {
         Ok(())
     }

@@ -60,7 +60,8 @@ pub struct ClientTls {
 pub enum ClientTlsError {
     /// Too long.
     #[error(
-        "the certificate authority has {bytes} bytes; at most {CA_BYTES_MAX} are taken: give only the certificates that sign the storage server's"
+        "the certificate authority file has {bytes} bytes, and the limit is {CA_BYTES_MAX}: include only the \
+         certificates that sign the storage server's certificate"
     )]
     TooLong {
         /// As given.
@@ -68,33 +69,33 @@ pub enum ClientTlsError {
     },
     /// Not PEM, not certificates.
     #[error(
-        "the certificate authority cannot be used: {problem}; give certificates in PEM (`-----BEGIN CERTIFICATE-----`)"
+        "invalid certificate authority: {problem}; provide certificates in PEM format (`-----BEGIN CERTIFICATE-----`)"
     )]
     Authority {
         /// What is wrong.
         problem: String,
     },
     /// The client's own certificate.
-    #[error("the client's certificate cannot be used: {problem}")]
+    #[error("invalid client certificate: {problem}")]
     Certificate {
         /// What is wrong.
         problem: String,
     },
     /// TLS is required and nobody vouches for the server.
     #[error(
-        "the volume requires TLS (`tls=require`) and no certificate authority is given that vouches for its server: `clusterctl volume add … --tls-ca FILE`"
+        "the volume requires TLS (`tls=require`), but no certificate authority was specified for its server: `clusterctl volume add … --tls-ca FILE`"
     )]
     NoAuthority,
     /// An authority where it would say nothing.
     #[error(
-        "a certificate authority is given for a volume {why}: leave it out, or change the address"
+        "a certificate authority was specified for a volume {why}: omit it, or change the address"
     )]
     Pointless {
         /// Why it says nothing.
         why: &'static str,
     },
     /// The host's name cannot be in a certificate.
-    #[error("`{host}` is neither an IP address nor a name that a certificate can have")]
+    #[error("`{host}` is neither an IP address nor a valid name for a certificate")]
     Host {
         /// As in the address.
         host: String,
@@ -123,7 +124,7 @@ impl ClientTls {
         let bad = |problem: String| ClientTlsError::Certificate { problem };
         let chain = certificates(certificate).map_err(bad)?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
-            .map_err(|error| bad(format!("its key: {error}")))?;
+            .map_err(|error| bad(format!("invalid private key: {error}")))?;
         let config = base(authority)?
             .with_client_auth_cert(chain, key)
             .map_err(|error| bad(error.to_string()))?;
@@ -159,7 +160,7 @@ impl ClientTls {
                     server_name(&url.host)?;
                     return ClientTls::trusting(authority).map(Some);
                 }
-                (Some(NfsTls::Off), false) => "whose address says `tls=off`",
+                (Some(NfsTls::Off), false) => "whose address has `tls=off`",
             },
             VolumeUrl::Dir(_) | VolumeUrl::Device(_) if authority.is_empty() => return Ok(None),
             VolumeUrl::Dir(_) => "that is a directory",
@@ -238,10 +239,10 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
         .collect::<Result<_, _>>()
         .map_err(|error| format!("{error}"))?;
     match certificates.len() {
-        0 => Err("it holds no certificate".into()),
+        0 => Err("it contains no certificate".into()),
         1..=CA_CERTIFICATES_MAX => Ok(certificates),
         _ => Err(format!(
-            "it holds more than {CA_CERTIFICATES_MAX} certificates"
+            "it contains more than {CA_CERTIFICATES_MAX} certificates"
         )),
     }
 }

@@ -93,7 +93,7 @@ impl NfsUrl {
 /// Why a text is not a volume's address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{text}` is not a volume: {problem}; write nfs://HOST[:PORT]/EXPORT[?mountport=PORT][&tls=require], dir:/PATH or dev:/dev/PATH"
+    "`{text}` is not a volume address: {problem}; use nfs://HOST[:PORT]/EXPORT[?mountport=PORT][&tls=require], dir:/PATH or dev:/dev/PATH"
 )]
 pub struct VolumeUrlError {
     /// The text as given, cut to a printable length.
@@ -137,14 +137,14 @@ fn parse(text: &str) -> Result<VolumeUrl, String> {
         return parse_device(rest).map(VolumeUrl::Device);
     }
     let Some(rest) = text.strip_prefix("nfs://") else {
-        return Err("it begins with neither `nfs://`, `dir:` nor `dev:`".into());
+        return Err("it must begin with `nfs://`, `dir:` or `dev:`".into());
     };
     let (rest, query) = match rest.split_once('?') {
         Some((rest, query)) => (rest, Some(query)),
         None => (rest, None),
     };
     let Some(slash) = rest.find('/') else {
-        return Err("it names no export after the host".into());
+        return Err("the export path after the host is missing".into());
     };
     let (authority, export) = rest.split_at(slash);
     if export.split('/').any(|part| part == "..") {
@@ -156,7 +156,7 @@ fn parse(text: &str) -> Result<VolumeUrl, String> {
         match pair.split_once('=') {
             Some(("mountport", value)) => mount_port = Some(parse_port(value)?),
             // Said twice, the two could contradict each other.
-            Some(("tls", _)) if tls.is_some() => return Err("it says `tls` twice".into()),
+            Some(("tls", _)) if tls.is_some() => return Err("`tls` is specified twice".into()),
             Some(("tls", "require")) => tls = Some(NfsTls::Require),
             Some(("tls", "off")) => tls = Some(NfsTls::Off),
             Some(("tls", value)) => {
@@ -200,12 +200,12 @@ fn parse_device(text: &str) -> Result<DeviceUrl, String> {
         None => (text, None),
         Some((path, query)) => match query.strip_prefix("id=") {
             Some(id) if !id.is_empty() && device_id(id) == id => (path, Some(id.to_owned())),
-            _ => return Err(format!("`{query}` is not what tells a device from others")),
+            _ => return Err(format!("`{query}` is not a device identifier")),
         },
     };
     let below = path.strip_prefix("/dev/").unwrap_or_default();
     if below.is_empty() || below.split('/').any(|part| part == "..") {
-        return Err("a device's path begins with `/dev/`, without `..`".into());
+        return Err("a device path must begin with `/dev/` and must not contain `..`".into());
     }
     Ok(DeviceUrl {
         path: path.into(),
@@ -219,7 +219,7 @@ fn parse_authority(authority: &str) -> Result<(String, Option<u16>), String> {
             .split_once(']')
             .ok_or("the bracket of the IPv6 address is not closed")?;
         host.parse::<std::net::Ipv6Addr>()
-            .map_err(|_| "it is no IPv6 address in the brackets")?;
+            .map_err(|_| "the brackets do not contain an IPv6 address")?;
         match tail {
             "" => (host, None),
             tail => (
@@ -237,7 +237,7 @@ fn parse_authority(authority: &str) -> Result<(String, Option<u16>), String> {
         }
     };
     if host.is_empty() {
-        return Err("it names no host".into());
+        return Err("the host is missing".into());
     }
     if !host
         .chars()
@@ -261,7 +261,7 @@ pub(crate) fn parse_handle(text: &str) -> Result<Box<[u8]>, String> {
     match bytes {
         Some(bytes) if (1..=HANDLE_BYTES_MAX).contains(&bytes.len()) => Ok(bytes.into()),
         _ => Err(format!(
-            "its `root` is no file handle: 1 to {HANDLE_BYTES_MAX} bytes in hexadecimal"
+            "`root` must be a file handle of 1 to {HANDLE_BYTES_MAX} bytes in hexadecimal"
         )),
     }
 }
@@ -328,9 +328,7 @@ pub const DISK_PATH_PARTS_MAX: usize = 8;
 
 /// Why a text does not name a disk.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "`{text}` cannot be the path of a disk: {problem}; use a relative path such as vms/web1.raw"
-)]
+#[error("`{text}` is not a valid disk path: {problem}; use a relative path such as vms/web1.raw")]
 pub struct DiskPathError {
     /// The text as given, cut to a printable length.
     pub text: String,
@@ -353,11 +351,11 @@ impl FromStr for DiskPath {
         } else if text.split('/').any(|part| part == "..") {
             "it leads out of the volume (`..`)"
         } else if text.split('/').any(|part| part.is_empty() || part == ".") {
-            "it has an empty part or `.`"
+            "it has an empty or `.` component"
         } else if text.split('/').any(|part| part.len() > 200) {
-            "one part is longer than 200 bytes"
+            "a component is longer than 200 bytes"
         } else if text.split('/').count() > DISK_PATH_PARTS_MAX {
-            "it lies too many directories deep"
+            "it is nested too deeply"
         } else if text
             .split('/')
             .any(|part| part.starts_with(RESERVED_PREFIX))
@@ -461,18 +459,18 @@ mod tests {
     #[test]
     fn a_malformed_address_is_refused_with_the_reason() {
         for (text, reason) in [
-            ("", "neither"),
-            ("http://x/y", "neither"),
-            ("nfs://host", "no export"),
-            ("nfs:///export", "no host"),
+            ("", "must begin with `nfs://`"),
+            ("http://x/y", "must begin with `nfs://`"),
+            ("nfs://host", "export path after the host is missing"),
+            ("nfs:///export", "the host is missing"),
             ("nfs://h:0/e", "not a port"),
             ("nfs://h:99999/e", "not a port"),
             ("nfs://h/e?soft", "not an option"),
             ("nfs://h/e?tls=maybe", "neither `require` nor `off`"),
             ("nfs://h/e?tls=require&tls=off", "twice"),
-            ("nfs://h/e?root=", "no file handle"),
-            ("nfs://h/e?root=012", "no file handle"),
-            ("nfs://h/e?root=zz", "no file handle"),
+            ("nfs://h/e?root=", "must be a file handle"),
+            ("nfs://h/e?root=012", "must be a file handle"),
+            ("nfs://h/e?root=zz", "must be a file handle"),
             ("nfs://h/e/../f", "`..`"),
             ("nfs://h st/e", "not a host name"),
             ("nfs://[::1/e", "not closed"),
@@ -481,8 +479,8 @@ mod tests {
             ("dir:/a\0b", "control"),
             ("dev:/srv/disk", "`/dev/`"),
             ("dev:/dev/../etc/passwd", "`..`"),
-            ("dev:/dev/sdb?id=a b", "not what tells"),
-            ("dev:/dev/sdb?root=1", "not what tells"),
+            ("dev:/dev/sdb?id=a b", "not a device identifier"),
+            ("dev:/dev/sdb?root=1", "not a device identifier"),
         ] {
             let error = text.parse::<VolumeUrl>().unwrap_err().to_string();
             assert!(error.contains(reason), "{text:?}: {error}");

@@ -32,7 +32,7 @@ const BASES_MAX: u8 = 16;
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
     /// It cannot be read.
-    #[error("cannot read the disk image {}: {source}; give the path of a disk image, raw or qcow2", path.display())]
+    #[error("cannot read the disk image {}: {source}; specify the path of a raw or qcow2 image", path.display())]
     Read {
         /// The image.
         path: PathBuf,
@@ -47,7 +47,7 @@ pub enum ImageError {
     },
     /// It is in a format of its own.
     #[error(
-        "the disk image {} is in the format {format}, which is not read here: bring it in (`clusterctl image import`), or convert it (`qemu-img convert -O qcow2`)", path.display()
+        "the disk image {} has the unsupported format {format}: import it (`clusterctl image import`), or convert it (`qemu-img convert -O qcow2`)", path.display()
     )]
     Format {
         /// The image.
@@ -57,7 +57,7 @@ pub enum ImageError {
     },
     /// It does not fit.
     #[error(
-        "the disk image {} has {image_bytes} bytes, more than the disk's {disk_bytes}: make the disk larger", path.display()
+        "the disk image {} has {image_bytes} bytes, more than the disk's {disk_bytes}: use a larger disk", path.display()
     )]
     TooLarge {
         /// The image.
@@ -167,7 +167,7 @@ const FORMATS: [Format; 7] = [
         sign: b"<<< ",
     },
     Format {
-        name: "VMDK in several files",
+        name: "multi-file VMDK",
         sign: b"# Disk D",
     },
     Format {
@@ -203,18 +203,21 @@ impl Beside {
         let real = path.canonicalize()?;
         if !real.starts_with(&self.folder) {
             return Err(io::Error::other(format!(
-                "it is based on {}, which is not beside it: copy that there, or convert the image into one of its own",
+                "its backing file {} is outside the image's directory: copy the file there, or convert the image to a standalone one",
                 real.display()
             )));
         }
         if !std::fs::metadata(&real)?.is_file() {
-            return Err(io::Error::other(format!("{} is no file", real.display())));
+            return Err(io::Error::other(format!(
+                "{} is not a regular file",
+                real.display()
+            )));
         }
         let (file, mut head) = (File::open(&real)?, [0; 4]);
         if file.read_at(&mut head, 0)? == head.len() && head == QCOW2_MAGIC {
             file.read_exact_at(&mut head, L1_ENTRIES_AT)?;
             if u32::from_be_bytes(head) > L1_ENTRIES_MAX {
-                return Err(io::Error::other("its first table is larger than any"));
+                return Err(io::Error::other("its L1 table is too large"));
             }
             truncation::check(&file).map_err(|error| {
                 io::Error::new(error.kind(), format!("{}: {error}", real.display()))
@@ -231,7 +234,7 @@ impl<S: Storage + 'static> ImplicitOpenGate<S> for Beside {
     ) -> io::Result<FormatAccess<S>> {
         let bases = self.bases.checked_sub(1).ok_or_else(|| {
             io::Error::other(format!(
-                "more than {BASES_MAX} images are based on each other"
+                "the backing chain has more than {BASES_MAX} images"
             ))
         })?;
         let folder = self.folder.clone();
@@ -241,7 +244,7 @@ impl<S: Storage + 'static> ImplicitOpenGate<S> for Beside {
 
     fn open_storage(&mut self, options: StorageOpenOptions) -> io::Result<S> {
         let path = options.get_filename();
-        self.check(path.ok_or_else(|| io::Error::other("it leads to a file without a name"))?)?;
+        self.check(path.ok_or_else(|| io::Error::other("it refers to a file without a name"))?)?;
         S::open(options)
     }
 }

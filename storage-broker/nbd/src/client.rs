@@ -50,7 +50,7 @@ pub enum ConnectError {
     #[error("the connection to the NBD server was lost: {0}")]
     Stream(#[from] io::Error),
     /// The other side does not speak as it should.
-    #[error("this is no NBD server that can be used: {0}")]
+    #[error("not a usable NBD server: {0}")]
     Protocol(&'static str),
     /// The server refuses.
     #[error("the NBD server refuses export `{export}`: {why}")]
@@ -66,9 +66,7 @@ pub enum ConnectError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NbdError {
     /// There are no such bytes.
-    #[error(
-        "the request for {length} bytes at {offset} reaches beyond the export's end ({size_bytes})"
-    )]
+    #[error("the request for {length} bytes at {offset} exceeds the export size ({size_bytes})")]
     OutOfRange {
         /// First byte.
         offset: u64,
@@ -79,7 +77,7 @@ pub enum NbdError {
     },
     /// The server has larger blocks.
     #[error(
-        "a request for {length} bytes at {offset} does not fit the export's blocks of {block_bytes} bytes"
+        "the request for {length} bytes at {offset} is not aligned to the export's {block_bytes}-byte blocks"
     )]
     Unaligned {
         /// First byte.
@@ -90,7 +88,7 @@ pub enum NbdError {
         block_bytes: u32,
     },
     /// More than the server takes at once.
-    #[error("a request for {length} bytes is too large: this server takes {max_bytes} at once")]
+    #[error("the request for {length} bytes is too large: the server's limit is {max_bytes}")]
     TooLarge {
         /// How many.
         length: u64,
@@ -419,7 +417,7 @@ async fn talk<S>(
             Err(error) => error.to_string(),
         },
         error = replies::read(reader, &open, &greeted) => error.to_string(),
-        () = open.too_late(timeout) => format!("a request had no answer within {timeout:?}"),
+        () = open.too_late(timeout) => format!("no reply to a request within {timeout:?}"),
     };
     open.end(&ended);
 }

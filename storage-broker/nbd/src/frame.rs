@@ -62,7 +62,7 @@ pub(crate) async fn within<T, E: From<io::Error>>(
     future: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
     let late = |_| {
-        let why = format!("the other side did not do its part within {timeout:?}");
+        let why = format!("the peer did not respond within {timeout:?}");
         io::Error::new(io::ErrorKind::TimedOut, why)
     };
     tokio::time::timeout(timeout, future).await.map_err(late)?

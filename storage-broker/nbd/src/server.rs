@@ -41,10 +41,10 @@ pub enum ServeError {
     #[error("the connection to the NBD client was lost: {0}")]
     Stream(#[from] io::Error),
     /// The client does not keep to the protocol.
-    #[error("the NBD client broke the protocol: {0}")]
+    #[error("the NBD client violated the protocol: {0}")]
     Protocol(&'static str),
     /// The client asked for something that is not there, in the one way that has no answer but this.
-    #[error("the NBD client asked for an export that is not there: `{0}`")]
+    #[error("the NBD client requested an unknown export: `{0}`")]
     NoExport(String),
 }
 

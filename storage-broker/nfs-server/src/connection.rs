@@ -61,7 +61,7 @@ async fn talk(
     let (replies, outgoing) = mpsc::channel(IN_FLIGHT_MAX);
     let write = async {
         if let Err(error) = write_replies(writer, outgoing).await {
-            tracing::debug!(?peer, %error, "a client takes no replies");
+            tracing::debug!(?peer, %error, "a client is not reading its replies");
         }
     };
     let read = async {

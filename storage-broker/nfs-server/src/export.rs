@@ -46,7 +46,9 @@ pub(super) const HANDLE_BYTES: usize = 32;
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
     /// The file system refused.
-    #[error("cannot serve {path}: {source}; is it a directory that this user may read and write?")]
+    #[error(
+        "cannot serve {path}: {source}; check that it is a directory that this user can read and write"
+    )]
     Io {
         /// What could not be read or written.
         path: PathBuf,

@@ -255,7 +255,7 @@ impl Export {
             file.sync_data().inspect_err(|error| {
                 // The kernel has dropped the data it could not write, acknowledged or not, and the
                 // next sync will succeed: its COMMIT must already find the new verifier.
-                tracing::error!(%error, inode = node.identity.inode, "data could not be synced; clients will send again what they have not committed");
+                tracing::error!(%error, inode = node.identity.inode, "cannot sync data; clients will resend uncommitted writes");
                 self.renew_verifier();
             })
         };

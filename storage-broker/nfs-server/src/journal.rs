@@ -50,7 +50,7 @@ const NEW_FILE: &str = "attributes.new";
 pub enum JournalError {
     /// The file system refused.
     #[error(
-        "cannot keep owners and modes in {path}: {source}; is the directory writable, and is there room?"
+        "cannot store owners and modes in {path}: {source}; check that the directory is writable and has free space"
     )]
     Io {
         /// The journal.
@@ -68,7 +68,7 @@ pub enum JournalError {
     },
     /// Damage that a crash cannot explain.
     #[error(
-        "{path} is damaged at byte {offset}: who owns the files is no longer known; restore it from a backup, or remove it and give every file its owner anew"
+        "{path} is damaged at byte {offset}, so the files' owners are unknown; restore it from a backup, or remove it and set every file's owner again"
     )]
     Damaged {
         /// The journal.
@@ -157,7 +157,7 @@ impl Journal {
                 if is_full(&error)
                     && let Some(written) = contents.written =>
             {
-                tracing::warn!(%error, "no room to write the attribute journal anew; going on with the old one");
+                tracing::warn!(%error, "no space to compact the attribute journal; continuing with the old one");
                 resume(directory, written).map(|file| (file, written))
             }
             Err(error) => Err(error),
@@ -251,9 +251,9 @@ impl Writer {
             let result = self.write(&batch);
             if let Err(error) = &result {
                 if self.broken {
-                    tracing::error!(%error, "the attribute journal cannot be written; no owner, group or mode changes until the server is restarted");
+                    tracing::error!(%error, "cannot write the attribute journal; owners, groups and modes cannot change until the server is restarted");
                 } else {
-                    tracing::warn!(%error, "the attribute journal has no room; no owner, group or mode changes until there is");
+                    tracing::warn!(%error, "no space for the attribute journal; owners, groups and modes cannot change until space is freed");
                 }
             }
             for waiting in batch {
@@ -318,7 +318,7 @@ impl Writer {
                     self.reserved_to = 0;
                 }
                 Err(error) if is_full(&error) => {
-                    tracing::warn!(%error, "no room to write the attribute journal anew");
+                    tracing::warn!(%error, "no space to compact the attribute journal");
                 }
                 Err(error) => return Err(error),
             }
@@ -346,7 +346,7 @@ impl Writer {
         match fallocate(&self.file, mode, offset, length) {
             Ok(()) => self.reserved_to = end + RESERVE_BYTES,
             Err(error) => {
-                tracing::debug!(%error, "no room reserved for the attribute journal");
+                tracing::debug!(%error, "cannot reserve space for the attribute journal");
             }
         }
     }

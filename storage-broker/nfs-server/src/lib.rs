@@ -97,25 +97,25 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 /// How long to wait after a failed accept (no descriptors left), so as not to spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// What to serve, and where.
+/// The configuration of the embedded NFS server.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Config {
-    /// Address and port to listen on; port 0 takes a free one
+    /// Address and port to listen on; port 0 selects a free port
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub listen: SocketAddr,
-    /// The directory to serve; it belongs to the server alone
+    /// Directory to serve; no other program may modify it
     #[arg(long, value_name = "DIRECTORY")]
     pub root: PathBuf,
-    /// The path that clients mount
+    /// Path that clients mount
     #[arg(long, value_name = "PATH", default_value = "/")]
     pub export: String,
-    /// Let user 0 do anything, instead of making it nobody
+    /// Give root full access instead of mapping it to nobody
     #[arg(long)]
     pub no_root_squash: bool,
-    /// Refuse every change
+    /// Reject all writes
     #[arg(long)]
     pub read_only: bool,
-    /// How TLS is offered, if it is.
+    /// TLS options.
     #[command(flatten)]
     pub tls: TlsArgs,
 }
@@ -145,7 +145,7 @@ pub enum StartError {
     Tls(#[from] ServerTlsError),
     /// The path that clients are to mount.
     #[error(
-        "`{export}` cannot be the path of an export; it must begin with `/` and hold no `..` and no control character"
+        "`{export}` is not a valid export path; it must begin with `/` and must not contain `..` or control characters"
     )]
     ExportPath {
         /// As given.
@@ -325,7 +325,7 @@ async fn accept(
             }
         };
         let Ok(place) = connections.clone().try_acquire_owned() else {
-            tracing::warn!(%peer, "closing a connection: {connections_max} are open already");
+            tracing::warn!(%peer, "closing a connection: the limit of {connections_max} is reached");
             continue;
         };
         if let Err(error) = tune(&stream) {

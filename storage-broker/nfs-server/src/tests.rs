@@ -219,7 +219,10 @@ async fn what_cannot_be_served_is_told_with_its_reason() {
     let root = tempfile::tempdir().unwrap();
     let config = Config::new("127.0.0.1:0".parse().unwrap(), root.path().join("absent"));
     let absent = start(config).await.unwrap_err();
-    assert!(absent.to_string().contains("is it a directory"), "{absent}");
+    assert!(
+        absent.to_string().contains("that it is a directory"),
+        "{absent}"
+    );
     let server = serve(&root).await;
     let other = tempfile::tempdir().unwrap();
     let taken = start(Config::new(server.addr, other.path()))

@@ -25,26 +25,26 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 /// fall silent would fill the server.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How the embedded server offers TLS, as given on its command line. Without any of it there is none.
+/// The embedded server's TLS options. By default, TLS is disabled.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct TlsArgs {
-    /// Offer TLS with this certificate (PEM, its own first, then those that signed it)
+    /// Offer TLS with this certificate (PEM: the server certificate, then its chain)
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     pub tls_cert: Option<PathBuf>,
-    /// The certificate's private key (PEM)
+    /// Private key of the certificate (PEM)
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     pub tls_key: Option<PathBuf>,
-    /// Offer TLS with a certificate of the server's own making, kept in this directory; give its `ca.pem`
+    /// Offer TLS with a self-signed certificate stored in this directory; pass its `ca.pem`
     /// to `clusterctl volume add --tls-ca`
     #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["tls_cert", "tls_key"])]
     pub tls_self_signed: Option<PathBuf>,
-    /// A name or address of this host besides the listen address, for the certificate of its own making
+    /// Add a name or address to the self-signed certificate, besides the listen address
     #[arg(long, value_name = "NAME", requires = "tls_self_signed")]
     pub tls_name: Vec<String>,
-    /// Demand of every client a certificate signed by one of these (PEM), and refuse calls without TLS
+    /// Require a client certificate signed by one of these authorities (PEM), and reject calls without TLS
     #[arg(long, value_name = "FILE")]
     pub tls_client_ca: Option<PathBuf>,
-    /// Refuse calls without TLS (AUTH_TOOWEAK)
+    /// Reject calls without TLS (AUTH_TOOWEAK)
     #[arg(long)]
     pub tls_only: bool,
 }
@@ -70,7 +70,7 @@ pub enum ServerTlsError {
     },
     /// Half of what is needed.
     #[error(
-        "{flag} needs a certificate of the server: give --tls-cert and --tls-key, or --tls-self-signed"
+        "{flag} needs a server certificate: specify either --tls-cert and --tls-key, or --tls-self-signed"
     )]
     NoCertificate {
         /// Which flag.
@@ -120,7 +120,7 @@ pub fn server_tls(args: &TlsArgs, listen: IpAddr) -> Result<Option<ServerConfig>
         (None, None, None) => return Ok(None),
         _ => {
             return Err(ServerTlsError::NoCertificate {
-                flag: "half of --tls-cert and --tls-key, or all of them at once,",
+                flag: "this combination of TLS options",
             });
         }
     };

@@ -15,13 +15,13 @@ pub(super) const GATHER_BYTES: usize = 256 << 10;
 pub(super) enum End {
     #[error("{0}")]
     Io(#[from] std::io::Error),
-    #[error("what arrives are no calls: {0}")]
+    #[error("invalid RPC call: {0}")]
     NoCall(#[from] XdrError),
-    #[error("what arrives are no records: it is too long or in too many pieces")]
+    #[error("invalid RPC record: too long or too many fragments")]
     NoRecord,
-    #[error("a call has not arrived whole within {STALL_TIMEOUT:?}")]
+    #[error("a call was not received completely within {STALL_TIMEOUT:?}")]
     Stalled,
-    #[error("its client asked for TLS and went on in clear")]
+    #[error("the client requested TLS and then continued unencrypted")]
     InClear,
     #[error("the TLS handshake failed: {0}")]
     Handshake(std::io::Error),

@@ -109,13 +109,13 @@ impl ExportListener {
             };
             match client {
                 Ok(_) if open.len() >= CLIENTS_MAX => {
-                    tracing::warn!("closing a connection: {CLIENTS_MAX} are open already");
+                    tracing::warn!("closing a connection: the limit of {CLIENTS_MAX} is reached");
                 }
                 Ok(client) => {
                     let exports = exports.clone();
                     open.spawn(async move {
                         if let Err(error) = client.serve(exports).await {
-                            tracing::warn!(%error, "an NBD client is gone");
+                            tracing::warn!(%error, "an NBD client disconnected");
                         }
                     });
                 }

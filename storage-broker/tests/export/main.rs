@@ -151,7 +151,10 @@ async fn an_export_ends_and_says_why_when_its_disk_has_another_owner() {
         "{refused:?}"
     );
     let said = exporter.ended().await.unwrap_err();
-    assert!(said.contains("cannot be used under t3 any more"), "{said}");
+    assert!(
+        said.contains("no longer accepts fencing token t3"),
+        "{said}"
+    );
 
     let owner = ["--uid", "50000"];
     let said = Exporter::try_start(&storage.url, "vms/d.raw", 4, &owner).await;
@@ -162,7 +165,10 @@ async fn an_export_ends_and_says_why_when_its_disk_has_another_owner() {
     );
     let late = Exporter::try_start(&storage.url, "vms/d.raw", 3, &[]).await;
     let said = late.unwrap_err();
-    assert!(said.contains("`vms/d.raw` is under t4, not t3"), "{said}");
+    assert!(
+        said.contains("`vms/d.raw` has fencing token t4, not t3"),
+        "{said}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -173,7 +179,10 @@ async fn an_idle_export_in_a_directory_ends_when_the_disk_is_claimed() {
     let exporter = Exporter::start(&storage.url, "d.raw", 3, &[]).await;
     storage.claim("d.raw", 4).await;
     let said = exporter.ended().await.unwrap_err();
-    assert!(said.contains("`d.raw` is under t4, not t3"), "{said}");
+    assert!(
+        said.contains("`d.raw` has fencing token t4, not t3"),
+        "{said}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -296,10 +305,10 @@ async fn a_qcow2_image_becomes_a_disk_with_what_it_is_based_on_and_leads_nowhere
     bytes[36..40].fill(0xff);
     std::fs::write(&large, bytes).unwrap();
     for (bad, word) in [
-        (&there, "not beside it"),
-        (&round, "based on each other"),
+        (&there, "outside the image's directory"),
+        (&round, "backing chain"),
         (&cut, "cannot read"),
-        (&large, "larger than any"),
+        (&large, "L1 table is too large"),
     ] {
         let refused = storage
             .create_from("e.raw", IMAGE_BYTES, bad.as_ref())
@@ -308,6 +317,6 @@ async fn a_qcow2_image_becomes_a_disk_with_what_it_is_based_on_and_leads_nowhere
         assert!(refused.contains(word), "{bad}: {refused}");
     }
     let small = storage.create_from("e.raw", MIB, base.as_ref()).await;
-    assert!(small.unwrap_err().contains("make the disk larger"));
+    assert!(small.unwrap_err().contains("use a larger disk"));
     assert!(!storage.root.path().join("e.raw").exists());
 }

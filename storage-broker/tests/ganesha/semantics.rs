@@ -193,7 +193,7 @@ fn certification_gives_the_strongest_class_and_leaves_nothing_behind() {
             let report = &certificate.report;
             assert_eq!(certificate.class, FenceClass::GidToken, "{report}");
             assert!(!report.contains("FAIL"), "{report}");
-            let tried = format!("{rounds} swaps under load");
+            let tried = format!("{rounds} token changes under load");
             assert!(report.contains(&tried), "{report}");
             assert_eq!(std::fs::read_dir(ganesha.export()).unwrap().count(), 0);
 

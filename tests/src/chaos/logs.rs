@@ -15,7 +15,7 @@ const FORBIDDEN: [&str; 4] = [
     // A monitor, of its guest's first failed check in this boot.
     "a check of the guest failed",
     "the guest's report record does not match its checksum",
-    "the witness cannot be kept",
+    "cannot write the witness file",
 ];
 
 /// Logs lie at most so deep in the cluster's folder: `n1/vms/vm-1-t5/log`.

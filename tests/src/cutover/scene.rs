@@ -715,7 +715,7 @@ impl Scene<'_> {
 
 /// Whether a monitor's QEMU has let its guest go. It does when it is told to give up before *quiet*, and must at no other time.
 fn has_run_by_itself(log: &str) -> bool {
-    log.match_indices("let its guest run by itself")
+    log.match_indices("resumed the guest unexpectedly")
         .any(|(at, _)| {
             let last = log[..at].rsplit(" event=").next().unwrap_or_default();
             !last.starts_with("to stop for a cutover") && !last.starts_with("to give a cutover up")

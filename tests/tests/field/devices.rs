@@ -47,7 +47,7 @@ async fn a_device_moves_with_its_machine_between_nodes_that_reach_it_and_outlive
     let add = ["volume", "add", "lun-7", &url, "--nodes", "n1,n2"];
     let added = cluster.ctl(&add).await?.ended(0)?.out;
     ensure!(added.contains("fence class none"), "{added}");
-    ensure!(added.contains("failover only by hand"), "{added}");
+    ensure!(added.contains("manual failover only"), "{added}");
     let again = cluster.ctl(&["volume", "add", "lun-8", &url]).await?;
     ensure!(again.refuses_with(&["`lun-7` already"]), "{again:?}");
 

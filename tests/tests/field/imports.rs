@@ -70,7 +70,7 @@ async fn an_ova_becomes_a_machine_with_its_disks_and_a_bad_one_leaves_nothing() 
     }
     for (name, words) in [
         ("changed.ova", "c.gz: its checksum"),
-        ("prying.ova", "not beside it"),
+        ("prying.ova", "outside the image's directory"),
     ] {
         let refused = import(name, "--no-start").await?;
         ensure!(refused.refuses_with(&[words]), "{refused:?}");

@@ -186,7 +186,7 @@ async fn disks_are_created_on_a_slow_setgid_export_with_a_small_wtmax() -> anyho
         .await?;
     let report = site.add_volume().await?;
     ensure!(
-        report.contains("ok   the server keeps owner, group and mode"),
+        report.contains("ok   the server preserves owner, group and mode"),
         "{report}"
     );
 

@@ -73,8 +73,8 @@ async fn retried_operations_show_their_cause_until_they_succeed() -> anyhow::Res
     cluster.does("-y vm delete old").await?;
     cluster.does("--no-wait vm resize db 32MiB").await?;
     for (command, expected) in [
-        ("vm show db", "is the server running"),
-        ("why vm/db", "is the server running"),
+        ("vm show db", "that the server is running"),
+        ("why vm/db", "that the server is running"),
         ("status -o json", "n1 keeps retrying 2 operations"),
     ] {
         cluster

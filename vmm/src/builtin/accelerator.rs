@@ -105,7 +105,7 @@ impl Accelerator {
         Ok(match self {
             Accelerator::Kvm(kvm) => Vm::Kvm(vm::Vm::new(kvm, memory)?),
             Accelerator::UserMode => {
-                tracing::warn!("the guest runs in this process: nothing keeps it from the monitor");
+                tracing::warn!("the guest runs in user mode and is not isolated from the monitor");
                 Vm::UserMode(usermode::Vm::new(memory)?)
             }
         })
@@ -284,7 +284,7 @@ impl Vcpu {
     pub fn tsc_khz(&self) -> Result<u64, KvmError> {
         match self {
             Vcpu::Kvm(vcpu) => Ok(u64::from(
-                vcpu.get_tsc_khz().map_err(asked("the TSC's rate"))?,
+                vcpu.get_tsc_khz().map_err(asked("the TSC frequency"))?,
             )),
             Vcpu::UserMode(vcpu) => Ok(vcpu.tsc_khz()),
         }
@@ -312,7 +312,7 @@ impl Vcpu {
         if let Vcpu::Kvm(vcpu) = self
             && vcpu.kvmclock_ctrl().is_err()
         {
-            tracing::trace!("the guest uses no kvmclock");
+            tracing::trace!("the guest does not use kvmclock");
         }
     }
 

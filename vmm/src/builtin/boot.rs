@@ -37,10 +37,10 @@ pub enum BootError {
         source: std::io::Error,
     },
     /// The files were to be opened before the monitor gave up its rights.
-    #[error("the kernel was not opened in time")]
+    #[error("the kernel was not opened before the monitor was confined")]
     NotOpened,
     /// The kernel is not one.
-    #[error("cannot load {}: {reason}; give an ELF vmlinux or a bzImage for x86-64", path.display())]
+    #[error("cannot load {}: {reason}; specify an ELF vmlinux or a bzImage for x86-64", path.display())]
     Kernel {
         /// Where.
         path: PathBuf,
@@ -48,7 +48,7 @@ pub enum BootError {
         reason: String,
     },
     /// The guest does not fit.
-    #[error("{what} does not fit into {memory_mib} MiB of guest memory: give the machine more")]
+    #[error("{what} does not fit into {memory_mib} MiB of guest memory: give the VM more memory")]
     NoRoom {
         /// What.
         what: &'static str,
@@ -56,7 +56,7 @@ pub enum BootError {
         memory_mib: u64,
     },
     /// The command line is too long or holds what it must not.
-    #[error("the kernel command line cannot be used: {0}")]
+    #[error("invalid kernel command line: {0}")]
     Cmdline(String),
     /// The self-checking guest cannot be started so.
     #[error(transparent)]
@@ -65,7 +65,7 @@ pub enum BootError {
     #[error("cannot write the guest's boot data: {0}")]
     Memory(#[from] vm_memory::GuestMemoryError),
     /// It begins in a mode that only a virtual processor has.
-    #[error("this kernel begins in a mode that only KVM can run, and this host has no /dev/kvm")]
+    #[error("this kernel requires KVM, and this host has no /dev/kvm")]
     NeedsKvm,
     /// KVM refused.
     #[error(transparent)]

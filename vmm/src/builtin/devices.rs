@@ -99,7 +99,7 @@ pub enum StateError {
     },
     /// It was saved by another version.
     #[error(
-        "{kind} was saved in version {found}; this monitor knows {known}: upgrade it, or migrate to a newer one"
+        "{kind} was saved in version {found}, but this monitor supports {known}: upgrade this node, or migrate to a newer one"
     )]
     Version {
         /// The device.
@@ -149,7 +149,7 @@ pub struct Bus {
 
 /// A range that another device has already.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the range {base:#x}+{length:#x} is taken or empty")]
+#[error("the range {base:#x}+{length:#x} is in use or empty")]
 pub struct RangeTaken {
     /// Its first address.
     pub base: u64,

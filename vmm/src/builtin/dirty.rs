@@ -115,7 +115,7 @@ impl DirtyLog {
 impl Drop for DirtyLog {
     fn drop(&mut self) {
         if let Err(error) = self.vm.log_dirty_pages(false) {
-            tracing::error!(%error, "dirty logging goes on: the guest runs slower");
+            tracing::error!(%error, "cannot disable dirty logging; the guest will run slower");
         }
     }
 }

@@ -81,7 +81,7 @@ async fn watch_for_halt(machine: Weak<Machine>) {
         };
         let was = std::mem::replace(&mut halted, machine.is_halted().await);
         if was && halted && machine.events().said().is_none() {
-            tracing::info!("every vCPU of the guest is halted for good");
+            tracing::info!("all vCPUs have halted permanently");
             machine.events().tell(MachineEvent::ShutDown);
         }
     }
@@ -172,7 +172,7 @@ impl Hypervisor for KvmDriver {
     async fn announce(&self) {
         join_all(self.platform.nics.iter().map(|nic| async move {
             if let Err(error) = nic.announce().await {
-                tracing::warn!(%error, "the network was not told where the machine is now");
+                tracing::warn!(%error, "cannot announce the VM on the network");
             }
         }))
         .await;

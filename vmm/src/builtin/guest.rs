@@ -79,7 +79,7 @@ pub enum GuestParamsError {
         most_mib: u64,
     },
     /// It has no stack for so many processors.
-    #[error("the self-checking guest runs on 1 to {VCPUS_MAX} virtual processors, not on {vcpus}")]
+    #[error("the self-checking guest supports 1 to {VCPUS_MAX} vCPUs, not {vcpus}")]
     TooManyVcpus {
         /// How many were asked for.
         vcpus: u32,
@@ -93,9 +93,7 @@ pub enum GuestParamsError {
         bytes: u64,
     },
     /// The clock would not run.
-    #[error(
-        "the frequency of the time stamp counter is not known; the self-checking guest cannot tell time"
-    )]
+    #[error("the self-checking guest needs the TSC frequency, which is unknown")]
     NoTscFrequency,
 }
 

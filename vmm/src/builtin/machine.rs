@@ -137,10 +137,10 @@ pub enum AssembleError {
     #[error(transparent)]
     Boot(#[from] BootError),
     /// A device could not be built.
-    #[error("cannot build the machine's devices: {0}")]
+    #[error("cannot create the VM's devices: {0}")]
     Devices(Box<dyn std::error::Error + Send + Sync>),
     /// The host has no threads or timers left.
-    #[error("the host refuses a thread or a timer: {0}")]
+    #[error("cannot create a thread or a timer: {0}")]
     Host(#[from] io::Error),
 }
 
@@ -148,7 +148,7 @@ pub enum AssembleError {
 #[derive(Debug, thiserror::Error)]
 pub enum SaveError {
     /// It runs.
-    #[error("the machine's vCPUs are not stopped")]
+    #[error("the VM's vCPUs are not stopped")]
     Running,
     /// KVM does not say.
     #[error(transparent)]
@@ -165,7 +165,7 @@ pub enum RestoreError {
     #[error(transparent)]
     Read(#[from] ReadStateError),
     /// It is another machine's.
-    #[error("the saved machine has {what} {saved}, and this one {here}")]
+    #[error("the saved VM has {what} {saved}, but this one has {here}")]
     OtherMachine {
         /// What differs.
         what: &'static str,
@@ -189,7 +189,7 @@ pub enum RestoreError {
     #[error(transparent)]
     Device(#[from] StateError),
     /// The machine is ending.
-    #[error("the machine's vCPUs have ended")]
+    #[error("the VM's vCPU threads have exited")]
     Gone,
 }
 
@@ -197,10 +197,10 @@ pub enum RestoreError {
 #[derive(Debug, thiserror::Error)]
 pub enum ResetError {
     /// It runs.
-    #[error("the machine's vCPUs are not stopped")]
+    #[error("the VM's vCPUs are not stopped")]
     Running,
     /// The machine is ending.
-    #[error("the machine's vCPUs have ended")]
+    #[error("the VM's vCPU threads have exited")]
     Gone,
     /// Its memory cannot be cleared.
     #[error("cannot clear the guest's memory: {0}")]

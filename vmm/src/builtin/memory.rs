@@ -76,7 +76,7 @@ pub fn allocate(mib: u64, backing: Backing) -> Result<GuestMemory, MemoryError> 
     for region in memory.iter() {
         // Not in anybody's core dump.
         if let Err(error) = advise(region.as_ptr(), region.len() as usize, libc::MADV_DONTDUMP) {
-            tracing::debug!(%error, "guest memory would be in a core dump");
+            tracing::debug!(%error, "cannot exclude guest memory from core dumps");
         }
         // Refused where the host has no huge pages for it; small pages serve as well.
         if let Err(error) = advise(region.as_ptr(), region.len() as usize, libc::MADV_HUGEPAGE) {
@@ -90,7 +90,7 @@ fn own(ranges: &[(u64, u64)]) -> Result<GuestMemoryMmap<AtomicBitmap>, String> {
     let regions = ranges.iter().map(|&(start, length)| {
         let mapping = aligned(length as usize).map_err(|error| error.to_string())?;
         GuestRegionMmap::new(mapping, GuestAddress(start))
-            .ok_or_else(|| "it goes beyond all addresses".to_owned())
+            .ok_or_else(|| "the region exceeds the address space".to_owned())
     });
     let regions = regions.collect::<Result<Vec<_>, _>>()?;
     GuestMemoryMmap::from_regions(regions).map_err(|error| error.to_string())

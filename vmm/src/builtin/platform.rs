@@ -105,7 +105,7 @@ pub async fn build(
     let file = spec.file();
     if images.is_none() && matches!(file.boot, Boot::Linux { .. }) {
         tracing::warn!(
-            "its kernel or initramfs cannot be read here: at a reboot it is started anew"
+            "cannot read the kernel or initramfs on this node; a guest reboot will restart the VM"
         );
     }
     let config = Config {

@@ -50,17 +50,17 @@ pub struct DeviceState {
 #[derive(Debug, thiserror::Error)]
 pub enum ReadStateError {
     /// It is too large.
-    #[error("a machine state of {bytes} bytes is over the limit of {STATE_BYTES_MAX}")]
+    #[error("the VM state of {bytes} bytes exceeds the limit of {STATE_BYTES_MAX}")]
     TooLarge {
         /// Its size.
         bytes: usize,
     },
     /// It does not read as one.
-    #[error("the machine state is damaged or of another kind: {0}")]
+    #[error("the VM state is damaged or has an unknown format: {0}")]
     Malformed(#[from] serde_json::Error),
     /// Another version wrote it.
     #[error(
-        "the machine state has version {found}; this monitor reads {STATE_VERSION}: upgrade this node first"
+        "the VM state has version {found}, but this monitor supports {STATE_VERSION}: upgrade this node first"
     )]
     Version {
         /// The version.

@@ -182,11 +182,13 @@ impl Vcpu {
             let trap = match trap {
                 Trap::Kicked => return Exit::Interrupted,
                 Trap::TooLarge => {
-                    return Exit::Failed("this processor has more registers than are kept".into());
+                    return Exit::Failed(
+                        "this CPU has more register state than user mode can save".into(),
+                    );
                 }
                 Trap::Other => {
                     return Exit::Failed(
-                        "the saved registers are of another kind of processor".into(),
+                        "the saved registers are from a different kind of CPU".into(),
                     );
                 }
                 Trap::Fault(fault) => fault,
@@ -208,7 +210,7 @@ impl Vcpu {
                 Step::TripleFault => return Exit::TripleFault,
                 Step::Privileged => {
                     return Exit::Failed(format!(
-                        "its instruction at {:#x} is a kernel's: only KVM can run that, and this host has none",
+                        "the privileged instruction at {:#x} requires KVM, which this host does not have",
                         at.0
                     ));
                 }

@@ -552,7 +552,7 @@ impl Runner {
                 context.wait(HALT);
             }
             Exit::TripleFault => {
-                let how = "its processor gave up (a triple fault)";
+                let how = "triple fault";
                 return After::Ended(MachineEvent::Failed(format!(
                     "the guest has crashed: {how}"
                 )));

@@ -189,11 +189,8 @@ impl Launch {
         let mut measures = match nix::unistd::geteuid().is_root() {
             true => vec![
                 match std::process::id() {
-                    1 => holds(
-                        "processes",
-                        "a PID namespace of its own, within its monitor's",
-                    ),
-                    _ => Measure::missing("processes", "this host gives it no PID namespace"),
+                    1 => holds("processes", "a private PID namespace inside the monitor's"),
+                    _ => Measure::missing("processes", "this host does not allow a PID namespace"),
                 },
                 measure("network", unshare(CloneFlags::CLONE_NEWNET), |()| {
                     "none: a namespace without interfaces".into()
@@ -214,15 +211,14 @@ impl Launch {
         devices.extend(self.written.as_deref().filter(|_| has_root(&measures)));
         measures.push(become_user(self.uid).map_err(io::Error::other)?);
         privileges::drop_all()?;
-        measures.push(holds("capabilities", "none, and none to be had"));
+        measures.push(holds("capabilities", "none, and none can be gained"));
         measures.push(measure(
             "landlock",
             files::restrict_program(&readable, &devices),
-            |()| "reads its own files, writes none of the host's".into(),
+            |()| "can read its own files and cannot write host files".into(),
         ));
         measures.push(measure(SECCOMP, syscalls::enter_child(), |()| {
-            "no sockets but those that it is given, no other processes; its own filter on top"
-                .into()
+            "only inherited sockets, no other processes; its own filter also applies".into()
         }));
         Ok(measures)
     }

@@ -25,7 +25,9 @@ const NEWEST: ABI = ABI::V6;
 /// Why nothing is enforced.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FilesError {
-    #[error("this kernel has no Landlock, or it is not switched on (`lsm=` on its command line)")]
+    #[error(
+        "Landlock is missing from this kernel or not enabled (`lsm=` on the kernel command line)"
+    )]
     Absent,
     #[error(transparent)]
     Rules(#[from] RulesetError),
@@ -67,17 +69,17 @@ pub(super) fn restrict<'a>(
     let status = rules.restrict_self()?;
     let abi = match status.landlock {
         LandlockStatus::Available { effective_abi, .. } => {
-            format!("interface {}", effective_abi as i32)
+            format!("ABI {}", effective_abi as i32)
         }
         _ => String::new(),
     };
     match status.ruleset {
         RulesetStatus::NotEnforced => Err(FilesError::Absent),
         RulesetStatus::PartiallyEnforced => Ok(format!(
-            "no file but name resolution's, as far as {abi} of this kernel goes"
+            "only name resolution files, within the limits of this kernel's Landlock {abi}"
         )),
         RulesetStatus::FullyEnforced => {
-            Ok("no file but name resolution's; no signal to, no abstract socket of others".into())
+            Ok("only name resolution files; no signals to other processes or access to their abstract sockets".into())
         }
     }
 }

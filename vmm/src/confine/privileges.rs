@@ -43,7 +43,7 @@ pub(super) fn become_user(uid: u32) -> io::Result<()> {
     setresgid(group, group, group)?;
     setresuid(user, user, user)?;
     if nix::unistd::setuid(Uid::from_raw(0)).is_ok() && uid != 0 {
-        return Err(io::Error::other("it could become root again"));
+        return Err(io::Error::other("the process was able to regain root"));
     }
     Ok(())
 }

@@ -26,10 +26,10 @@ pub enum ThreadKind {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FilterError {
     /// It cannot be made.
-    #[error("cannot build the filter of system calls: {0}")]
+    #[error("cannot build the seccomp filter: {0}")]
     Build(#[from] seccompiler::BackendError),
     /// The kernel does not take it.
-    #[error("this kernel takes no filter of system calls: {0}")]
+    #[error("cannot install the seccomp filter: {0}")]
     Install(#[from] seccompiler::Error),
 }
 

@@ -38,7 +38,7 @@ impl Agent {
         patience: Duration,
     ) -> Result<Value, HostError> {
         let answer = self.give(command, arguments, patience).await?;
-        answer.ok_or_else(|| format!("the guest's agent does not answer `{command}`").into())
+        answer.ok_or_else(|| format!("the guest agent did not respond to `{command}`").into())
     }
 
     /// The same; `None` where the agent has been given it and says nothing in time.
@@ -59,7 +59,9 @@ impl Agent {
             say(&mut port, command, arguments).await?;
             Ok::<_, HostError>(port)
         });
-        let mut port = given.await.map_err(|_| "no agent answers in the guest")??;
+        let mut port = given
+            .await
+            .map_err(|_| "the guest agent is not responding")??;
         let Ok(answer) = tokio::time::timeout_at(until, hear(&mut port)).await else {
             return Ok(None);
         };
@@ -72,7 +74,7 @@ impl Agent {
 
 /// The agent has answered, and does not do that.
 #[derive(Debug, thiserror::Error)]
-#[error("the guest's agent refuses `{0}`")]
+#[error("the guest agent refused `{0}`")]
 pub(super) struct Refused(String);
 
 async fn say(

@@ -140,7 +140,7 @@ async fn build(
     };
     if let Some(memory) = &named.memory {
         resume(&driver, memory).await.map_err(|error| {
-            format!("the snapshot's memory cannot be loaded: {error}; revert with --disks-only")
+            format!("cannot load the snapshot's memory: {error}; revert with --disks-only")
         })?;
     }
     if !spec.is_incoming() {
@@ -164,7 +164,7 @@ async fn save_behind(nvram: Arc<Nvram>, asking: Arc<RequestGate>) {
         tokio::time::sleep(SAVED_AFTER).await;
         let _admitted = asking.admitted().await;
         if let Err(error) = nvram.save().await {
-            tracing::warn!(%error, "the NVRAM is saved with the guest's next flush");
+            tracing::warn!(%error, "cannot save the NVRAM now; it will be saved at the guest's next flush");
         }
     }
 }
@@ -199,7 +199,7 @@ impl Parts<'_> {
         let bytes = flash.variables.len();
         if bytes > Part::Variables.bytes_max() {
             return Err(format!(
-                "its firmware has {bytes} bytes of variables, more than there is room for"
+                "the firmware has {bytes} bytes of variables, more than the NVRAM can hold"
             )
             .into());
         }
@@ -207,7 +207,8 @@ impl Parts<'_> {
             let saved = self.nvram.load(Part::Variables).await?;
             if !saved.is_empty() && saved.len() != bytes {
                 return Err(format!(
-                    "its UEFI variables have {} bytes, and this firmware's {bytes}: give it the firmware that it had, or a new NVRAM (clusterctl vm set NAME --new-nvram)",
+                    "the VM's UEFI variables have {} bytes, but this firmware uses {bytes}: restore the previous firmware, or \
+         create a new NVRAM (clusterctl vm set NAME --new-nvram)",
                     saved.len()
                 ).into());
             }
@@ -248,7 +249,7 @@ impl Parts<'_> {
                     .await
                     .unwrap_or(None);
                 wants.break_down(format!(
-                    "its TPM (swtpm) has ended: {}",
+                    "the TPM (swtpm) has exited: {}",
                     said.unwrap_or(error.to_string())
                 ));
             }

@@ -47,10 +47,12 @@ pub enum StartError {
     #[error(transparent)]
     NotInstalled(#[from] NotInstalled),
     /// The host has no processes or descriptors left.
-    #[error("QEMU cannot be started: {0}")]
+    #[error("cannot start QEMU: {0}")]
     Host(#[from] io::Error),
     /// It was written by an older `clusterd`.
-    #[error("the machine file names no QEMU: let `clusterd` and its monitors be of one release")]
+    #[error(
+        "the machine file does not specify a QEMU: install `clusterd` and `vmm` from the same release"
+    )]
     NotNamed,
     /// The bridge would drop the guest's largest frames.
     #[error(

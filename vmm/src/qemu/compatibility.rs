@@ -51,7 +51,7 @@ impl Compatibility {
         let lacks = only_in(&source.features, &self.features);
         if !lacks.is_empty() {
             return Err(format!(
-                "its guest was told of {lacks}, which the processor here lacks"
+                "the guest was started with {lacks}, which this host's CPU lacks"
             ));
         }
         if self.hardware != source.hardware {
@@ -60,7 +60,7 @@ impl Compatibility {
                 only_in(&self.hardware, &source.hardware),
             );
             return Err(format!(
-                "it has `{has}` and would have `{would}` here: both nodes need the same version of Baton"
+                "the VM has `{has}` but would have `{would}` here: both nodes need the same version of Baton"
             ));
         }
         Ok(())

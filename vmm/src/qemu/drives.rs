@@ -29,7 +29,7 @@ pub(super) fn serve(
     }];
     tokio::spawn(async move {
         if let Err(error) = nbd::serve_child(socket, &export).await {
-            tracing::warn!(%error, "QEMU has lost a disk");
+            tracing::warn!(%error, "QEMU's connection to a disk was lost");
         }
     });
     Ok(())
@@ -153,7 +153,7 @@ impl Drives {
 
     /// Tells the guest of a disk's new size. NBD says a size once, as a connection begins: so the disk gets a new one.
     pub async fn has_grown(&self, number: usize) -> Result<(), HostError> {
-        let disk = &self.disks.get(number).ok_or("there is no such disk")?.disk;
+        let disk = &self.disks.get(number).ok_or("no such disk")?.disk;
         let (node, above) = (
             self.add(disk.clone(), false).await?,
             format!("disk{number}"),

@@ -154,7 +154,7 @@ impl QemuGuest {
                             .passage
                             .send_modify(|passage| passage.status = "failed".into());
                     }
-                    told.break_down(format!("QEMU has ended: {}", last_words().unwrap_or(why)));
+                    told.break_down(format!("QEMU has exited: {}", last_words().unwrap_or(why)));
                 }
             }
         })?;
@@ -178,7 +178,7 @@ impl QemuGuest {
     fn set_links(&self, up: bool) {
         for tap in &self.taps {
             if let Err(error) = tap.set_link(up) {
-                tracing::error!(%error, up, "a network link stays as it was");
+                tracing::error!(%error, up, "cannot change a network link's state");
             }
         }
     }
@@ -242,7 +242,7 @@ impl QemuGuest {
             self.stopped_ns.store(0, Ordering::SeqCst);
             return self.stirred.notify_one();
         }
-        tracing::warn!("QEMU let its guest run by itself: it is stopped again");
+        tracing::warn!("QEMU resumed the guest unexpectedly; pausing it again");
         let stop = self.qmp.give("stop", Value::Null);
         drop(permitted);
         // Its answer comes on this thread.
@@ -256,7 +256,7 @@ impl QemuGuest {
             }
         });
         if let Err(error) = watched {
-            tracing::warn!(%error, "nobody looks whether it does");
+            tracing::warn!(%error, "cannot verify that QEMU has paused the guest");
         }
     }
 
@@ -287,7 +287,7 @@ impl QemuGuest {
 
     fn stop_by_kernel(&self, timeout: Duration) -> Result<(), PauseTimedOut> {
         self.process.freeze(timeout).map_err(|error| {
-            tracing::error!(%error, "QEMU does not stand still");
+            tracing::error!(%error, "cannot pause QEMU");
             PauseTimedOut {
                 index: 0,
                 waited: timeout,
@@ -361,7 +361,7 @@ impl QemuGuest {
         let begun = Instant::now();
         while self.status()? != "prelaunch" {
             if begun.elapsed() > COMMAND_TIMEOUT {
-                return Err("QEMU does not reset its machine".into());
+                return Err("QEMU did not reset the VM".into());
             }
             std::thread::sleep(LOOK);
         }
@@ -384,9 +384,11 @@ impl Guest for QemuGuest {
         // The gate is locked meanwhile, and its deadline waits for it: whoever is silent for longer may yet do it.
         match told.map(|given| given.answer(PATIENCE)) {
             Ok(Ok(_)) => {}
-            Ok(Err(error @ QmpError::Silent { .. })) => tracing::info!(%error, "it goes on late"),
+            Ok(Err(error @ QmpError::Silent { .. })) => {
+                tracing::info!(%error, "QEMU is slow to resume the guest")
+            }
             Ok(Err(error)) if *self.sends.borrow() => {
-                tracing::info!(%error, "it goes on when it no longer sends its machine");
+                tracing::info!(%error, "QEMU will resume the guest when its migration has ended");
             }
             // A guest that has shut down, or asked for a reset, does not go on.
             Ok(Err(QmpError::Refused { .. })) if self.wants.fate.borrow().asked.is_some() => {}

@@ -66,7 +66,7 @@ impl GuestServices {
             if !*self.guest.sends.borrow()
                 && let Err(error) = self.look().await
             {
-                tracing::debug!(error = &*error, "the machine was not looked after");
+                tracing::debug!(error = &*error, "cannot poll QEMU or the guest agent");
             }
             let _ = tokio::time::timeout(EVERY, self.guest.stirred.notified()).await;
         }
@@ -75,7 +75,7 @@ impl GuestServices {
     async fn look(&self) -> Result<(), HostError> {
         let status = self.guest.call("query-status", Value::Null).await?;
         if status["status"] == "internal-error" {
-            self.guest.wants.break_down("KVM cannot go on with this guest; where KVM is not the processor's own, try qemu-accel = \"tcg\"".into());
+            self.guest.wants.break_down("KVM cannot continue running this guest; if KVM is nested or emulated, try qemu-accel = \"tcg\"".into());
         }
         // It may have refused `cont` when nobody waited for the answer any more.
         if matches!(status["status"].as_str(), Some("paused" | "postmigrate")) {
@@ -150,7 +150,7 @@ impl GuestServices {
         let mut may = self.guest.asking.watch();
         let frozen = tokio::select! {
             frozen = self.agent.ask("guest-fsfreeze-freeze", json!({}), timeout) => frozen,
-            _ = may.wait_for(|may| !may) => Err("the machine was stopped".into()),
+            _ = may.wait_for(|may| !may) => Err("the VM was stopped".into()),
         };
         match &frozen {
             Ok(count) => tracing::info!(

@@ -17,7 +17,7 @@ const LOAD_MAX: Duration = Duration::from_secs(20);
 /// For how long it may take nothing.
 const STUCK_MAX: Duration = Duration::from_secs(10);
 
-const ITS_OWN: NoMemory = NoMemory("QEMU takes this machine's memory itself");
+const ITS_OWN: NoMemory = NoMemory("QEMU receives this VM's memory itself");
 
 /// Guest memory on the destination.
 pub struct IncomingMemory {
@@ -114,15 +114,16 @@ impl QemuGuest {
         match status.as_str() {
             "completed" => {}
             "failed" | "cancelled" => return Err(self.why_it_failed().into()),
-            _ => return Err(format!("QEMU has not loaded it after {LOAD_MAX:?}").into()),
+            _ => return Err(format!("QEMU did not load the VM within {LOAD_MAX:?}").into()),
         }
         if let Some(why) = self.wants.fate.borrow().broken.clone() {
             return Err(why.into());
         }
         match self.status()?.as_str() {
-            stands @ ("running" | "inmigrate") => {
-                Err(format!("QEMU says `{stands}` of a machine that has to wait").into())
-            }
+            stands @ ("running" | "inmigrate") => Err(format!(
+                "QEMU reports the status `{stands}` for a VM that should be paused"
+            )
+            .into()),
             _ => Ok(()),
         }
     }
@@ -131,7 +132,10 @@ impl QemuGuest {
     pub(super) fn why_it_failed(&self) -> String {
         let told = self.ask("query-migrate", Value::Null);
         match told.as_ref().map(|told| told["error-desc"].as_str()) {
-            Ok(Some(why)) => format!("QEMU says: {}", why.chars().take(300).collect::<String>()),
+            Ok(Some(why)) => format!(
+                "QEMU reports: {}",
+                why.chars().take(300).collect::<String>()
+            ),
             Ok(None) => {
                 "QEMU cancelled the migration, as it does when the guest reboots; try again".into()
             }

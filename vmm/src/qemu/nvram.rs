@@ -59,11 +59,11 @@ impl Part {
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// The file cannot be read.
-    #[error("its NVRAM cannot be read: {0}")]
+    #[error("cannot read the VM's NVRAM: {0}")]
     Disk(#[from] DiskError),
     /// To begin anew would cost the keys that may be in it.
     #[error(
-        "its NVRAM is damaged ({0:?}); go back to a snapshot or a backup, or give it a new one: clusterctl vm set NAME --new-nvram"
+        "the VM's NVRAM is damaged ({0:?}); revert to a snapshot, restore a backup, or create a new NVRAM: clusterctl vm set NAME --new-nvram"
     )]
     Damaged(Part),
 }

@@ -40,7 +40,7 @@ const VERDICT_MAX: Duration = Duration::from_secs(5);
 
 type Says = mpsc::Sender<Result<Streamed, HostError>>;
 
-const ITS_OWN: NoMemory = NoMemory("QEMU sends this machine's memory itself");
+const ITS_OWN: NoMemory = NoMemory("QEMU sends this VM's memory itself");
 
 /// Guest memory on the source, for one migration attempt.
 pub struct OutgoingMemory {
@@ -79,7 +79,7 @@ pub(super) fn blocked(status: &Value, migration: &Value) -> Option<String> {
         .filter(|letter| !letter.is_control())
         .take(SAID_MAX);
     Some(format!(
-        "QEMU does not send it: {}",
+        "QEMU cannot migrate the VM: {}",
         reason.collect::<String>()
     ))
 }
@@ -146,11 +146,11 @@ impl OwnStream for OutgoingStream {
         self.quiet.store(true, Ordering::SeqCst);
         // It may have been the kernel that stopped it.
         if let Err(error) = self.guest.process.thaw() {
-            tracing::warn!(%error, "QEMU does not go on");
+            tracing::warn!(%error, "cannot resume the QEMU process");
         }
         let state = json!({ "state": "pre-switchover" });
         if let Err(error) = self.guest.qmp.give("migrate-continue", state) {
-            tracing::warn!(%error, "QEMU does not send the rest");
+            tracing::warn!(%error, "QEMU did not send the remaining state");
         }
     }
 }
@@ -165,7 +165,7 @@ async fn begin(
     let mut sends = guest.sends.subscribe();
     let over = sends.wait_for(|sends| !sends);
     if tokio::time::timeout(VERDICT_MAX, over).await.is_err() {
-        return Err("QEMU is still ending the attempt before".into());
+        return Err("QEMU is still ending the previous migration".into());
     }
     let (stream, far) = StdStream::pair()?;
     let asked = guest.clone();
@@ -232,7 +232,7 @@ async fn pump(mut stream: UnixStream, guest: Arc<QemuGuest>, quiet: Arc<AtomicBo
                     let guest = guest.clone();
                     let told = blocking(move || guest.ask("migrate_cancel", Value::Null)).await;
                     if let Err(error) = told {
-                        tracing::warn!(error = &*error, "QEMU does not give the migration up");
+                        tracing::warn!(error = &*error, "cannot cancel QEMU's migration");
                     }
                 }
                 continue;
@@ -354,7 +354,7 @@ mod tests {
         );
         assert_eq!(
             why.unwrap(),
-            "QEMU does not send it: non-migratable CPU (invtsc)"
+            "QEMU cannot migrate the VM: non-migratable CPU (invtsc)"
         );
     }
 

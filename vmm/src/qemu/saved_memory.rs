@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 async fn in_time<T>(asked: impl Future<Output = Result<T, DiskError>>) -> Result<T, HostError> {
     let answer = tokio::time::timeout(PATIENCE, asked).await;
-    Ok(answer.map_err(|_| "its volume is full, or does not answer")??)
+    Ok(answer.map_err(|_| "the volume is full or not responding")??)
 }
 
 /// Has a QEMU whose guest stands still send its machine into `file`.
@@ -33,7 +33,7 @@ pub(super) async fn save(stream: &dyn OwnStream, file: &dyn Disk) -> Result<(), 
         (Xxh3::new(), BytesMut::new(), 0, None);
     loop {
         let said = tokio::time::timeout(PATIENCE, says.recv()).await;
-        let said = said.ok().flatten().ok_or("QEMU sends no more")??;
+        let said = said.ok().flatten().ok_or("QEMU's stream ended early")??;
         let is_whole = matches!(said, Streamed::Whole);
         match said {
             Streamed::Bytes(bytes) => {
@@ -59,7 +59,7 @@ pub(super) async fn save(stream: &dyn OwnStream, file: &dyn Disk) -> Result<(), 
     let numbers = [sum.digest(), length, compatibility.len() as u64].map(u64::to_le_bytes);
     let head = [numbers.as_flattened(), &compatibility].concat();
     if head.len() as u64 > HEAD_BYTES {
-        return Err("QEMU says too much of itself".into());
+        return Err("QEMU's compatibility record is too large".into());
     }
     in_time(file.write(0, head.into())).await?;
     in_time(file.flush()).await
@@ -67,7 +67,7 @@ pub(super) async fn save(stream: &dyn OwnStream, file: &dyn Disk) -> Result<(), 
 
 /// Gives what `file` has to a QEMU that waits for a machine. After an error that must not run.
 pub(super) async fn load(sink: Arc<dyn MemorySink>, file: &dyn Disk) -> Result<(), HostError> {
-    const DAMAGED: &str = "its file is damaged";
+    const DAMAGED: &str = "the memory file is damaged";
     let mut head = in_time(file.read(0, HEAD_BYTES as u32)).await?;
     let (expected, length, compatibility) =
         (head.get_u64_le(), head.get_u64_le(), head.get_u64_le());

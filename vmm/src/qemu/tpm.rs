@@ -119,7 +119,7 @@ impl Tpm {
     fn note_state(&self) -> io::Result<bool> {
         let length = self.state.metadata()?.len();
         if length > Part::Tpm.bytes_max() as u64 {
-            return Err(io::Error::other("its state is larger than a TPM's can be"));
+            return Err(io::Error::other("the TPM state is too large"));
         }
         let mut state = vec![0; length as usize];
         self.state.read_exact_at(&mut state, 0)?;

@@ -34,16 +34,18 @@ const ANSWER_BYTES_MAX: usize = 32 << 10;
 #[derive(Debug, thiserror::Error)]
 pub enum VlanError {
     /// There is no such VLAN.
-    #[error("VLANs have the numbers {VLAN_MIN} to {VLAN_MAX}")]
+    #[error("VLAN IDs range from {VLAN_MIN} to {VLAN_MAX}")]
     Number,
     /// The bridge would take the setting, and pass every frame untagged all the same.
     #[error(
-        "the bridge {0} does not keep VLANs apart; have it do so (`ip link set {0} type bridge vlan_filtering 1`) and \
-         let its uplink carry the VLAN (`bridge vlan add dev UPLINK vid VLAN`), or give the interface no VLAN"
+        "VLAN filtering is disabled on the bridge {0}; enable it (`ip link set {0} type bridge vlan_filtering 1`) and \
+         allow the VLAN on its uplink (`bridge vlan add dev UPLINK vid VLAN`), or remove the VLAN from the interface"
     )]
     NoFiltering(String),
     /// It was there before, and is plugged in elsewhere.
-    #[error("it is a port of another bridge than {0}; take it out (`ip link set TAP nomaster`)")]
+    #[error(
+        "the tap is attached to a bridge other than {0}; detach it (`ip link set TAP nomaster`)"
+    )]
     OtherBridge(String),
     /// The host refused.
     #[error(transparent)]

@@ -22,10 +22,10 @@ impl fmt::Debug for Library {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unavailable {
     /// Not installed.
-    #[error("libibverbs.so.1 cannot be loaded: install libibverbs1 and ibverbs-providers")]
+    #[error("cannot load libibverbs.so.1: install libibverbs1 and ibverbs-providers")]
     NoLibrary,
     /// A function is missing.
-    #[error("this libibverbs is too old (before version 32): it has no {0}")]
+    #[error("libibverbs is too old (version 32 is required): {0} is missing")]
     TooOld(&'static str),
 }
 

@@ -50,10 +50,10 @@ pub enum Done {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// Packets were sent again and again, and none was acknowledged.
-    #[error("the peer does not answer any more")]
+    #[error("the peer stopped responding")]
     Silent,
     /// Its credits promised a buffer.
-    #[error("the peer had no buffer for a message that it had let us send")]
+    #[error("the peer had no buffer for a message although it had granted a credit")]
     NotReady,
     /// Any other, by its number in `enum ibv_wc_status`.
     #[error("the queue pair failed with status {0}")]
@@ -108,7 +108,7 @@ fn made<T>(what: &str, pointer: *mut T) -> io::Result<*mut T> {
     let error = io::Error::last_os_error();
     Err(io::Error::new(
         error.kind(),
-        format!("cannot make {what}: {error}"),
+        format!("cannot create {what}: {error}"),
     ))
 }
 
@@ -267,7 +267,7 @@ impl QueuePair {
     pub fn arm(&mut self) -> io::Result<()> {
         // SAFETY: this object's queue; any completion counts.
         let failed = unsafe { (self.device.operations.notify)(self.queue, 0) };
-        done("ask for completions", failed)
+        done("request completion notifications", failed)
     }
 
     fn buffer(&self, number: usize) -> NonNull<u8> {
@@ -335,7 +335,7 @@ impl QueuePair {
         let failed = unsafe {
             (self.device.operations.post_send)(self.pair, &raw mut request, &raw mut refused)
         };
-        done("send by a queue pair", failed)
+        done("send on a queue pair", failed)
     }
 
     /// How many messages with contents are not in the peer's memory yet.
@@ -375,7 +375,7 @@ impl QueuePair {
         let failed = unsafe {
             (self.device.operations.post_receive)(self.pair, &raw mut request, &raw mut refused)
         };
-        done("post a buffer to receive into", failed)?;
+        done("post a receive buffer", failed)?;
         self.receives[buffer] = Owner::Card;
         Ok(())
     }
@@ -391,7 +391,7 @@ impl QueuePair {
             (self.device.operations.poll)(self.queue, BATCH as c_int, batch.as_mut_ptr())
         };
         let count = usize::try_from(count)
-            .map_err(|_| io::Error::other("the completion queue cannot be read"))?;
+            .map_err(|_| io::Error::other("cannot read the completion queue"))?;
         for one in batch.iter().take(count) {
             done.push(self.end(one)?);
         }
@@ -414,7 +414,7 @@ impl QueuePair {
         }
         self.receives[number] = Owner::Caller;
         if one.flags & WITH_IMMEDIATE == 0 {
-            let said = "the peer sent a message without its number";
+            let said = "the peer sent a message without immediate data";
             return Err(io::Error::new(io::ErrorKind::InvalidData, said));
         }
         Ok(Done::Received {
@@ -457,7 +457,7 @@ impl Drop for QueuePair {
         }
         if kept != 0 {
             // Whatever refused to go may still be written to by the card.
-            tracing::warn!(device = ?self.device, "a queue pair could not be taken down; its memory stays");
+            tracing::warn!(device = ?self.device, "cannot destroy a queue pair; its memory stays allocated");
             return;
         }
         // SAFETY: allocated with this layout, and nothing has it any more.

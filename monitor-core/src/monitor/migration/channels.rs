@@ -22,15 +22,13 @@ pub(crate) const FINGERPRINT_BYTES: usize = 32;
 #[derive(Debug, thiserror::Error)]
 pub enum ExpectError {
     /// Not a SHA-256.
-    #[error(
-        "cannot expect a source by {0} bytes: the fingerprint of its certificate has {FINGERPRINT_BYTES}"
-    )]
+    #[error("the source's certificate fingerprint has {0} bytes, expected {FINGERPRINT_BYTES}")]
     Malformed(usize),
     /// It receives another migration, or none.
-    #[error("this monitor does not receive migration {0}")]
+    #[error("this monitor is not the destination of migration {0}")]
     Unknown(MigrationId),
     /// Another source is there already.
-    #[error("cannot expect another source for this migration: {0}")]
+    #[error("cannot accept another source for this migration: {0}")]
     AlreadyProved(#[from] AlreadyProved),
 }
 
@@ -50,7 +48,7 @@ impl Monitor {
             }) if *ours == id => expected.announce(announced)?,
             _ => return Err(ExpectError::Unknown(id)),
         }
-        tracing::debug!(migration = %id, source = %announced, "a source is expected");
+        tracing::debug!(migration = %id, source = %announced, "expecting a source");
         Ok(())
     }
 
@@ -65,7 +63,7 @@ impl Monitor {
             Some(devices) if request.by_rdma => Arc::new(sealed.by_rdma(devices.clone())),
             None if request.by_rdma => {
                 tracing::warn!(
-                    "memory goes over TCP: this host has no RDMA device, or `vmm` was built without the feature `rdma`"
+                    "migrating over TCP: this host has no RDMA device, or `vmm` was built without the `rdma` feature"
                 );
                 Arc::new(sealed)
             }

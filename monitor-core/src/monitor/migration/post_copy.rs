@@ -23,10 +23,10 @@ impl Monitor {
             tokio::select! {
                 whole = fetching.whole() => {
                     match whole {
-                        Ok(()) => tracing::info!("all of its memory is here"),
+                        Ok(()) => tracing::info!("post-copy has finished"),
                         Err(error) => {
                             self.freeze(Event::Failed);
-                            self.fail(&format!("the rest of its memory does not come: {error}"));
+                            self.fail(&format!("post-copy failed: {error}"));
                         }
                     }
                     return;
@@ -46,11 +46,13 @@ impl Monitor {
         let gate = self.machine.gate().clone();
         // One that waits inside a device for a page leaves that when the page comes, and does not go on then.
         match blocking(move || gate.close()).await {
-            Ok(_) => tracing::warn!("who has the rest of its memory is not reached: frozen"),
-            Err(error) => tracing::warn!(%error, "frozen, but for who waits for memory"),
+            Ok(_) => tracing::warn!("the post-copy source is unreachable; the VM is frozen"),
+            Err(error) => {
+                tracing::warn!(%error, "the VM is frozen, except for vCPUs that are waiting for memory")
+            }
         }
         if let Err(error) = self.step(Event::MemoryCutOff) {
-            tracing::error!(%error, "no memory in a phase that needs none");
+            tracing::error!(%error, "cannot record the post-copy interruption in this phase");
         }
     }
 }

@@ -166,7 +166,9 @@ impl MachineSource for Source {
         let _operation = monitor.operation.lock().await;
         // What was promised to the guest is written from here or nowhere, and as long as that is refused it stood still.
         if let Some(says) = refuses_promised(monitor.machine.disks()) {
-            return Err(format!("its guest waits for storage, and was not stopped: {says}").into());
+            return Err(
+                format!("the guest is waiting for storage, so it was not paused: {says}").into(),
+            );
         }
         monitor.step(Event::StopForCutover)?;
         let gate = monitor.machine.gate().clone();
@@ -176,7 +178,7 @@ impl MachineSource for Source {
                 Ok(stopped_ns)
             }
             // The caller gives the cutover up, and that leaves the machine frozen, as it should be.
-            Ok((None, _)) => Err("the lease ran out as the machine was to stop".into()),
+            Ok((None, _)) => Err("the lease expired while the VM was being paused".into()),
             Err(error) => Err(error.into()),
         }
     }
@@ -191,14 +193,14 @@ impl MachineSource for Source {
             rested = self.rest_disks() => rested?,
         }
         if !machine.gate().hold() {
-            return Err("the machine goes on".into());
+            return Err("the VM is still running".into());
         }
         if machine
             .disks()
             .iter()
             .any(|disk| wants_rekey(&disk.watch().borrow().state))
         {
-            return Err("a disk wants a re-key".into());
+            return Err("a disk needs a new fencing token".into());
         }
         failpoint::reach("source.before_quiet").await?;
         Ok(())
@@ -211,7 +213,7 @@ impl MachineSource for Source {
         state.cutover_permit = None;
         drop(state);
         self.monitor.notify();
-        tracing::info!("quiet: runs again only on the log's word");
+        tracing::info!("quiesced; the VM resumes here only if the cluster aborts the migration");
         Ok(())
     }
 

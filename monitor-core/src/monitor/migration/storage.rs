@@ -206,7 +206,7 @@ impl StorageCopy {
         let copying = tokio::spawn(async move {
             let ended = copy.await.map_err(|error| error.to_string());
             if let Err(error) = &ended {
-                tracing::warn!(error, "the disks do not come along");
+                tracing::warn!(error, "the disk copy failed");
                 failed.cancel();
             }
             ended
@@ -246,14 +246,14 @@ impl StorageCopy {
 
     async fn end(&self, within: Duration) -> Result<(), HostError> {
         let Some(mut copying) = self.take() else {
-            return Err("the copying of its disks has ended".into());
+            return Err("the disk copy ended unexpectedly".into());
         };
         match tokio::time::timeout(within, &mut copying).await {
             Ok(Ok(ended)) => Ok(ended?),
-            Ok(Err(_)) => Err("the copying of its disks was broken off".into()),
+            Ok(Err(_)) => Err("the disk copy was interrupted".into()),
             Err(_) => {
                 copying.abort();
-                Err(format!("the last of its disks did not arrive within {within:?}").into())
+                Err(format!("the disk copy did not finish within {within:?}").into())
             }
         }
     }

@@ -72,7 +72,7 @@ async fn a_machine_whose_promised_writes_are_refused_is_not_stopped_for_a_move()
     };
     says(false);
     let refused = source.pause().await.unwrap_err();
-    assert!(refused.to_string().contains("was not stopped"), "{refused}");
+    assert!(refused.to_string().contains("was not paused"), "{refused}");
     assert_eq!(monitor.lock().phase, Phase::Running);
     // What nobody was told of travels with the machine.
     says(true);

@@ -295,7 +295,7 @@ impl Engine {
         let way = (*named != self.dialer.relay).then(|| named.clone());
         drop(named);
         if let Some(way) = way {
-            tracing::info!(disk = %self.spec.path, through = ?way, "another way to the server");
+            tracing::info!(disk = %self.spec.path, through = ?way, "the route to the server changed");
             let patience = match &way {
                 Some(_) => LEAVE_TIMEOUT,
                 None => self.spec.call_timeout,
@@ -319,9 +319,7 @@ impl Engine {
     fn leave(&mut self) {
         self.leaves_by = None;
         if let Link::Up { client } = &self.link {
-            client
-                .connection()
-                .close("there is another way to the server");
+            client.connection().close("the route to the server changed");
         }
     }
 
@@ -507,7 +505,7 @@ impl Engine {
         if self.rekey_wanted.is_some() {
             return;
         }
-        tracing::warn!(disk = %self.spec.path, token = %self.token, %reason, "needs a re-key");
+        tracing::warn!(disk = %self.spec.path, token = %self.token, %reason, "the disk needs a new fencing token");
         if let Some(replay) = self.replay.take() {
             for reply in replay.replies {
                 let error = RekeyError::Again {

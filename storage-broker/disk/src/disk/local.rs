@@ -271,9 +271,9 @@ impl LocalDisk {
                 Err(error) => {
                     let reason = match error.kind() {
                         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                            "the file system is full: free space, I/O goes on by itself".to_owned()
+                            "the file system is full: I/O resumes automatically when it has free space".to_owned()
                         }
-                        _ => format!("{error}; I/O goes on when it can"),
+                        _ => format!("{error}; I/O resumes when the error clears"),
                     };
                     self.set_state(DiskState::Stalled {
                         reason,

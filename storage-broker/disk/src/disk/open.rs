@@ -46,7 +46,7 @@ pub enum OpenError {
     },
     /// The server refused to look.
     #[error(
-        "cannot look at disk `{path}` on {volume}: {source}; the export's directories must be searchable (mode o+x)"
+        "cannot look up disk `{path}` on {volume}: {source}; the export's directories must be searchable (mode o+x)"
     )]
     Nfs {
         /// The volume.

@@ -49,13 +49,13 @@ pub enum CallError {
         why: Arc<str>,
     },
     /// No answer came: the server may have executed it, may yet do so, or never will.
-    #[error("no answer came, so it is unknown whether the server acted: {why}")]
+    #[error("no reply, so the server may or may not have executed the call: {why}")]
     Unknown {
         /// What happened to the connection.
         why: Arc<str>,
     },
     /// The RPC layer refused it; the server did not execute it.
-    #[error("the server refused the call itself: {why}")]
+    #[error("the server rejected the RPC call: {why}")]
     Denied {
         /// The server's reason.
         why: Arc<str>,
@@ -375,7 +375,7 @@ async fn write_calls(
             },
         }
     }
-    end.close("the connection was given up");
+    end.close("the connection was abandoned");
     outgoing.close();
     while let Some(call) = outgoing.recv().await {
         let _ = call
@@ -428,7 +428,7 @@ async fn read_replies(
             }
             now = tick.tick() => {
                 if lock(&calls).values().any(|call| call.deadline <= now) {
-                    break format!("a call was not answered within {call_timeout:?}").into();
+                    break format!("no reply to a call within {call_timeout:?}").into();
                 }
             }
         }
@@ -448,9 +448,7 @@ fn deliver(
             .u32()
             .map_err(|error| format!("a reply has no xid: {error}"))?;
         let Some(call) = lock(calls).remove(&xid) else {
-            return Err(
-                format!("the server answered a call (xid {xid:#x}) that is not open").into(),
-            );
+            return Err(format!("the server replied to an unknown call (xid {xid:#x})").into());
         };
         let result = match reply_header(&mut decoder) {
             Ok(Ok(())) => Ok(decoder.0),

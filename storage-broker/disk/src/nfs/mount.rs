@@ -54,7 +54,7 @@ pub enum MountError {
     },
     /// Something answers, but not as the service expected.
     #[error(
-        "{url}: {service} did not answer as it should: {problem}; check the ports in the volume's address"
+        "{url}: invalid reply from {service}: {problem}; check the ports in the volume's address"
     )]
     BadService {
         /// The volume.
@@ -66,7 +66,7 @@ pub enum MountError {
     },
     /// The portmapper does not know a service.
     #[error(
-        "{url}: the server's portmapper knows no {service}; start it, or give its port (`?mountport=`)"
+        "{url}: no {service} is registered with the server's portmapper; start it, or specify its port (`?mountport=`)"
     )]
     NotRegistered {
         /// The volume.
@@ -110,7 +110,7 @@ const NFS: &str = "the NFS service";
 fn mount_advice(status: mountstat3) -> &'static str {
     match status {
         mountstat3::MNT3ERR_NOENT | mountstat3::MNT3ERR_NOTDIR => {
-            "it has no such directory: check the export's path (`showmount -e` on the server lists them)"
+            "the directory does not exist: check the export's path (`showmount -e` on the server lists them)"
         }
         mountstat3::MNT3ERR_ACCES | mountstat3::MNT3ERR_PERM => {
             "check the path, and that the export's client list has this node's address on the storage network \
@@ -303,8 +303,8 @@ async fn undisturbed<T: Send + 'static>(
     let task = tokio::spawn(tokio::time::timeout(timeout, call));
     match task.await {
         Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(_)) => Err(format!("no answer within {timeout:?}")),
-        Err(error) => Err(format!("the call did not end: {error}")),
+        Ok(Err(_)) => Err(format!("no response within {timeout:?}")),
+        Err(error) => Err(format!("the call did not complete: {error}")),
     }
 }
 
@@ -330,8 +330,7 @@ impl CheckedReplies {
         let header = self.stream.read_u32().await?;
         let length = (header & 0x7fff_ffff) as usize;
         if length > REPLY_BYTES_MAX {
-            let text =
-                format!("a reply of {length} bytes where at most {REPLY_BYTES_MAX} are allowed");
+            let text = format!("a reply of {length} bytes exceeds the limit of {REPLY_BYTES_MAX}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         let mut record = vec![0; 4 + length];
@@ -458,7 +457,7 @@ mod tests {
     async fn a_service_that_does_not_answer_is_named_and_left() {
         let problem = problem_of(Vec::new()).await;
         assert!(problem.contains("MOUNT service"), "{problem}");
-        assert!(problem.contains("no answer within"), "{problem}");
+        assert!(problem.contains("no response within"), "{problem}");
     }
 
     #[tokio::test]

@@ -15,14 +15,14 @@ const LAST_FRAGMENT: u32 = 1 << 31;
 pub enum RecordError {
     /// More bytes than any reply to our calls has.
     #[error(
-        "the server announced a reply of {bytes} bytes, more than the {RECORD_BYTES_MAX} taken"
+        "the server announced a reply of {bytes} bytes, which exceeds the limit of {RECORD_BYTES_MAX}"
     )]
     TooLong {
         /// How long the record is at least.
         bytes: usize,
     },
     /// Fragments without end.
-    #[error("the server cut a reply into more than {FRAGMENTS_MAX} fragments")]
+    #[error("the server split a reply into more than {FRAGMENTS_MAX} fragments")]
     TooManyFragments,
 }
 

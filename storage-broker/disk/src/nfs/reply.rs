@@ -17,7 +17,7 @@ pub(super) struct Malformed(pub(super) Arc<str>);
 
 impl From<XdrError> for Malformed {
     fn from(error: XdrError) -> Self {
-        Malformed(format!("a reply could not be understood: {error}").into())
+        Malformed(format!("cannot decode a reply: {error}").into())
     }
 }
 
@@ -25,7 +25,7 @@ impl From<XdrError> for Malformed {
 pub(super) fn reply_header(decoder: &mut Decoder) -> Result<Result<(), String>, Malformed> {
     if decoder.u32()? != rpc::msg_type::REPLY as u32 {
         return Err(Malformed(
-            "the server sent a call where a reply belongs".into(),
+            "the server sent a call instead of a reply".into(),
         ));
     }
     match decoder.u32()? {
@@ -35,20 +35,20 @@ pub(super) fn reply_header(decoder: &mut Decoder) -> Result<Result<(), String>, 
             let _verifier = decoder.opaque(VERIFIER_BYTES_MAX)?;
             match decoder.u32()? {
                 0 => Ok(Ok(())),
-                1 => Ok(Err("it does not serve this program (PROG_UNAVAIL)".into())),
-                2 => Ok(Err("it does not serve this version (PROG_MISMATCH)".into())),
-                3 => Ok(Err("it does not know this procedure (PROC_UNAVAIL)".into())),
-                4 => Ok(Err("it could not read the arguments (GARBAGE_ARGS)".into())),
+                1 => Ok(Err("the program is not available (PROG_UNAVAIL)".into())),
+                2 => Ok(Err("the program version is not supported (PROG_MISMATCH)".into())),
+                3 => Ok(Err("the procedure is not supported (PROC_UNAVAIL)".into())),
+                4 => Ok(Err("the arguments could not be decoded (GARBAGE_ARGS)".into())),
                 // SYSTEM_ERR says nothing on how far it came, so it is no refusal.
                 5 => Err(Malformed(
-                    "the server failed inside a call (SYSTEM_ERR)".into(),
+                    "the server reported an internal error (SYSTEM_ERR)".into(),
                 )),
                 _ => Err(XdrError::BadValue.into()),
             }
         }
         // MSG_DENIED
         1 => match decoder.u32()? {
-            0 => Ok(Err("it speaks another version of RPC (RPC_MISMATCH)".into())),
+            0 => Ok(Err("the RPC version is not supported (RPC_MISMATCH)".into())),
             1 => match decoder.u32()? {
                 AUTH_TOOWEAK => Ok(Err(
                     "the export's security requirements are not met (AUTH_TOOWEAK): usually it requires a source port \
@@ -57,8 +57,7 @@ pub(super) fn reply_header(decoder: &mut Decoder) -> Result<Result<(), String>, 
                         .into(),
                 )),
                 status => Ok(Err(format!(
-                "it does not accept the credential (AUTH_ERROR {status}); does the export allow sec=sys \
-                 from this address, and ports above 1023 (`insecure`)?"
+                "the credential was rejected (AUTH_ERROR {status}); check that the export allows sec=sys from this address, and ports above 1023 (`insecure`)"
                 ))),
             },
             _ => Err(XdrError::BadValue.into()),

@@ -42,7 +42,7 @@ pub enum NfsError {
         source: CallError,
     },
     /// The server's answer makes no sense; what it did is unknown.
-    #[error("{procedure}: the server's answer could not be understood: {source}")]
+    #[error("{procedure}: cannot decode the server's reply: {source}")]
     BadReply {
         /// Which procedure.
         procedure: &'static str,

@@ -10,10 +10,10 @@ use nfs3_types::xdr_codec::{Pack, Unpack};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum XdrError {
     /// It ends too early.
-    #[error("it ends in the middle of a field")]
+    #[error("the message ends in the middle of a field")]
     Short,
     /// A length field exceeds its bound.
-    #[error("a field of {length} bytes where at most {bound} are allowed")]
+    #[error("a field of {length} bytes exceeds the limit of {bound}")]
     TooLong {
         /// As announced.
         length: u32,
@@ -21,10 +21,10 @@ pub enum XdrError {
         bound: u32,
     },
     /// A value outside its set.
-    #[error("a value that is not one of its set")]
+    #[error("invalid enum value")]
     BadValue,
     /// Something follows the end.
-    #[error("bytes after its end")]
+    #[error("trailing bytes after the message")]
     Trailing,
 }
 

@@ -31,13 +31,13 @@ pub enum ViewError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// What was kept is not what is there.
-    #[error("the snapshot is damaged: its block at {offset} has another sum than when it was kept")]
+    #[error("the snapshot is damaged: the block at {offset} does not match its checksum")]
     Damaged {
         /// Where on the disk.
         offset: u64,
     },
     /// A newer file of snapshots says that a block was written, and not what it held.
-    #[error("the block at {offset} was not kept")]
+    #[error("the snapshot did not preserve the block at {offset}")]
     NotKept {
         /// Where on the disk.
         offset: u64,

@@ -75,7 +75,9 @@ impl Store {
             .write(true)
             .create_new(true)
             .open(to)
-            .map_err(|error| VolumeError::from_io(&to.display().to_string(), "make it", error))?;
+            .map_err(|error| {
+                VolumeError::from_io(&to.display().to_string(), "create the file", error)
+            })?;
         match self.open(volume) {
             Open::Nfs(open) => open.read_backup(plain(name)?, &file).await,
             Open::Dir(open) => open.read_backup(plain(name)?, file).await,
@@ -100,7 +102,7 @@ impl NfsVolume {
         match client.lookup(self.broker(), client.root(), FOLDER).await {
             Ok(folder) => Ok(Some(folder)),
             Err(error) if error.status() == Some(Status::NFS3ERR_NOENT) => Ok(None),
-            Err(error) => Err(self.failed("look for backups", error)),
+            Err(error) => Err(self.failed("look up the backups", error)),
         }
     }
 
@@ -185,7 +187,7 @@ impl NfsVolume {
 
 impl DirVolume {
     async fn backups(&self) -> Result<Vec<StoredBackup>> {
-        self.work("listing backups", |volume| {
+        self.work("list backups", |volume| {
             volume.check_ours()?;
             let listed = volume.place(FOLDER).read_dir().and_then(|entries| {
                 let kept = entries.map(|entry| {
@@ -199,7 +201,7 @@ impl DirVolume {
             });
             match listed {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-                listed => listed.map_err(volume.failed("listing backups")),
+                listed => listed.map_err(volume.failed("list backups")),
             }
         })
         .await
@@ -207,7 +209,7 @@ impl DirVolume {
 
     async fn add_backup(&self, name: &str, from: &Path) -> Result<()> {
         let (name, from) = (name.to_owned(), from.to_owned());
-        self.work("writing a backup", move |volume| {
+        self.work("write a backup", move |volume| {
             volume.check_ours()?;
             let folder = volume.place(FOLDER);
             let write = || {
@@ -218,26 +220,26 @@ impl DirVolume {
                 std::fs::rename(&new, folder.join(&name))?;
                 std::fs::File::open(&folder)?.sync_all()
             };
-            write().map_err(volume.failed("writing a backup"))
+            write().map_err(volume.failed("write a backup"))
         })
         .await
     }
 
     async fn remove_backup(&self, name: &str) -> Result<()> {
         let place = self.place(FOLDER).join(name);
-        self.work("removing a backup", move |volume| {
+        self.work("remove a backup", move |volume| {
             volume.check_ours()?;
-            super::dir::remove(&place).map_err(volume.failed("removing a backup"))
+            super::dir::remove(&place).map_err(volume.failed("remove a backup"))
         })
         .await
     }
 
     async fn read_backup(&self, name: &str, mut to: std::fs::File) -> Result<()> {
         let place: PathBuf = self.place(FOLDER).join(name);
-        self.work("reading a backup", move |volume| {
+        self.work("read a backup", move |volume| {
             let copied = std::fs::File::open(&place)
                 .and_then(|mut from| io::copy(&mut from, &mut to).map(drop));
-            copied.map_err(volume.failed("reading a backup"))
+            copied.map_err(volume.failed("read a backup"))
         })
         .await
     }

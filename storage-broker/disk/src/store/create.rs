@@ -99,8 +99,7 @@ impl NfsVolume {
                 return Err(VolumeError::BadIdentity {
                     volume: self.name.clone(),
                     problem: format!(
-                        "the server did not keep owner, group and mode of the new disk `{}`; export it \
-                         without all_squash and id mapping",
+                        "the server did not preserve the owner, group and mode of the new disk `{}`; export the volume without all_squash or ID mapping",
                         disk.path
                     ),
                 });
@@ -130,7 +129,7 @@ impl NfsVolume {
         {
             Ok(file) => file,
             Err(error) if error.status() == Some(Status::NFS3ERR_NOENT) => return Ok(false),
-            Err(error) => return Err(self.failed(&format!("look for `{}`", disk.path), error)),
+            Err(error) => return Err(self.failed(&format!("look up `{}`", disk.path), error)),
         };
         self.existing(client, &file, disk).await.map(|()| true)
     }
@@ -161,7 +160,7 @@ impl NfsVolume {
         file: &FileHandle,
         disk: &NewDisk,
     ) -> Result<(), VolumeError> {
-        let what = format!("look at `{}`", disk.path);
+        let what = format!("inspect `{}`", disk.path);
         let found = client
             .getattr(self.broker(), file)
             .await

@@ -30,7 +30,7 @@ impl DeviceVolume {
         let worked = worked.unwrap_or_else(|error| {
             Err(DeviceError::Io {
                 path,
-                what: "work on",
+                what: "access",
                 source: std::io::Error::other(error),
             })
         });

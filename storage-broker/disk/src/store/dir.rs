@@ -93,10 +93,10 @@ impl DirVolume {
         let file = match self.open(IDENTITY_FILE, OFlag::O_RDONLY) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(self.failed("reading its identity")(error)),
+            Err(error) => return Err(self.failed("read the identity file")(error)),
         };
         let content = read_small(&file, IDENTITY_BYTES_MAX as u64)
-            .map_err(self.failed("reading its identity"))?;
+            .map_err(self.failed("read the identity file"))?;
         Identity::from_json(&content).map_err(|error| VolumeError::BadIdentity {
             volume: self.name.clone(),
             problem: error.to_string(),
@@ -129,9 +129,9 @@ impl DirVolume {
     }
 
     pub(super) async fn probe(&self) -> Result<Probe> {
-        self.work("looking at it", |volume| {
+        self.work("probe the volume", |volume| {
             let identity = volume.read_identity()?;
-            let failed = volume.failed("asking for free space");
+            let failed = volume.failed("query the free space");
             let room = nix::sys::statvfs::statvfs(&volume.directory)
                 .map_err(|error| failed(error.into()))?;
             let unit = room.fragment_size();
@@ -149,7 +149,7 @@ impl DirVolume {
 
     pub(super) async fn adopt(&self, volume_uuid: &str) -> Result<String> {
         let uuid = volume_uuid.to_owned();
-        self.work("adopting it", move |volume| {
+        self.work("adopt the volume", move |volume| {
             if let Some(identity) = volume.read_identity()? {
                 volume.check_owner(&identity)?;
                 return Ok(identity.volume_uuid);
@@ -160,7 +160,7 @@ impl DirVolume {
             };
             // Written whole under another name, then linked: it is there with its content or not
             // at all, and of two clusters one succeeds.
-            let failed = volume.failed("write its identity file");
+            let failed = volume.failed("write the identity file");
             let temporary = volume.directory.join(format!("{IDENTITY_FILE}.{uuid}.new"));
             write_synced(&temporary, &identity.to_json()).map_err(&failed)?;
             let linked = std::fs::hard_link(&temporary, volume.directory.join(IDENTITY_FILE));
@@ -187,7 +187,7 @@ impl DirVolume {
     }
 
     fn record(&self, path: &DiskPath) -> Result<Option<Record>> {
-        let failed = self.failed("reading a disk's record");
+        let failed = self.failed("read a disk's token record");
         let file = match self.open(&own_path(path, "json"), OFlag::O_RDONLY) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -200,7 +200,7 @@ impl DirVolume {
     }
 
     fn set_record(&self, path: &DiskPath, record: Record) -> Result<()> {
-        let failed = self.failed("writing a disk's record");
+        let failed = self.failed("write a disk's token record");
         let place = self.directory.join(own_path(path, "json"));
         let temporary = place.with_extension("json.new");
         let content = serde_json::to_vec(&record).unwrap_or_default();
@@ -221,7 +221,7 @@ impl DirVolume {
                 why: "it is not a regular file",
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(self.failed(&format!("looking at `{path}`"))(error)),
+            Err(error) => Err(self.failed(&format!("inspect `{path}`"))(error)),
         }
     }
 
@@ -232,7 +232,7 @@ impl DirVolume {
         };
         let wanted = disk.clone();
         let begun = self
-            .work("creating a disk", move |volume| volume.begin_disk(&wanted))
+            .work("create a disk", move |volume| volume.begin_disk(&wanted))
             .await?;
         let Some(file) = begun else {
             return Ok(());
@@ -244,15 +244,15 @@ impl DirVolume {
                     continue;
                 };
                 let file = file.clone();
-                self.work("copying the image", move |volume| {
+                self.work("copy the image", move |volume| {
                     file.write_all_at(&block, offset)
-                        .map_err(volume.failed("copying the image"))
+                        .map_err(volume.failed("copy the image"))
                 })
                 .await?;
             }
         }
         let wanted = disk.clone();
-        self.work("finishing a disk", move |volume| {
+        self.work("finish a disk", move |volume| {
             volume.finish_disk(&wanted, &file)
         })
         .await
@@ -328,9 +328,9 @@ impl DirVolume {
     }
 
     pub(super) async fn list(&self) -> Result<Vec<(String, DiskStat)>> {
-        self.work("listing its files", |volume| {
+        self.work("list files", |volume| {
             volume.check_ours()?;
-            let failed = volume.failed("listing its files");
+            let failed = volume.failed("list files");
             let mut files = Vec::new();
             for entry in std::fs::read_dir(&volume.directory).map_err(&failed)? {
                 let entry = entry.map_err(&failed)?;
@@ -363,12 +363,12 @@ impl DirVolume {
 
     pub(super) async fn delete_disk(&self, disk: &DiskToDelete) -> Result<()> {
         let disk = disk.clone();
-        self.work("deleting a disk", move |volume| {
+        self.work("delete a disk", move |volume| {
             volume.check_ours()?;
             let there = volume.may_delete(&disk, disk.path.as_str())?;
             // What a maker left that died.
             remove(&volume.directory.join(own_path(&disk.path, "new")))
-                .map_err(volume.failed("deleting an unfinished disk"))?;
+                .map_err(volume.failed("delete an unfinished disk"))?;
             if there {
                 volume.remove_disk(&disk)?;
             }
@@ -384,7 +384,7 @@ impl DirVolume {
             None if self.disk_size(path)?.is_some() => Err(VolumeError::Exists {
                 volume: self.name.clone(),
                 path: path.clone(),
-                why: "it was not made by this cluster",
+                why: "it was not created by this cluster",
             }),
             Some(record) if record.token >= disk.since => {
                 match self
@@ -396,7 +396,7 @@ impl DirVolume {
                     }
                     Ok(_) => Ok(true),
                     Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-                    Err(error) => Err(self.failed("deleting a disk")(error)),
+                    Err(error) => Err(self.failed("delete a disk")(error)),
                 }
             }
             _ => Ok(false),
@@ -405,7 +405,7 @@ impl DirVolume {
 
     /// Removes a disk that was looked at: under a name that nothing else has, and after another look, as on NFS.
     fn remove_disk(&self, disk: &DiskToDelete) -> Result<()> {
-        let failed = self.failed("deleting a disk");
+        let failed = self.failed("delete a disk");
         let place = self.directory.join(disk.path.as_str());
         let name = format!("deleted-{:016x}", rand::random::<u64>());
         let name = own_path(&disk.path, &name);
@@ -427,7 +427,7 @@ impl DirVolume {
 
     pub(super) async fn stat(&self, path: &DiskPath) -> Result<Option<(FileHandle, DiskStat)>> {
         let path = path.clone();
-        self.work("looking at a disk", move |volume| {
+        self.work("inspect a disk", move |volume| {
             volume.check_ours()?;
             let Some(size_bytes) = volume.disk_size(&path)? else {
                 return Ok(None);
@@ -435,7 +435,7 @@ impl DirVolume {
             let metadata = volume
                 .open(path.as_str(), OFlag::O_RDONLY)
                 .and_then(|file| file.metadata())
-                .map_err(volume.failed("looking at a disk"))?;
+                .map_err(volume.failed("inspect a disk"))?;
             let gid = volume
                 .record(&path)?
                 .map_or(metadata.gid(), |record| record.token.gid());
@@ -452,7 +452,7 @@ impl DirVolume {
 
     pub(super) async fn claim(&self, path: &DiskPath, token: Token) -> Result<()> {
         let path = path.clone();
-        self.work("claiming a disk", move |volume| {
+        self.work("claim a disk", move |volume| {
             volume.check_ours()?;
             volume.require(&path)?;
             volume.check_token(&path, token)?;
@@ -463,7 +463,7 @@ impl DirVolume {
 
     pub(super) async fn grow_disk(&self, path: &DiskPath, size_bytes: u64) -> Result<()> {
         let path = path.clone();
-        self.work("growing a disk", move |volume| {
+        self.work("grow a disk", move |volume| {
             volume.check_ours()?;
             volume.require(&path)?;
             let grow = || {
@@ -476,7 +476,7 @@ impl DirVolume {
                 }
                 Ok(())
             };
-            grow().map_err(volume.failed("growing a disk"))
+            grow().map_err(volume.failed("grow a disk"))
         })
         .await
     }
@@ -493,7 +493,7 @@ impl DirVolume {
 
     pub(super) async fn verify_and_commit(&self, path: &DiskPath, token: Token) -> Result<()> {
         let path = path.clone();
-        self.work("verifying a disk", move |volume| {
+        self.work("verify a disk", move |volume| {
             volume.check_ours()?;
             volume.require(&path)?;
             match volume.check_token(&path, token)? {
@@ -511,7 +511,7 @@ impl DirVolume {
             volume
                 .open(path.as_str(), OFlag::O_RDWR)
                 .and_then(|file| file.sync_all())
-                .map_err(volume.failed("putting a disk on stable storage"))
+                .map_err(volume.failed("flush a disk"))
         })
         .await
     }
@@ -599,7 +599,7 @@ mod tests {
         std::fs::write(&place, [7; 4096]).unwrap();
         late.write_all_at(&[1; 4096], 0).unwrap();
         let error = volume.finish_disk(&disk(12), &late).unwrap_err();
-        assert!(error.to_string().contains("newer token"), "{error}");
+        assert!(error.to_string().contains("newer fencing token"), "{error}");
         assert_eq!(std::fs::read(&place).unwrap(), [7; 4096]);
 
         let (file, _) = volume.stat(&disk(14).path).await.unwrap().unwrap();
@@ -615,7 +615,7 @@ mod tests {
         assert!(error.to_string().contains("newer"), "{error}");
         remove(&file, 16, Token(15)).unwrap();
         let error = remove(&FileHandle("0".into()), 14, SINCE).unwrap_err();
-        assert!(error.to_string().contains("another file"), "{error}");
+        assert!(error.to_string().contains("was replaced"), "{error}");
         assert_eq!(std::fs::read(&place).unwrap(), [7; 4096]);
         remove(&file, 14, SINCE).unwrap();
         assert!(!place.exists());

@@ -24,16 +24,18 @@ pub enum VolumeError {
     #[error(transparent)]
     Tls(#[from] ClientTlsError),
     /// The request names no cluster.
-    #[error("the request does not say whose volume it must be (cluster id)")]
+    #[error("the request has no cluster ID")]
     NoClusterId,
     /// A uid that servers treat specially.
-    #[error("uid {uid} cannot own disks: servers map it to somebody else; use an ordinary uid")]
+    #[error(
+        "uid {uid} cannot own disks, because NFS servers map it to another user; use an ordinary uid"
+    )]
     BrokerUid {
         /// As asked for.
         uid: u32,
     },
     /// A token that cannot be.
-    #[error("token {token} is out of range (1 to {})", Token::LIMIT - 1)]
+    #[error("fencing token {token} is out of range (1 to {})", Token::LIMIT - 1)]
     Token {
         /// As asked for.
         token: u32,
@@ -43,7 +45,7 @@ pub enum VolumeError {
     Mount(#[from] MountError),
     /// It carries no identity.
     #[error(
-        "volume {volume} carries no identity: add it to the cluster first (`clusterctl volume add`)"
+        "volume {volume} has no identity file: add it to the cluster first (`clusterctl volume add`)"
     )]
     NotAdopted {
         /// The volume.
@@ -51,7 +53,7 @@ pub enum VolumeError {
     },
     /// It is another cluster's.
     #[error(
-        "volume {volume} belongs to cluster {owner}, not to this one: use another export; if that cluster is gone for good, delete `{}` on it",
+        "volume {volume} belongs to cluster {owner}, not to this one: use another export; if that cluster no longer exists, delete `{}` from the volume",
         crate::volume::IDENTITY_FILE
     )]
     OtherCluster {
@@ -62,7 +64,7 @@ pub enum VolumeError {
     },
     /// Its identity file cannot be read.
     #[error(
-        "the identity file `{}` of volume {volume} cannot be used: {problem}",
+        "the identity file `{}` of volume {volume} is invalid: {problem}",
         crate::volume::IDENTITY_FILE
     )]
     BadIdentity {
@@ -72,7 +74,7 @@ pub enum VolumeError {
         problem: String,
     },
     /// It is read-only.
-    #[error("volume {volume} is read-only ({what}): export or mount it read-write")]
+    #[error("cannot {what}: volume {volume} is read-only; export or mount it read-write")]
     ReadOnly {
         /// The volume.
         volume: String,
@@ -81,7 +83,7 @@ pub enum VolumeError {
     },
     /// It is full.
     #[error(
-        "volume {volume} is full ({what}): free space on it or raise the quota, then try again"
+        "cannot {what}: volume {volume} is full; free space on it or raise the quota, then try again"
     )]
     Full {
         /// The volume.
@@ -124,20 +126,20 @@ pub enum VolumeError {
         why: &'static str,
     },
     /// What has the name of a disk that is to be deleted is another file.
-    #[error("`{path}` is another file than when it was looked at: look again before you delete it")]
+    #[error("`{path}` was replaced since it was inspected: inspect it again before you delete it")]
     Replaced {
         /// The disk.
         path: DiskPath,
     },
     /// The disk is being created by a request that has not ended.
-    #[error("disk `{path}` is being created already: wait for that request, or ask again later")]
+    #[error("disk `{path}` is already being created: wait for that request, or try again later")]
     Busy {
         /// The disk.
         path: DiskPath,
     },
     /// Tokens only grow.
     #[error(
-        "`{path}` is under {present}, newer than {offered}: whoever asks is not its owner any more"
+        "`{path}` has fencing token {present}, which is newer than {offered}: the caller is no longer its owner"
     )]
     NewerToken {
         /// The disk.
@@ -149,7 +151,7 @@ pub enum VolumeError {
     },
     /// A disk of that size cannot be.
     #[error(
-        "disk `{path}` cannot have {size_bytes} bytes: from 1 byte to {} TiB",
+        "disk `{path}` cannot have {size_bytes} bytes: the size must be between 1 byte and {} TiB",
         super::DISK_BYTES_MAX >> 40
     )]
     Size {
@@ -162,7 +164,7 @@ pub enum VolumeError {
     #[error(transparent)]
     Image(#[from] ImageError),
     /// The server restarted while data was being written.
-    #[error("the server of volume {volume} restarted while {what}: ask again")]
+    #[error("cannot {what}: the server of volume {volume} restarted; try again")]
     Restarted {
         /// The volume.
         volume: String,
@@ -176,7 +178,7 @@ pub enum VolumeError {
     #[error(transparent)]
     Verify(#[from] VerifyError),
     /// The server answered otherwise.
-    #[error("volume {volume}: {what} failed: {source}{}", nfs_advice(.source))]
+    #[error("volume {volume}: cannot {what}: {source}{}", nfs_advice(.source))]
     Nfs {
         /// The volume.
         volume: String,
@@ -190,7 +192,7 @@ pub enum VolumeError {
     Device(DeviceError),
     /// This host's file system answered otherwise.
     #[error(
-        "volume {volume}: {what} failed: {source}{}", io_advice(.source)
+        "volume {volume}: cannot {what}: {source}{}", io_advice(.source)
     )]
     Io {
         /// The volume.
@@ -214,7 +216,7 @@ fn nfs_advice(error: &NfsError) -> &'static str {
 fn io_advice(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::FileTooLarge => TOO_LARGE,
-        _ => "; does the directory exist on this host, and may this user use it?",
+        _ => "; check that the directory exists on this host and that this user can access it",
     }
 }
 

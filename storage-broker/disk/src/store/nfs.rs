@@ -153,7 +153,7 @@ impl NfsVolume {
                     client.connection().close(&error.to_string());
                 }
                 return Err(refused.map_or_else(
-                    || self.failed("look for its identity", error),
+                    || self.failed("look up the identity file", error),
                     VolumeError::Mount,
                 ));
             }
@@ -161,11 +161,11 @@ impl NfsVolume {
         let attributes = client
             .getattr(broker, &file)
             .await
-            .map_err(|error| self.failed("looking at its identity", error))?;
+            .map_err(|error| self.failed("inspect the identity file", error))?;
         let content = client
             .read(broker, &file, 0, IDENTITY_BYTES_MAX as u32)
             .await
-            .map_err(|error| self.failed("reading its identity", error))?;
+            .map_err(|error| self.failed("read the identity file", error))?;
         let bad = |problem: String| VolumeError::BadIdentity {
             volume: self.name.clone(),
             problem,
@@ -191,11 +191,11 @@ impl NfsVolume {
         let room = client
             .fsstat(broker)
             .await
-            .map_err(|error| self.failed("asking for free space (FSSTAT)", error))?;
+            .map_err(|error| self.failed("query the free space (FSSTAT)", error))?;
         let access = client
             .access(broker, client.root(), MAY_CREATE)
             .await
-            .map_err(|error| self.failed("asking for access", error))?;
+            .map_err(|error| self.failed("check access", error))?;
         Ok(Probe {
             identity,
             owner_uid,
@@ -237,7 +237,7 @@ impl NfsVolume {
                 client
                     .create(broker, client.root(), IDENTITY_FILE, attributes)
                     .await
-                    .map_err(|error| self.failed("create its identity file", error))?
+                    .map_err(|error| self.failed("create the identity file", error))?
             }
         };
         let identity = Identity {
@@ -253,7 +253,7 @@ impl NfsVolume {
             Stable::FILE_SYNC,
         )
         .await
-        .map_err(|error| self.failed("write its identity file", error))?;
+        .map_err(|error| self.failed("write the identity file", error))?;
         match self.read_identity(&client).await? {
             Some(IdentityFile {
                 identity: Some(read),
@@ -302,7 +302,7 @@ impl NfsVolume {
             {
                 Ok(None)
             }
-            Err(error) => Err(self.failed(&format!("look for `{path}`"), error)),
+            Err(error) => Err(self.failed(&format!("look up `{path}`"), error)),
         }
     }
 
@@ -318,7 +318,7 @@ impl NfsVolume {
                 Ok(None) => return Ok(None),
                 Ok(Some(file)) => match connected.client.getattr(self.broker(), &file).await {
                     Ok(attributes) => return Ok(Some((connected, file, attributes))),
-                    Err(error) => self.failed(&format!("look at `{path}`"), error),
+                    Err(error) => self.failed(&format!("inspect `{path}`"), error),
                 },
                 Err(error) => error,
             };
@@ -394,7 +394,7 @@ impl NfsVolume {
             let page = client
                 .list(broker, directory, &place)
                 .await
-                .map_err(|error| self.failed("list its files", error))?;
+                .map_err(|error| self.failed("list files", error))?;
             // A server that gives nothing and says that there is more would be asked for ever.
             from = page.next.filter(|_| !page.entries.is_empty());
             for (name, attributes) in page.entries {

@@ -26,7 +26,7 @@ impl Store {
         match self.open(volume) {
             Open::Nfs(open) => open.used_bytes(path).await,
             Open::Dir(open) => {
-                let (what, path) = ("measuring a file", path.clone());
+                let (what, path) = ("measure a file", path.clone());
                 open.work(what, move |volume| {
                     let file = volume.open(path.as_str(), OFlag::O_RDONLY);
                     match file.and_then(|file| file.metadata()) {

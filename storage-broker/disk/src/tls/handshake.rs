@@ -17,16 +17,15 @@ use super::{ClientTlsError, Stream, invalid, server_name};
 pub enum TlsError {
     /// No TLS: the server has it not turned on, or somebody in the path stripped the offer.
     #[error(
-        "the server offers no TLS on this port ({answer}), and nothing is sent without; turn RPC-with-TLS on there, and if it is on, somebody in the path takes its offer away"
+        "the server offers no TLS on this port ({answer}), and the volume requires it; enable RPC-with-TLS on the \
+         server. If it is enabled, something on the network path is removing the offer"
     )]
     NotOffered {
         /// How it said so.
         answer: String,
     },
     /// It did not answer as an RPC server does.
-    #[error(
-        "the server's answer to the question for TLS cannot be used: {problem}; check the port"
-    )]
+    #[error("invalid reply to the TLS probe: {problem}; check the port")]
     NoAnswer {
         /// What it did.
         problem: String,
@@ -79,7 +78,7 @@ pub(crate) async fn ask(stream: &mut Stream, program: (u32, u32)) -> Result<Answ
         stream.flush().await?;
         let mark = stream.read_u32().await?;
         let Some(length) = starttls::answer_bytes(mark) else {
-            return Err(invalid(format!("a record marked {mark:#010x}")));
+            return Err(invalid(format!("invalid record mark {mark:#010x}")));
         };
         let mut answer = vec![0; length];
         stream.read_exact(&mut answer).await?;
@@ -96,10 +95,11 @@ fn advice(error: &io::Error) -> &'static str {
     match source {
         Some(E::InvalidCertificate(problem)) => match problem {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "its certificate is not signed by the authority in the volume's record: if the server's authority was changed, remove the volume and add it with the new one (`--tls-ca`); if not, this is not the server"
+                "the server's certificate is not signed by the volume's certificate authority: if the authority has changed, \
+         remove the volume and add it with the new one (`--tls-ca`); otherwise this is not the expected server"
             }
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                "its certificate is for another name: use in the volume's address the name or IP address that it has as a subject alternative name"
+                "the server's certificate is for another name: in the volume's address, use a name or IP address from its subject alternative names"
             }
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
                 "renew the server's certificate, or correct this node's clock"
@@ -107,17 +107,19 @@ fn advice(error: &io::Error) -> &'static str {
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
                 "correct this node's clock, or the server's certificate"
             }
-            _ => "give the server a certificate of its own (not the authority's), for serverAuth",
+            _ => {
+                "give the server its own certificate for serverAuth, not the authority's certificate"
+            }
         },
         Some(E::AlertReceived(AlertDescription::ProtocolVersion) | E::PeerIncompatible(_)) => {
-            "the server must speak TLS 1.3"
+            "the server must support TLS 1.3"
         }
         Some(E::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
-            "the server does not speak RPC (\"sunrpc\") under TLS on this port"
+            "the server does not support RPC (\"sunrpc\") over TLS on this port"
         }
         Some(E::AlertReceived(_)) => "see the server's log",
         Some(E::InvalidMessage(_) | E::InappropriateMessage { .. }) => {
-            "it offered TLS and then spoke something else: somebody in the path may have answered in its place"
+            "the server offered TLS and then used another protocol: something on the network path may have answered in its place"
         }
         _ => "the connection broke: see the server's log (with the Linux kernel's server, tlshd's)",
     }

@@ -76,23 +76,23 @@ pub(crate) fn judge(xid: u32, answer: Bytes) -> Result<Answer, XdrError> {
             let status = answer.u32()?;
             if status != 0 {
                 return Ok(Answer::No(format!(
-                    "it does not execute the call (accept_stat {status})"
+                    "it did not execute the probe: accept_stat {status}"
                 )));
             }
             answer.end()?;
             if flavor == AUTH_NONE && verifier[..] == STARTTLS[..] {
                 Ok(Answer::StartTls)
             } else {
-                Ok(Answer::No("it answers as if not asked".into()))
+                Ok(Answer::No("it ignored the probe".into()))
             }
         }
         // MSG_DENIED
         1 => match answer.u32()? {
-            0 => Ok(Answer::No("it speaks another version of RPC".into())),
+            0 => Ok(Answer::No("it uses another RPC version".into())),
             1 => {
                 let status = answer.u32()?;
                 Ok(Answer::No(format!(
-                    "it does not know the question (auth_stat {status})"
+                    "it rejected the probe: auth_stat {status}"
                 )))
             }
             _ => Err(XdrError::BadValue),

@@ -40,14 +40,18 @@ where
         return Err(ConnectError::Protocol("the export's name is too long"));
     }
     if stream.read_u64().await? != magic::GREETING {
-        return Err(ConnectError::Protocol("it does not greet like one"));
+        return Err(ConnectError::Protocol("invalid greeting"));
     }
     if stream.read_u64().await? != magic::OPTION {
-        return Err(ConnectError::Protocol("it speaks an old dialect"));
+        return Err(ConnectError::Protocol(
+            "fixed newstyle negotiation is not supported",
+        ));
     }
     let theirs = stream.read_u16().await?;
     if theirs & handshake::FIXED_NEWSTYLE == 0 {
-        return Err(ConnectError::Protocol("it speaks an old dialect"));
+        return Err(ConnectError::Protocol(
+            "fixed newstyle negotiation is not supported",
+        ));
     }
     let ours = theirs & (handshake::FIXED_NEWSTYLE | handshake::NO_ZEROES);
     stream.write_all(&u32::from(ours).to_be_bytes()).await?;
@@ -95,18 +99,20 @@ where
             Answer::Told(reply::INFO, data) => {
                 described |= greeted
                     .take(&data)
-                    .ok_or(ConnectError::Protocol("it describes no export that can be"))?;
+                    .ok_or(ConnectError::Protocol("invalid export description"))?;
             }
             Answer::Told(..) => {}
             Answer::Done if described => return Ok(greeted),
-            Answer::Done => return Err(ConnectError::Protocol("it told no size")),
+            Answer::Done => return Err(ConnectError::Protocol("the export size is missing")),
             Answer::Refused(error, why) => {
                 return Err(ConnectError::Refused {
                     export: name.to_owned(),
                     why: match (error, why.is_empty()) {
-                        (reply::UNSUPPORTED, _) => "it is too old (no NBD_OPT_GO)".to_owned(),
-                        (reply::UNKNOWN, true) => "there is none of that name".to_owned(),
-                        (reply::TLS_REQUIRED, true) => "it wants TLS first".to_owned(),
+                        (reply::UNSUPPORTED, _) => {
+                            "the server is too old (no NBD_OPT_GO)".to_owned()
+                        }
+                        (reply::UNKNOWN, true) => "no such export".to_owned(),
+                        (reply::TLS_REQUIRED, true) => "the server requires TLS".to_owned(),
                         (_, true) => format!("error {}", error - reply::ERROR),
                         (_, false) => why,
                     },
@@ -169,12 +175,12 @@ enum Answer {
 
 async fn next<S: AsyncRead + Unpin>(stream: &mut S, number: u32) -> Result<Answer, ConnectError> {
     if stream.read_u64().await? != magic::OPTION_REPLY || stream.read_u32().await? != number {
-        return Err(ConnectError::Protocol("it answers something else"));
+        return Err(ConnectError::Protocol("unexpected reply to an option"));
     }
     let kind = stream.read_u32().await?;
     let length = stream.read_u32().await?;
     if length > REPLY_BYTES_MAX {
-        return Err(ConnectError::Protocol("its reply is too long"));
+        return Err(ConnectError::Protocol("the reply is too long"));
     }
     let data = read_payload(stream, length).await?;
     Ok(match kind {

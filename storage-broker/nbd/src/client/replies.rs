@@ -161,7 +161,7 @@ impl Open {
         let state = self.state();
         let call = state.calls.get(&cookie);
         call.map(|call| call.asked)
-            .ok_or_else(|| nonsense("it answers what nobody asked"))
+            .ok_or_else(|| nonsense("reply to an unknown request"))
     }
 
     /// Adds a part to a reply, and hands the reply over when it is complete.
@@ -199,7 +199,7 @@ fn complete(asked: Asked, arrived: Arrived) -> io::Result<Reply> {
             Ok(Reply::Data(data.freeze()))
         }
         (Asked::Extents { .. }, Arrived::Extents(extents)) => Ok(Reply::Extents(extents)),
-        _ => Err(nonsense("its reply lacks something")),
+        _ => Err(nonsense("incomplete reply")),
     }
 }
 
@@ -240,7 +240,7 @@ async fn read_one(
                 Asked::Data { length, .. } if !greeted.structured => {
                     read_payload(reader, length).await?
                 }
-                _ => return Err(nonsense("it answers in the wrong way")),
+                _ => return Err(nonsense("wrong reply type")),
             };
             open.arrived(cookie, true, |call| {
                 if error != 0 {
@@ -259,7 +259,7 @@ async fn read_one(
             let part = read_chunk(reader, kind, length, asked, greeted.allocation_id).await?;
             open.arrived(cookie, is_last, |call| part.add_to(call))
         }
-        _ => Err(nonsense("its reply does not begin like one")),
+        _ => Err(nonsense("invalid reply magic")),
     }
 }
 
@@ -285,8 +285,8 @@ async fn read_chunk(
         Asked::Data { offset, length } => from
             .checked_sub(offset)
             .filter(|at| bytes > 0 && at + u64::from(bytes) <= length.into())
-            .ok_or_else(|| nonsense("it sends data that nobody asked for")),
-        _ => Err(nonsense("it sends data that nobody asked for")),
+            .ok_or_else(|| nonsense("unrequested data")),
+        _ => Err(nonsense("unrequested data")),
     };
     match (kind, asked) {
         (chunk::NONE, _) if length == 0 => Ok(Part::Nothing),
@@ -304,11 +304,11 @@ async fn read_chunk(
             let list = read_payload(reader, length).await?;
             let mut fields = Fields(&list);
             if fields.u32() != allocation_id {
-                return Err(nonsense("it tells of a context that was not chosen"));
+                return Err(nonsense("metadata context that was not negotiated"));
             }
             extents(fields, asked)
                 .map(Part::Extents)
-                .ok_or_else(|| nonsense("it tells of an empty extent"))
+                .ok_or_else(|| nonsense("empty extent"))
         }
         (kind, _) if kind >= chunk::ERROR && (6..=ERROR_BYTES_MAX).contains(&length) => {
             let error = read_payload(reader, length).await?;
@@ -319,10 +319,10 @@ async fn read_chunk(
                 (Some(code), Some(text)) if code != 0 => {
                     Ok(Part::Refused(refusal(code, printable(text))))
                 }
-                _ => Err(nonsense("its error makes no sense")),
+                _ => Err(nonsense("malformed error chunk")),
             }
         }
-        _ => Err(nonsense("it sends a chunk that does not fit")),
+        _ => Err(nonsense("invalid chunk")),
     }
 }
 
@@ -380,7 +380,7 @@ impl Part {
                 }
                 Ok(())
             }
-            _ => Err(nonsense("it sends more data than was asked for")),
+            _ => Err(nonsense("more data than requested")),
         }
     }
 }

@@ -200,7 +200,7 @@ async fn a_server_that_never_answers_is_given_up_with_all_calls() {
         let Err(NbdError::Lost { why }) = lost else {
             panic!("{lost:?}")
         };
-        assert!(why.contains("no answer within 100ms"), "{why}");
+        assert!(why.contains("no reply to a request within 100ms"), "{why}");
     }
     assert!(disk.read(0, 8).await.is_err(), "and so is every later one");
 }
@@ -240,12 +240,12 @@ async fn a_server_that_is_none_or_refuses_is_an_error_that_says_so() {
     assert!(
         connect(b"HTTP/1.1 400 Bad Request\r\n")
             .await
-            .contains("does not greet")
+            .contains("invalid greeting")
     );
     assert!(
         connect(b"NBDMAGIC\0\0\x42\x02\x81\x86\x12\x53")
             .await
-            .contains("old dialect")
+            .contains("fixed newstyle")
     );
     let whole = handshake_bytes();
     for end in [0, 10, 30, whole.len() - 1] {

@@ -72,7 +72,7 @@ where
     stream.flush().await?;
     let theirs = stream.read_u32().await?;
     if theirs & !u32::from(ours) != 0 {
-        return Err(ServeError::Protocol("it set unknown flags in its greeting"));
+        return Err(ServeError::Protocol("unknown handshake flags"));
     }
     Ok(Client {
         no_zeroes: theirs & u32::from(handshake::NO_ZEROES) != 0,
@@ -121,7 +121,7 @@ where
                 chosen = Some((export, name));
             }
             _ if security == Security::Wanted => {
-                let why = "this server speaks TLS only: connect with it (nbds://, tls-creds)";
+                let why = "this server requires TLS (nbds://, tls-creds)";
                 replies.refuse(reply::TLS_REQUIRED, why);
             }
             option::LIST if data.is_empty() => {
@@ -133,7 +133,7 @@ where
             option::INFO | option::GO => match parse_name(&data) {
                 None => replies.refuse(reply::INVALID, "the option is malformed"),
                 Some(name) => match find(exports, name) {
-                    None => replies.refuse(reply::UNKNOWN, "there is no export of that name"),
+                    None => replies.refuse(reply::UNKNOWN, "no such export"),
                     Some(export) => {
                         replies.describe(export, structured).ack();
                         chosen = (number == option::GO).then(|| (export, name.to_owned()));
@@ -151,7 +151,7 @@ where
                 }
                 match parse_contexts(&data, list) {
                     Some((name, _)) if find(exports, name).is_none() => {
-                        replies.refuse(reply::UNKNOWN, "there is no export of that name");
+                        replies.refuse(reply::UNKNOWN, "no such export");
                     }
                     Some((name, wanted)) if structured => {
                         if wanted {
@@ -166,15 +166,15 @@ where
                         replies.ack();
                     }
                     _ => {
-                        let why = "the option is malformed, or came before structured replies";
+                        let why = "the option is malformed, or structured replies were not negotiated first";
                         replies.refuse(reply::INVALID, why);
                     }
                 }
             }
             option::STARTTLS | option::LIST | option::STRUCTURED_REPLY => {
-                replies.refuse(reply::INVALID, "the option does not fit here");
+                replies.refuse(reply::INVALID, "the option is not valid at this stage");
             }
-            _ => replies.refuse(reply::UNSUPPORTED, "this server does not know the option"),
+            _ => replies.refuse(reply::UNSUPPORTED, "unsupported option"),
         }
         if number != option::EXPORT_NAME {
             replies.send(stream).await?;
@@ -191,7 +191,7 @@ where
 
 async fn read_option<S: AsyncRead + Unpin>(stream: &mut S) -> Result<(u32, Vec<u8>), ServeError> {
     if stream.read_u64().await? != magic::OPTION {
-        return Err(ServeError::Protocol("an option does not begin like one"));
+        return Err(ServeError::Protocol("invalid option magic"));
     }
     let number = stream.read_u32().await?;
     let length = stream.read_u32().await? as usize;

@@ -168,7 +168,7 @@ fn refused_with(result: Result<(), NbdError>) -> u32 {
 async fn an_export_that_is_not_there_is_refused_and_no_name_means_the_only_one() {
     let scene = Scene::new().await;
     let error = scene.try_connect("other").await.unwrap_err().to_string();
-    assert!(error.contains("no export of that name"), "{error}");
+    assert!(error.contains("no such export"), "{error}");
     scene.try_connect("").await.unwrap();
 }
 

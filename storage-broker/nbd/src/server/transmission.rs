@@ -118,19 +118,19 @@ async fn read_requests(
         }
         let mut head = [0; Request::BYTES];
         within(patience, reader.read_exact(&mut head)).await?;
-        let request = Request::decode(&head)
-            .ok_or(ServeError::Protocol("a request does not begin like one"))?;
+        let request =
+            Request::decode(&head).ok_or(ServeError::Protocol("invalid request magic"))?;
         let bytes = match request.command {
             command::DISCONNECT => return Ok(()),
             command::WRITE if request.length > PAYLOAD_BYTES_MAX => {
                 return Err(ServeError::Protocol(
-                    "a WRITE is larger than the size it was told",
+                    "a WRITE exceeds the advertised maximum size",
                 ));
             }
             command::READ | command::WRITE => request.length.min(PAYLOAD_BYTES_MAX),
             _ => 0,
         };
-        let closed = |_| ServeError::Protocol("the bounds are gone");
+        let closed = |_| ServeError::Protocol("the request limiter was closed");
         let held = (
             requests.clone().acquire_owned().await.map_err(closed)?,
             payloads
@@ -213,7 +213,7 @@ async fn execute(
     } = *request;
     let refused = |code, why: &str| Ok(Answer::Refused(code, why.to_owned()));
     if flags & !known_flags(command) != 0 {
-        return refused(errno::INVAL, "the request has a flag that it cannot have");
+        return refused(errno::INVAL, "the request has an invalid flag");
     }
     let changes = matches!(
         command,
@@ -227,11 +227,11 @@ async fn execute(
         .checked_add(length.into())
         .is_some_and(|end| end <= size_bytes);
     if changes && !fits && command != command::TRIM {
-        return refused(errno::NOSPC, "the request reaches beyond the disk's end");
+        return refused(errno::NOSPC, "the request exceeds the disk size");
     }
     match command {
         command::READ if length > PAYLOAD_BYTES_MAX => {
-            return refused(errno::INVAL, "the READ is larger than the size it was told");
+            return refused(errno::INVAL, "the READ exceeds the advertised maximum size");
         }
         command::READ => return Ok(Answer::Data(disk.read(offset, length).await?)),
         command::WRITE => disk.write(offset, payload).await?,
@@ -242,7 +242,10 @@ async fn execute(
         command::TRIM => disk.discard(offset, length.into()).await?,
         command::FLUSH => disk.flush().await?,
         command::BLOCK_STATUS if !session.allocation || length == 0 => {
-            return refused(errno::INVAL, "no metadata context was chosen, or no range");
+            return refused(
+                errno::INVAL,
+                "no metadata context was negotiated, or the range is empty",
+            );
         }
         command::BLOCK_STATUS => {
             let mut extents = disk.extents(offset, length.into()).await?;
@@ -251,7 +254,7 @@ async fn execute(
             }
             return Ok(Answer::Extents(extents));
         }
-        _ => return refused(errno::INVAL, "this server does not know the command"),
+        _ => return refused(errno::INVAL, "unsupported command"),
     }
     if changes && flags & flag::FUA != 0 {
         disk.flush().await?;

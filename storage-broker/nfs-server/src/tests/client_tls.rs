@@ -216,7 +216,10 @@ async fn a_server_that_starts_tls_and_speaks_plain_is_left() {
         let (address, server) = scripted(Then::StartAndSay(bytes.clone())).await;
         let error = refused(address, &TestAuthority::new().client()).await;
         assert!(error.contains("handshake failed"), "{bytes:?}: {error}");
-        assert!(error.contains("spoke something else"), "{bytes:?}: {error}");
+        assert!(
+            error.contains("used another protocol"),
+            "{bytes:?}: {error}"
+        );
         assert!(server.await.unwrap().is_empty(), "{bytes:?}: sent in clear");
     }
     let (address, _server) = scripted(Then::StartAndClose).await;
@@ -228,7 +231,10 @@ async fn a_server_that_starts_tls_and_speaks_plain_is_left() {
 async fn only_the_right_authority_name_and_time_are_trusted() {
     let (ours, foreign) = (TestAuthority::new(), TestAuthority::new());
     for (certificate, says) in [
-        (foreign.certify("127.0.0.1"), "not signed by the authority"),
+        (
+            foreign.certify("127.0.0.1"),
+            "not signed by the volume's certificate authority",
+        ),
         (ours.certify("127.0.0.2"), "for another name"),
         (ours.certify("localhost"), "for another name"),
         (ours.certify_from_to("127.0.0.1", 2000, 2001), "renew"),
@@ -287,7 +293,7 @@ async fn somebody_in_the_path_who_strips_the_offer_gets_nothing() {
     mount(&url(server.addr), &client, SOON).await.unwrap();
     let (between, seen) = strip(server.addr).await;
     let error = refused(between, &client).await;
-    assert!(error.contains("somebody in the path"), "{error}");
+    assert!(error.contains("something on the network path"), "{error}");
     assert!(
         seen.lock().unwrap().is_empty(),
         "something was sent in clear"

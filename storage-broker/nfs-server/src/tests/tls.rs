@@ -292,7 +292,7 @@ async fn half_of_a_certificate_and_files_that_are_none_say_what_is_missing() {
                 tls_only: true,
                 ..TlsArgs::default()
             },
-            "--tls-only needs a certificate",
+            "--tls-only needs a server certificate",
         ),
         (
             TlsArgs {

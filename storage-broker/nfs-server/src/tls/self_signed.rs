@@ -38,7 +38,7 @@ const KEY: &str = "server.key";
 pub enum SelfSignedError {
     /// A certificate without names serves nobody.
     #[error(
-        "the server listens on every address ({listen}): say with --tls-name under which names and addresses clients know it"
+        "the server listens on every address ({listen}): use --tls-name to specify the names and addresses that clients connect to"
     )]
     NoName {
         /// As given.
@@ -52,7 +52,7 @@ pub enum SelfSignedError {
     },
     /// The certificate there is has other names.
     #[error(
-        "the certificate in {} does not name `{name}`: move the directory away to have a new one made, and give its ca.pem to the volumes",
+        "the certificate in {} does not include `{name}`: move the directory away to generate a new certificate, and configure the volumes with the new ca.pem",
         directory.display()
     )]
     OtherName {
@@ -62,7 +62,7 @@ pub enum SelfSignedError {
         name: String,
     },
     /// What is there is no certificate.
-    #[error("{} holds no usable certificate: {problem}; move it away", path.display())]
+    #[error("{} contains no usable certificate: {problem}; move it away", path.display())]
     Unusable {
         /// Which file.
         path: PathBuf,
@@ -70,13 +70,13 @@ pub enum SelfSignedError {
         problem: String,
     },
     /// It could not be made.
-    #[error("cannot make a certificate: {problem}")]
+    #[error("cannot generate a certificate: {problem}")]
     Make {
         /// Why.
         problem: String,
     },
     /// The file system.
-    #[error("cannot keep the certificate in {}: {source}", directory.display())]
+    #[error("cannot store the certificate in {}: {source}", directory.display())]
     Io {
         /// Where.
         directory: PathBuf,
@@ -122,7 +122,7 @@ pub(crate) fn ensure(
             ] {
                 write(directory, name, text, mode).map_err(failed)?;
             }
-            tracing::info!(authority = %directory.join(AUTHORITY).display(), ?names, "made a certificate");
+            tracing::info!(authority = %directory.join(AUTHORITY).display(), ?names, "generated a certificate");
         }
         Err(error) => return Err(failed(error)),
     }

@@ -138,7 +138,7 @@ pub fn load(memory: &GuestMemory, image: &LinuxImage<'_>) -> Result<Start, BootE
         let (preferred, init_size) = (header.pref_address, u64::from(header.init_size));
         let unpacked = preferred.checked_add(init_size).ok_or_else(|| {
             bad(format!(
-                "it prefers the address {preferred:#x}, which no machine has"
+                "its preferred load address {preferred:#x} is out of range"
             ))
         })?;
         let end = kernel

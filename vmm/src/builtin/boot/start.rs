@@ -258,7 +258,7 @@ pub fn write_identity_map(memory: &GuestMemory, bytes: u64, user: bool) -> Resul
     let directories = DIRECTORIES_ADDRESS;
     if gigabytes << 30 > IDENTITY_MAP_BYTES_MAX {
         return Err(BootError::NoRoom {
-            what: "the table of all memory",
+            what: "the identity page table",
             memory_mib: bytes >> 20,
         });
     }

@@ -60,7 +60,7 @@ impl Migratable for I8042 {
             (1, []) => Ok(()),
             (1, _) => Err(StateError::Invalid {
                 kind,
-                reason: "it has no state".into(),
+                reason: "the device has no state".into(),
             }),
             (found, _) => Err(StateError::Version {
                 kind,

@@ -66,10 +66,10 @@ impl BusDevice for PvPanic {
             return;
         };
         if value & PANICKED != 0 {
-            let event = MachineEvent::Failed("the guest says that it has crashed (pvpanic)".into());
+            let event = MachineEvent::Failed("the guest reported a crash (pvpanic)".into());
             self.events.tell(event);
         } else if value & CRASH_LOADED != 0 {
-            tracing::warn!("the guest has crashed and saves what it can by itself");
+            tracing::warn!("the guest has crashed and is handling the crash itself");
         }
     }
 }

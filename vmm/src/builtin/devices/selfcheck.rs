@@ -87,7 +87,7 @@ impl SelfCheck {
         if let Some(witness) = &self.witness {
             let noted = lock(witness).note(before.last.as_ref(), &report);
             if let Err(error) = noted {
-                tracing::error!(%error, "the witness cannot be kept");
+                tracing::error!(%error, "cannot write the witness file");
                 self.report
                     .send_modify(|report| report.witness_failure = Some(error.to_string()));
             }
@@ -140,7 +140,7 @@ impl BusDevice for SelfCheck {
                     .error()
                     .unwrap_or_else(|| "its parameters are not valid".into());
                 self.tell(MachineEvent::Failed(format!(
-                    "the self-checking guest gave up: {why}"
+                    "the self-checking guest failed: {why}"
                 )));
             }
             PORT_WAIT => {
@@ -148,7 +148,7 @@ impl BusDevice for SelfCheck {
             }
             PORT_EXIT if value == 0 => self.tell(MachineEvent::ShutDown),
             PORT_EXIT => self.tell(MachineEvent::Failed(format!(
-                "the guest ended with code {value}"
+                "the guest exited with code {value}"
             ))),
             _ => {}
         }

@@ -92,7 +92,7 @@ impl Serial {
             let typed = self.console.take_input(room);
             // A loop-back test of the driver's refuses input: what is typed meanwhile is lost, as on a real line.
             if let Err(error) = uart.enqueue_raw_bytes(&typed) {
-                tracing::debug!(%error, "typed input is lost");
+                tracing::debug!(%error, "dropped console input");
             }
         }
     }
@@ -125,7 +125,7 @@ impl BusDevice for Serial {
         if let ([byte], Ok(offset)) = (data, u8::try_from(offset))
             && let Err(error) = self.lock().write(offset, *byte)
         {
-            tracing::debug!(%error, "a byte on the serial line is lost");
+            tracing::debug!(%error, "dropped a byte on the serial port");
         }
     }
 }

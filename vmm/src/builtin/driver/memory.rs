@@ -37,13 +37,13 @@ fn regions(memory: &GuestMemory) -> Vec<Region> {
 
 /// The guest's address of a page; the engine names no page outside the regions.
 fn address(memory: &GuestMemory, region: usize, page: u64) -> Result<GuestAddress, HostError> {
-    let region = memory.iter().nth(region).ok_or("there is no such region")?;
+    let region = memory.iter().nth(region).ok_or("no such region")?;
     let offset = page
         .checked_mul(PAGE_SIZE as u64)
         .filter(|offset| *offset <= region.len());
     Ok(region
         .start_addr()
-        .unchecked_add(offset.ok_or("there is no such page")?))
+        .unchecked_add(offset.ok_or("no such page")?))
 }
 
 impl OutgoingMemory {

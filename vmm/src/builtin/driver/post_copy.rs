@@ -54,7 +54,7 @@ impl MissingPages {
 
     fn address(&self, region: usize, page: u64) -> Result<u64, HostError> {
         let ranges = self.ranges();
-        let (start, _) = ranges.get(region).ok_or("there is no such region")?;
+        let (start, _) = ranges.get(region).ok_or("no such region")?;
         Ok(start + page * PAGE_SIZE as u64)
     }
 }

@@ -70,14 +70,13 @@ pub enum RestoreCpuError {
     Kvm(#[from] KvmError),
     /// The guest would crash as soon as it used them.
     #[error(
-        "the guest was started on a processor that can do what this host's cannot ({}): move it to a host that can, or \
-         start it anew here",
+        "this host's CPU lacks features that the guest was started with ({}): migrate the VM to a host that has them, or restart it here",
         .0.join(", ")
     )]
     Lacks(Vec<String>),
     /// KVM refused the value of an MSR.
     #[error(
-        "this host's KVM refuses the saved value {value:#x} of MSR {index:#x}: the processors differ"
+        "this host's KVM rejects the saved value {value:#x} of MSR {index:#x}: the CPUs differ"
     )]
     Msr {
         /// Which.
@@ -212,7 +211,7 @@ pub fn restore(
     if state.tsc_khz != 0 && here_khz != 0 && here_khz != state.tsc_khz {
         // Refused where the processor cannot scale; the guest then takes its time from kvmclock.
         if let Err(error) = vcpu.set_tsc_khz(state.tsc_khz) {
-            tracing::warn!(%error, from = state.tsc_khz, to = here_khz, "the guest's TSC changes its rate");
+            tracing::warn!(%error, from = state.tsc_khz, to = here_khz, "the guest's TSC frequency changes");
         }
     }
     put_registers(vcpu, state, host)?;

@@ -12,7 +12,7 @@ pub struct Hex(pub Vec<u8>);
 
 /// A part of a machine's state has another size or order than this monitor's KVM knows.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the saved `{part}` is not one that this monitor can put back")]
+#[error("this monitor cannot restore the saved `{part}`")]
 pub struct StateFormatError {
     /// Which part.
     pub part: &'static str,

@@ -55,7 +55,7 @@ pub struct Vm {
 /// When /dev/kvm is not there or this user may not open it.
 pub fn open() -> Result<Kvm, KvmError> {
     Kvm::new().map_err(asked(
-        "to be opened (is /dev/kvm there, and may this user open it?)",
+        "access (check that /dev/kvm exists and that this user can open it)",
     ))
 }
 
@@ -332,7 +332,7 @@ impl VmState {
 pub enum RestoreVmError {
     /// It has other devices in the kernel.
     #[error(
-        "the machine was saved with {saved} interrupt and timer chips in the kernel; this KVM has {here}"
+        "the VM was saved with {saved} in-kernel interrupt and timer chips; this KVM has {here}"
     )]
     OtherPlatform {
         /// How many there were.

@@ -118,7 +118,7 @@ impl View {
         let (start, bytes) = (region.start_addr().raw_value(), region.len());
         let file = region
             .file_offset()
-            .ok_or_else(|| io::Error::other("guest memory is no file"))?;
+            .ok_or_else(|| io::Error::other("guest memory is not backed by a file"))?;
         let skipped = LOWEST.saturating_sub(start);
         // SAFETY: a new shared mapping of a file, at addresses where nothing lies: the kernel refuses them otherwise.
         let place = unsafe {

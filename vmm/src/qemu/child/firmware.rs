@@ -36,7 +36,7 @@ impl Flash {
         };
         let length = length.filter(|length| *length < image.len() as u64);
         let length = length.ok_or(
-            "its firmware image is no UEFI with variables; make one: cat OVMF_VARS.fd OVMF_CODE.fd",
+            "the firmware image is not a UEFI image with variables; create one with: cat OVMF_VARS.fd OVMF_CODE.fd",
         )?;
         Ok(Flash {
             code: image.split_off(length as usize),

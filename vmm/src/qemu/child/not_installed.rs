@@ -9,17 +9,17 @@ pub(super) const VSOCK: &str = "/dev/vhost-vsock";
 #[derive(Debug, thiserror::Error)]
 pub enum NotInstalled {
     /// QEMU.
-    #[error("there is no {} on this node: apt-get install qemu-system-x86, or dnf install qemu-kvm", .0.display())]
+    #[error("{} is not installed on this node: apt-get install qemu-system-x86, or dnf install qemu-kvm", .0.display())]
     Qemu(PathBuf),
     /// swtpm.
-    #[error("there is no swtpm on this node: apt-get install swtpm, or dnf install swtpm")]
+    #[error("swtpm is not installed on this node: apt-get install swtpm, or dnf install swtpm")]
     Swtpm,
     /// UEFI.
     #[error(
-        "there is no such UEFI firmware on this node: apt-get install ovmf, or dnf install edk2-ovmf"
+        "the required UEFI firmware is not installed on this node: apt-get install ovmf, or dnf install edk2-ovmf"
     )]
     Uefi,
     /// vsock.
-    #[error("{VSOCK} cannot be opened on this node: modprobe vhost_vsock")]
+    #[error("cannot open {VSOCK} on this node: modprobe vhost_vsock")]
     Vsock,
 }

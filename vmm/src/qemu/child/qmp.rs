@@ -35,7 +35,7 @@ const GREETING_ID: u64 = 0;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QmpError {
     /// QEMU refuses it.
-    #[error("QEMU refuses `{command}`: {said}")]
+    #[error("QEMU refused `{command}`: {said}")]
     Refused {
         /// Which.
         command: &'static str,
@@ -43,7 +43,7 @@ pub enum QmpError {
         said: String,
     },
     /// It does not answer in time, or does not even take the command: it may yet do it, or never.
-    #[error("QEMU has not answered `{command}` within {} ms", waited.as_millis())]
+    #[error("QEMU did not respond to `{command}` within {} ms", waited.as_millis())]
     Silent {
         /// Which.
         command: &'static str,
@@ -51,7 +51,7 @@ pub enum QmpError {
         waited: Duration,
     },
     /// It has ended.
-    #[error("QEMU has ended")]
+    #[error("QEMU has exited")]
     Ended,
 }
 
@@ -297,14 +297,16 @@ fn listen(socket: UnixStream, waiting: &Mutex<Waiting>, hears: &impl Fn(QmpMessa
             .take(LINE_BYTES_MAX)
             .read_until(b'\n', &mut line)
         {
-            Ok(0) => return "it has closed its monitor".into(),
-            Ok(_) if !line.ends_with(b"\n") => return "it says a line without an end".into(),
+            Ok(0) => return "the QMP connection was closed".into(),
+            Ok(_) if !line.ends_with(b"\n") => {
+                return "invalid QMP message: unterminated line".into();
+            }
             Ok(_) => {}
             Err(error) => return error.to_string(),
         }
         let Ok(mut message @ Value::Object(_)) = serde_json::from_slice(&line) else {
             return format!(
-                "it says what is no JSON object: {}",
+                "invalid QMP message: not a JSON object: {}",
                 clip(&String::from_utf8_lossy(&line))
             );
         };

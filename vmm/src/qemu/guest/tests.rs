@@ -76,6 +76,8 @@ fn one_that_lets_its_guest_run_without_a_permit_is_stopped_and_unknown_events_me
 fn one_that_dies_fails_its_machine_with_its_last_words() {
     let (guest, mouth) = disobedient(true);
     mouth.shutdown(std::net::Shutdown::Both).unwrap();
-    let failed = Some(MachineEvent::Failed("QEMU has ended: out of memory".into()));
+    let failed = Some(MachineEvent::Failed(
+        "QEMU has exited: out of memory".into(),
+    ));
     until(|| guest.wants.fate.borrow().event() == failed);
 }

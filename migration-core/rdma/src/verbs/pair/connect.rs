@@ -44,7 +44,7 @@ impl QueuePair {
             ..PairAttributes::default()
         };
         let fields = field::STATE | field::PARTITION_INDEX | field::PORT | field::ACCESS;
-        self.modify("set a queue pair up", to, fields)
+        self.modify("initialize a queue pair", to, fields)
     }
 
     /// Connects it to the peer's; `psn` is the number of the first packet from here, which the peer was told.
@@ -75,7 +75,7 @@ impl QueuePair {
             | field::RECEIVE_PSN
             | field::PEER_READS_MAX
             | field::NOT_READY_TIMER;
-        self.modify("reach the peer's queue pair", to, fields)?;
+        self.modify("connect to the peer's queue pair", to, fields)?;
         let to = PairAttributes {
             state: state::READY_TO_SEND,
             send_psn: psn,
@@ -90,6 +90,6 @@ impl QueuePair {
             | field::NOT_READY_RETRIES
             | field::SEND_PSN
             | field::READS_MAX;
-        self.modify("send from a queue pair", to, fields)
+        self.modify("enable sending on a queue pair", to, fields)
     }
 }

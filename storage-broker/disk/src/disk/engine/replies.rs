@@ -32,16 +32,16 @@ fn judge(error: &NfsError, volume: &str) -> Judgement {
             }
             Status::NFS3ERR_JUKEBOX => Judgement::Later,
             Status::NFS3ERR_NOSPC => Judgement::Stall(format!(
-                "volume {volume} is full: free space on it, I/O goes on by itself"
+                "volume {volume} is full: I/O resumes automatically when it has free space"
             )),
             Status::NFS3ERR_DQUOT => Judgement::Stall(format!(
-                "a quota on volume {volume} is used up: raise it, I/O goes on by itself"
+                "a quota on volume {volume} is exhausted: raise it, and I/O resumes automatically"
             )),
             Status::NFS3ERR_ROFS => Judgement::Stall(format!(
-                "volume {volume} is exported read-only: export it read-write, I/O goes on by itself"
+                "volume {volume} is exported read-only: export it read-write, and I/O resumes automatically"
             )),
             _ => Judgement::Stall(format!(
-                "volume {volume}: {error}; see the server's log, I/O goes on when it can"
+                "volume {volume}: {error}; see the server's log. I/O resumes when the server recovers"
             )),
         },
         NfsError::Call {

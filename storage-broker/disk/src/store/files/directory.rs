@@ -19,9 +19,9 @@ const UNSYNCED_BYTES_MAX: usize = 256 << 20;
 
 impl DirVolume {
     pub(super) async fn list_files(&self, directory: PrivatePath) -> Result<Vec<(String, u64)>> {
-        self.work("listing files", move |volume| {
+        self.work("list files", move |volume| {
             volume.check_ours()?;
-            let failed = volume.failed("listing files");
+            let failed = volume.failed("list files");
             let entries = match volume.place(&directory.to_string()).read_dir() {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
                 entries => entries.map_err(&failed)?,
@@ -46,7 +46,7 @@ impl DirVolume {
         offset: u64,
         length: u32,
     ) -> Result<Bytes> {
-        self.work("reading a file", move |volume| {
+        self.work("read a file", move |volume| {
             let read = || -> io::Result<Bytes> {
                 let file = volume.open_private(&path, OFlag::O_RDONLY, Mode::empty())?;
                 let left = file.metadata()?.len().saturating_sub(offset);
@@ -56,7 +56,7 @@ impl DirVolume {
             };
             read().map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound => path.not_found(&volume.label()),
-                _ => volume.failed("reading a file")(error),
+                _ => volume.failed("read a file")(error),
             })
         })
         .await
@@ -67,7 +67,7 @@ impl DirVolume {
         path: PrivatePath,
         mut chunks: impl Stream<Item = (u64, Bytes)> + Unpin,
     ) -> Result<()> {
-        const WHAT: &str = "writing a file";
+        const WHAT: &str = "write a file";
         let created = path.clone();
         let file = self.work(WHAT, move |volume| {
             volume.check_ours()?;
@@ -95,20 +95,20 @@ impl DirVolume {
     }
 
     pub(super) async fn rename_file(&self, from: PrivatePath, to: PrivatePath) -> Result<()> {
-        self.work("renaming a file", move |volume| {
+        self.work("rename a file", move |volume| {
             volume.check_ours()?;
             let place = |path: &PrivatePath| volume.place(&path.to_string());
             std::fs::rename(place(&from), place(&to))
                 .and_then(|()| volume.sync_parents(&to))
-                .map_err(volume.failed("renaming a file"))
+                .map_err(volume.failed("rename a file"))
         })
         .await
     }
 
     pub(super) async fn remove_file(&self, path: PrivatePath) -> Result<()> {
-        self.work("removing a file", move |volume| {
+        self.work("remove a file", move |volume| {
             volume.check_ours()?;
-            remove(&volume.place(&path.to_string())).map_err(volume.failed("removing a file"))
+            remove(&volume.place(&path.to_string())).map_err(volume.failed("remove a file"))
         })
         .await
     }

@@ -58,7 +58,7 @@ fn elf(end: u64) -> Vec<u8> {
 #[test]
 fn a_kernel_that_prefers_an_address_at_the_end_of_all_is_refused() {
     let problem = refused(&bzimage(u64::MAX - 0x1000));
-    assert!(problem.contains("prefers the address"), "{problem}");
+    assert!(problem.contains("preferred load address"), "{problem}");
 }
 
 #[test]

@@ -71,18 +71,18 @@ pub fn describe(report: &Report) -> String {
         }
         Some(ErrorCode::CounterStale) => {
             format!(
-                "the guest's own memory is stale: one count of vCPU {place} says {expected} pages written, its twin {found}"
+                "the guest's memory is stale: one counter of vCPU {place} has {expected} pages written, its copy {found}"
             )
         }
         Some(ErrorCode::ClockWentBack) => {
             format!("the clock of vCPU {place} went back from {expected} to {found} ns")
         }
         Some(ErrorCode::DiskRequestFailed) => {
-            format!("the disk answered status {found} at block slot {place}")
+            format!("the disk returned status {found} at block slot {place}")
         }
         Some(ErrorCode::BlockDamaged) => {
             format!(
-                "the disk's block slot {place} is damaged: it should hold block {expected}, and says {found}"
+                "the disk's block slot {place} is damaged: expected block {expected}, found {found}"
             )
         }
         Some(ErrorCode::BlockStale) => {
@@ -92,13 +92,13 @@ pub fn describe(report: &Report) -> String {
             format!("block {expected} was flushed; at boot its slot {place} holds block {found}")
         }
         Some(ErrorCode::DiskUnusable) => {
-            format!("the disk at {place:#x} cannot be used: it says {found:#x}")
+            format!("the disk at {place:#x} is unusable: it reports {found:#x}")
         }
         Some(ErrorCode::BadParams) => "the boot parameters are damaged".into(),
-        Some(ErrorCode::Panic) => format!("the guest's own program failed at line {place}"),
+        Some(ErrorCode::Panic) => format!("the guest program failed at line {place}"),
         Some(ErrorCode::SharedCountStale) => {
             format!(
-                "the page that all vCPUs write is stale: it counts {found} turns, and they made {expected}"
+                "the page shared by all vCPUs is stale: it counts {found} increments, expected {expected}"
             )
         }
         None => format!(

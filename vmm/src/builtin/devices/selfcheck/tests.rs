@@ -235,11 +235,11 @@ async fn a_guest_that_ends_or_gives_up_is_told() {
     bench.write(device.as_ref(), EXIT, &7u32.to_le_bytes());
     assert_eq!(
         bench.events.try_recv(),
-        Ok(MachineEvent::Failed("the guest ended with code 7".into()))
+        Ok(MachineEvent::Failed("the guest exited with code 7".into()))
     );
     bench.write(device.as_ref(), COMMAND, &COMMAND_GIVE_UP.to_le_bytes());
     assert!(
-        matches!(bench.events.try_recv(), Ok(MachineEvent::Failed(why)) if why.contains("gave up"))
+        matches!(bench.events.try_recv(), Ok(MachineEvent::Failed(why)) if why.contains("guest failed"))
     );
     for (offset, data) in [
         (COMMAND, vec![9, 0, 0, 0]),

@@ -91,7 +91,7 @@ pub enum WitnessEvent {
 /// A boot that found less than had been flushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a guest found its disk whole up to block {found}, but block {flushed} had been flushed before"
+    "a guest found its disk intact up to block {found}, but block {flushed} had already been flushed"
 )]
 pub struct Loss {
     /// What it found.
@@ -122,7 +122,7 @@ pub fn read(path: &Path) -> io::Result<Vec<WitnessEvent>> {
             event.ok_or_else(|| {
                 io::Error::new(
                     io::ErrorKind::InvalidData,
-                    format!("not a witness's line: {line:?}"),
+                    format!("invalid line in the witness file: {line:?}"),
                 )
             })
         })

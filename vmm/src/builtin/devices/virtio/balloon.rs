@@ -75,7 +75,7 @@ async fn serve(transport: Arc<Transport>, queue: usize) {
                 for (address, bytes) in request.writable.pieces() {
                     let given = memory::give_back(transport.memory(), address, bytes.into());
                     if let Err(error) = given {
-                        tracing::debug!(%error, "free memory stays with the guest");
+                        tracing::debug!(%error, "cannot reclaim free guest memory");
                     }
                 }
             }

@@ -289,12 +289,12 @@ impl Server {
                 tracing::debug!(
                     device = self.transport.name(),
                     kind,
-                    "a request that this device does not know"
+                    "unsupported block request"
                 );
                 return (request, Answer::Unsupported);
             }
             Err(error) => {
-                tracing::warn!(device = self.transport.name(), %error, "the guest's request cannot be served");
+                tracing::warn!(device = self.transport.name(), %error, "invalid block request from the guest");
                 return (request, Answer::Failed);
             }
         };

@@ -29,7 +29,7 @@ pub enum ChainError {
     #[error("the descriptor chain does not end properly")]
     Broken,
     /// More than [`PIECES_MAX`].
-    #[error("the descriptor chain has more than {PIECES_MAX} pieces")]
+    #[error("the descriptor chain has more than {PIECES_MAX} descriptors")]
     TooManyPieces,
     /// More than [`REQUEST_BYTES_MAX`].
     #[error("the request is larger than {REQUEST_BYTES_MAX} bytes")]
@@ -43,7 +43,7 @@ pub enum ChainError {
         length: u32,
     },
     /// The specification wants all that the device reads before all that it writes.
-    #[error("a piece to read comes after a piece to write")]
+    #[error("a readable descriptor follows a writable one")]
     Order,
 }
 

@@ -278,7 +278,7 @@ impl Transport {
     }
 
     fn give_back(&self, state: &mut State, queue: usize, head: u16, error: ChainError) {
-        tracing::warn!(device = self.name(), queue, head, %error, "the driver made no valid request");
+        tracing::warn!(device = self.name(), queue, head, %error, "invalid request from the guest driver");
         self.put_used(state, queue, head, 0);
     }
 
@@ -336,7 +336,7 @@ impl Transport {
 
     /// The queue cannot be used any more until the driver resets the device.
     fn fail(&self, state: &mut State, error: &virtio_queue::Error) {
-        tracing::warn!(device = self.name(), %error, "the driver broke a queue; it must reset the device");
+        tracing::warn!(device = self.name(), %error, "the guest driver corrupted a queue and must reset the device");
         state.status |= status::NEEDS_RESET;
         if state.status & status::DRIVER_OK != 0 {
             self.interrupt(state, INTERRUPT_CONFIG);

@@ -105,10 +105,10 @@ struct Claimed {
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
     /// The queues.
-    #[error("a queue cannot be made: {0}")]
+    #[error("cannot create a queue: {0}")]
     Queue(#[from] virtio_queue::Error),
     /// The tap cannot be waited for.
-    #[error("the tap cannot be used: {0}")]
+    #[error("cannot use the tap device: {0}")]
     Tap(#[from] io::Error),
 }
 
@@ -171,7 +171,7 @@ impl Net {
 
     fn set_link(&self, up: bool) {
         if let Err(error) = self.port.tap.set_link(up) {
-            tracing::error!(device = self.transport.name(), up, %error, "the tap's link cannot be set");
+            tracing::error!(device = self.transport.name(), up, %error, "cannot set the tap device's link state");
         }
     }
 
@@ -243,7 +243,7 @@ async fn receive(transport: Arc<Transport>, port: Arc<Port>) {
     loop {
         // A buffer is taken only when there is a frame for it: a quiesced device holds no request.
         if let Err(error) = port.tap.readable().await {
-            tracing::error!(device = transport.name(), %error, "the tap is gone; nothing is received any more");
+            tracing::error!(device = transport.name(), %error, "the tap device has disappeared; no more frames will be received");
             return;
         }
         let Some(request) = transport.take(RECEIVE) else {
@@ -284,7 +284,7 @@ async fn send(transport: Arc<Transport>, port: Arc<Port>) {
         {
             port.note(frame);
             if let Err(error) = port.tap.write(frame).await {
-                tracing::debug!(device = transport.name(), %error, "a frame is lost");
+                tracing::debug!(device = transport.name(), %error, "dropped a frame");
             }
         }
         transport.complete(&request, |_| 0);

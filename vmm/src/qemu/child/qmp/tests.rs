@@ -110,8 +110,8 @@ fn a_recorded_qemu_starts_stops_and_refuses() {
         "prelaunch",
         "running",
         "paused",
-        "QEMU refuses `no-such-command`: The command no-such-command has not been found",
-        "QEMU refuses `migrate-continue`: Migration not in expected state: none",
+        "QEMU refused `no-such-command`: The command no-such-command has not been found",
+        "QEMU refused `migrate-continue`: Migration not in expected state: none",
     ];
     check("life", &answers, "RESUME STOP RESUME SHUTDOWN end");
 }
@@ -166,7 +166,9 @@ fn nonsense_ends_the_conversation_for_who_waits_and_who_comes_later() {
         let given = qmp.give("stop", Value::Null).unwrap();
         peer.says(line);
         assert_eq!(given.answer(SOON), Err(QmpError::Ended));
-        assert!(matches!(told.recv().unwrap(), QmpMessage::Ended(why) if why.contains("it says")));
+        assert!(
+            matches!(told.recv().unwrap(), QmpMessage::Ended(why) if why.contains("invalid QMP message"))
+        );
         assert_eq!(qmp.give("cont", Value::Null).err(), Some(QmpError::Ended));
     }
 }

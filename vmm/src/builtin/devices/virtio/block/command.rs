@@ -65,10 +65,10 @@ pub enum Command {
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
     /// No whole header, or nowhere to put the status.
-    #[error("it has no header or no place for the status")]
+    #[error("the request has no header or no status buffer")]
     Incomplete,
     /// Not whole sectors, or too many.
-    #[error("{bytes} bytes are no whole number of sectors up to {REQUEST_BYTES_MAX} bytes")]
+    #[error("{bytes} bytes is not a whole number of sectors, or exceeds {REQUEST_BYTES_MAX} bytes")]
     Length {
         /// How many.
         bytes: usize,
@@ -87,7 +87,7 @@ pub enum CommandError {
     #[error("the disk is read-only")]
     ReadOnly,
     /// The guest's memory did not give the data.
-    #[error("its memory cannot be read: {0}")]
+    #[error("cannot read the request's memory: {0}")]
     Memory(#[from] GuestMemoryError),
 }
 

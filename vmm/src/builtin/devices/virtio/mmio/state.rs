@@ -133,14 +133,14 @@ impl Transport {
         for (queue, own) in saved.queues.iter().zip(&state.queues) {
             if queue.max_size != own.max_size() {
                 return Err(invalid(format!(
-                    "a queue of at most {}, not {}",
+                    "a queue has the maximum size {}, expected {}",
                     queue.max_size,
                     own.max_size()
                 )));
             }
             let queue = load_queue(queue).map_err(|error| invalid(error.to_string()))?;
             if queue.ready() && !queue.is_valid(self.memory.as_ref()) {
-                return Err(invalid("a queue that is not in guest memory".into()));
+                return Err(invalid("a queue is outside guest memory".into()));
             }
             queues.push(queue);
         }
@@ -151,7 +151,10 @@ impl Transport {
         let put_back = saved.put_back.iter().map(|request| {
             let of = queues.get(usize::from(request.queue));
             if !of.is_some_and(|queue| queue.ready() && request.head < queue.size()) {
-                return Err(invalid(format!("a request {} of no queue", request.head)));
+                return Err(invalid(format!(
+                    "request {} belongs to no active queue",
+                    request.head
+                )));
             }
             let pieces = |pieces: &[(u64, u32)]| Buffers::from_pieces(pieces, &self.memory);
             Ok(Request {

@@ -26,7 +26,7 @@ pub struct MacAddress(pub [u8; 6]);
 
 /// Not a MAC address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no MAC address of one interface; write it as 52:54:00:12:34:56")]
+#[error("{0:?} is not a unicast MAC address; use the form 52:54:00:12:34:56")]
 pub struct BadMacAddress(pub String);
 
 impl FromStr for MacAddress {
