@@ -1,14 +1,13 @@
-//! What a side can do beyond its version of the protocol, and what both sides of a migration agree on.
+//! Optional protocol features, and their negotiation between source and destination.
 //!
 //! ```text
-//!  source       Hello(versions, offered, required) ──►  destination: lacks one of `required`? refuse, in words
+//!  source       Hello(versions, offered, required) ──►  destination: refuses if it lacks one of `required`
 //!  both use     offered ∩ own                      ◄──  Accepted(version, offered ∩ own)
 //! ```
 //!
-//! A version is for what every payload means; a capability is for what one side may do if the other understands it, so
-//! that two releases which share most of the protocol need not refuse each other for the rest. A bit is given away once,
-//! with the feature that it stands for, and never again. Bits that a side does not know are another release's, and no
-//! concern of its own: unless they are *required*.
+//! The version defines what every payload means. A capability is a feature that one side may use if the other supports it, so two
+//! releases with different features can still migrate. A bit is assigned once and never reused. Unknown bits are ignored unless
+//! they are *required*.
 
 use serde::Serialize;
 use std::fmt;

@@ -1,12 +1,12 @@
-//! Memory packed with zstd on its way, where that is quicker than sending it as it is.
+//! Compresses memory with zstd when that is faster than sending it uncompressed.
 //!
 //! ```text
-//!  thread that reads memory   read ─► pack? ─► queue          what a byte costs it:      read, pack
-//!  channel's writer                            queue ─► link  what a byte costs here:    wire
+//!  reader thread    read ─► compress? ─► queue              cost per byte: read, compress
+//!  channel writer                        queue ─► link      cost per byte: wire
 //! ```
-//! Both work at the same time, so the slower one sets the pace: plain memory takes `max(read, wire)` a byte, packed memory
-//! `max(read + pack, wire × share)`. All four are measured while it goes on; a link that is quick, or memory that does not pack,
-//! gets what it always got.
+//! Both run concurrently, so the slower one sets the rate: a byte takes `max(read, wire)` uncompressed, and
+//! `max(read + compress, wire × ratio)` compressed. All four values are measured during the migration, so a fast link or
+//! incompressible memory is not slowed down.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,8 +1,7 @@
-//! Pages that go again, as what has changed in them: the last contents that went, exclusive-or the new ones. A few changed words leave
-//! a page of zeroes, of which next to nothing is left once it is packed.
+//! Delta encoding for pages that are sent again: the XOR of the previous and the new contents, which compresses well.
 //!
-//! A page always goes by the same channel, whose frames are taken in their order: so the destination has, byte for byte, what this side
-//! remembers of it. Whatever breaks that order makes an end of the memory here: each life of the connections begins with an empty one.
+//! A page always uses the same channel, whose frames are applied in order, so the destination has exactly the contents that the
+//! source has cached. Reconnecting breaks that order, so each set of connections starts with an empty cache.
 
 use crate::frame::{BATCH_PAGES_MAX, PageRun};
 use crate::pages::PAGE_SIZE;

@@ -1,14 +1,13 @@
-//! Disks that come along with their machine, while its guest goes on writing on them.
+//! Storage migration: copies a VM's disks while the guest keeps writing to them.
 //!
 //! ```text
-//!  copying    every piece goes once; what is written meanwhile is noted, and goes again
-//!  mirrored   little is noted at any moment: memory may follow. Whatever is written goes at once, and a guest that
-//!             writes faster than that waits for a moment now and then
-//!  whole      the guest stands still, nothing is noted, and everything is on stable storage over there
+//!  copying    every block is sent once; blocks written meanwhile are marked dirty and sent again
+//!  mirrored   few blocks are dirty, so the memory copy can start. New writes are sent at once, and a guest that
+//!             writes faster than they can be sent is throttled
+//!  whole      the guest is paused, no block is dirty, and everything is on the destination's stable storage
 //! ```
-//! They have a connection of their own, through the same door, so that what is written late does not wait behind memory.
-//! Where it breaks, the next one begins with what was not confirmed. Pieces of one disk arrive in the order in which they
-//! were read, so the last one read is the one that stays.
+//! Disks use their own connection to the same listener, so that late writes do not queue behind memory. After a reconnect, the
+//! source resends unacknowledged data. A disk's blocks arrive in the order in which they were read, so the last read wins.
 
 mod receive;
 mod send;

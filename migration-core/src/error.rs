@@ -1,4 +1,4 @@
-//! What can go wrong, on which side, and what it means for the machine.
+//! The errors of each side of a migration, and their consequences for the VM.
 
 use std::io;
 use thiserror::Error;

@@ -1,4 +1,4 @@
-//! The units of the stream: a checked header, a checked payload, and what each kind may hold.
+//! The frames of the migration stream: a checksummed header, a checksummed payload, and the limits of each kind.
 //!
 //! ```text
 //!  0       4     5      6        8         12         16            24            32
@@ -7,10 +7,9 @@
 //!  +-------+-----+------+--------+---------+----------+-------------+-------------+---------
 //! ```
 //!
-//! All numbers are little-endian; the sums are xxh3-64, the header's over its first 24 bytes, so that
-//! a length is believed only when it was not changed on its way. The sequence counts the frames of
-//! one direction of one channel. The header is the same in all versions of the protocol; what the
-//! payloads hold is agreed in *Hello* and *Accepted*, which only ever grow at their end.
+//! All numbers are little-endian. The checksums are xxh3-64; the header's covers its first 24 bytes, so a corrupted length is never
+//! used. The sequence number counts the frames in one direction of one channel. The header is the same in all protocol versions.
+//! The payloads are negotiated in *Hello* and *Accepted*, which only ever grow at their end.
 
 mod disks;
 mod pages;
@@ -119,7 +118,7 @@ kinds! {
     /// then zstd.
     Changes = 12, "Changes", PAYLOAD_BYTES_MAX;
     /// A piece of the list of pages that are left to go after the cutover. Both directions.
-    RemainingPages = 13, "Left", 8 + remaining::LEFT_WORDS_MAX * 8;
+    Left = 13, "Left", 8 + remaining::LEFT_WORDS_MAX * 8;
     /// A piece of the stream in which a hypervisor sends its machine's memory itself.
     Stream = 14, "Stream", STREAM_BYTES_MAX;
     /// Answer to Hello: the version to speak and the capabilities to use; what follows is ignored, as there.

@@ -1,36 +1,34 @@
-//! The live-migration engine: it moves a running machine's memory and device state to a peer.
+//! The live migration engine: transfers a running VM's memory and device state to a peer.
 //!
-//! It knows no hypervisor. A monitor implements [`MemorySource`] and [`MachineSource`] on the side
-//! that has the machine, [`MemorySink`] and [`MachineSink`] on the side that gets it, and calls
-//! [`send`] and [`receive`]. What to do next is decided in [`policy`], which is pure; the drivers
-//! measure, ask it, and move bytes.
+//! The engine is independent of the hypervisor. A monitor implements [`MemorySource`] and [`MachineSource`] on the source,
+//! [`MemorySink`] and [`MachineSink`] on the destination, and calls [`send`] and [`receive`]. The pure [`policy`] module makes the
+//! decisions; the rest of the crate measures and transfers.
 //!
 //! ```text
 //!  source                                                    destination
-//!  Hello(role, migration, ticket)  ───────────────────────►  the door checks the ticket
+//!  Hello(role, migration, ticket)  ───────────────────────►  checks the ticket
 //!                                  ◄───────────────────────  Accepted(version, capabilities)
-//!  Setup(regions)                  ───────────────────────►  regions are those of the sink
+//!  Setup(regions)                  ───────────────────────►  compares them with the sink's regions
 //!                                  ◄───────────────────────  Ready
-//!  Pages, Zero ... RoundEnd        ───────────────────────►  written as they arrive (Packed: Pages that were packed)
+//!  Pages, Zero ... RoundEnd        ───────────────────────►  written as they arrive (Packed: compressed Pages)
 //!                                  ◄───────────────────────  RoundAck
-//!    (rounds, until the policy says stop; where connections break, both sides begin again at Hello, and the source
-//!     sends what was not acknowledged: a long round is acknowledged in portions)
+//!    (rounds, until the policy stops them; after a lost connection, both sides restart at Hello and the source
+//!     resends unacknowledged pages: a long round is acknowledged in portions)
 //!  vCPUs stopped, disks drained
-//!  Quiet   (a promise: see below)  ───────────────────────►  status says QuietReceived
+//!  Quiet   (a promise: see below)  ───────────────────────►  status becomes QuietReceived
 //!  Pages, Zero, RoundEnd(last), DeviceState, Final ───────►  counts and checksums compared,
 //!                                                            device state loaded
 //!                                  ◄───────────────────────  Complete
 //! ```
 //!
-//! Where a hypervisor sends its machine's memory itself ([`OwnStream`]), *Stream* frames carry what it says in the place of *Pages*
-//! and *Zero*, and the rounds are its own.
+//! If the hypervisor sends the memory itself ([`OwnStream`]), *Stream* frames carry its output instead of *Pages* and *Zero*, and
+//! the hypervisor controls the rounds.
 //!
-//! *Quiet* is a promise of the source: it will not run the machine again unless the log says so, and
-//! an attempted send of it counts as sent. This crate therefore never resumes a machine, on no path;
-//! it reports what was said ([`SendFailed::said_quiet`]) and leaves the rest to its caller.
+//! With *Quiet*, the source promises not to resume the VM unless the Raft log aborts the migration. An attempt to send it counts as
+//! sent. This crate therefore never resumes a VM: it reports whether the promise was made ([`SendFailed::said_quiet`]), and the
+//! caller decides.
 //!
-//! The engine knows no keys either: connections come from a [`Connector`] and an [`Acceptor`], and those of
-//! [`tls`] seal them.
+//! Connections come from a [`Connector`] and an [`Acceptor`]. Those in [`tls`] add encryption and authentication.
 
 #![forbid(unsafe_code)]
 

@@ -1,8 +1,7 @@
-//! What a monitor gives the engine: memory to read or write, and a machine to stop, save and load.
+//! The traits that a monitor implements for the engine: memory to read or write, and a VM to pause, save and load.
 //!
-//! The methods that are not `async` may block (ioctls, page faults): the engine calls them on
-//! blocking threads, several at once. The `async` ones run in tasks of their own and are never
-//! dropped half done; when one takes longer than its bound the engine gives up waiting, not the task.
+//! Methods that are not `async` may block (ioctls, page faults), so the engine calls them on blocking threads, several at once.
+//! The `async` ones run in their own tasks and are never cancelled: on a timeout, the engine stops waiting and the task continues.
 
 use crate::disks::{CopyStage, CopyStatus, DiskStreams};
 use crate::error::HostError;

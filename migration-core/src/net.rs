@@ -1,4 +1,4 @@
-//! Connections: who makes them, who takes them. Encryption is added here, by [`crate::tls`], and nowhere else.
+//! The connector and acceptor traits, and their TCP implementations. [`crate::tls`] wraps them to add encryption.
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;

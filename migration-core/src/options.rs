@@ -1,4 +1,4 @@
-//! What a caller chooses for one migration, with the bounds of every wait.
+//! The options of one migration, including every timeout.
 
 use crate::capabilities::Capabilities;
 use crate::policy::{FIXED_US, Policy};

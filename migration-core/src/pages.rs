@@ -1,4 +1,4 @@
-//! Pages, regions and bitmaps of pages: the arithmetic that both sides share.
+//! Pages, regions and page bitmaps: the arithmetic that both sides share.
 
 use serde::{Deserialize, Serialize};
 

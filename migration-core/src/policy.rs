@@ -1,7 +1,6 @@
-//! When to stop copying: a pure function of the rounds so far.
+//! Decides when to stop copying, as a pure function of the rounds so far.
 //!
-//! After each round the driver asks [`judge`]. The blackout that would follow if the machine were
-//! stopped now is predicted as
+//! After each round the sender calls [`judge`], which predicts the downtime of an immediate cutover as
 //!
 //! ```text
 //! pause + drain + device state + commit + resume   (given: measured by the caller)
@@ -9,18 +8,16 @@
 //!   + remaining bytes / recent throughput
 //! ```
 //!
-//! The downtime limit is a ceiling, not a goal: "stop as soon as the prediction is under the limit"
-//! makes an idle guest wait for the whole limit. Rounds go on while they pay, that is while
-//! the next one is expected to take away a quarter of what remains and costs little; then the
-//! machine is stopped at a local minimum of what remains. A guest that cannot be brought under the
-//! ceiling stands on a ladder, and goes up one step after the other as far as the caller allows:
+//! The downtime limit is a ceiling, not a target: stopping as soon as the prediction is below the limit would pause an idle guest for
+//! the whole limit. Rounds continue while the next one is cheap and is expected to remove a quarter of the remaining data, so the VM
+//! is paused at a local minimum. If the prediction stays above the limit, the policy escalates as far as the caller allows:
 //!
-//! | step | when | what |
+//! | step | condition | effect |
 //! |---|---|---|
-//! | [`slow_down`] | what remains hardly shrinks: seen after the second round, or after 10 s | its processors rest, a larger part of the time each round |
-//! | post-copy | the same, in its place | it goes over at once, and fetches the rest as it needs it |
-//! | stop and copy | slowed as far as may be for half a minute, or to the last round allowed, and the ceiling stays out of reach | stopped for as long as the rest takes |
-//! | give up | that would take too long | it goes on here, at full speed, with the figures that say why |
+//! | [`slow_down`] | the remaining data hardly shrinks, checked after the second round or after 10 s | the vCPUs are throttled more in each round |
+//! | post-copy | the same, as an alternative | immediate cutover; the destination fetches the remaining pages on demand |
+//! | stop and copy | the limit is out of reach after 30 s at maximum throttling, or in the last allowed round | the VM is paused until the rest is sent |
+//! | give up | stop and copy would take too long | the VM continues unthrottled on the source, and the error gives the figures |
 
 use crate::pages::PAGE_SIZE;
 use crate::stats::RoundStats;

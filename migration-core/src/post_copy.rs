@@ -1,18 +1,17 @@
-//! A machine that runs before all of its memory is there: after *Final* the source serves the rest.
+//! Post-copy: the VM resumes on the destination before all of its memory has arrived, and the source serves the rest after *Final*.
 //!
 //! ```text
 //!  source                                            destination
-//!  (stopped for good)                                whoever touches a page that is missing waits
-//!  channel 0 ◄── Left ..., Ready ──────────────────  everything that is missing, at the beginning of each life
-//!            ◄── Left ─────────────────────────────  somebody waits for this one
-//!            ─── Pages, Zero ──────────────────────► it, and what lies around it
-//!  the others ── Pages, Zero ──────────────────────► everything else meanwhile
-//!            ◄── Complete ─────────────────────────  nothing is missing
+//!  (paused permanently)                              a thread that touches a missing page waits
+//!  channel 0 ◄── Left ..., Ready ──────────────────  all missing pages, after each (re)connection
+//!            ◄── Left ─────────────────────────────  a page that a thread is waiting for
+//!            ─── Pages, Zero ──────────────────────► that page and its neighbors
+//!  the others ── Pages, Zero ──────────────────────► all other pages, in the background
+//!            ◄── Complete ─────────────────────────  no page is missing
 //! ```
 //!
-//! What is missing is known at the destination alone, so that connections may break at any moment: the next life begins with the
-//! whole list, and a page that comes twice is taken once. Nobody gives up here: what becomes of a machine whose source is gone is
-//! for the log to say.
+//! Only the destination tracks the missing pages, so connections may break at any time: it sends the whole list again and ignores
+//! duplicate pages. Neither side gives up. The Raft log decides what happens to a VM whose source is lost.
 
 mod fetch;
 mod serve;

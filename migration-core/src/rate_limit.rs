@@ -1,4 +1,4 @@
-//! The cap on bandwidth: a token bucket that is told the time.
+//! Limits the migration bandwidth with a token bucket. The caller supplies the time.
 
 use crate::options::BandwidthCap;
 

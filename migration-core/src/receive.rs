@@ -1,15 +1,14 @@
-//! The destination's driver: lets the source in, takes what it sends, and says when it is whole.
+//! The destination side of a migration: admits the source, receives the VM and reports when it is complete.
 //!
 //! ```text
 //!  Waiting ──ticket──► Setup ──regions──► Incoming ──Quiet──► QuietReceived ──Final, verified, loaded──► Complete
 //!     └──────────────────┴───────────────────┴───────────────────┴──── any error, cancel ──► Failed
 //! ```
 //!
-//! Connections that break while memory comes in are no error yet: the source may come back with new ones, and what has arrived
-//! stays. Nothing of the old ones is written any more by then, or it could undo what the new ones bring.
+//! A connection that breaks during the memory copy is not yet an error: the source may reconnect, and received pages are kept. The
+//! old connections' writers finish first, so that they cannot overwrite newer pages.
 //!
-//! *Complete* needs nothing more of the source: from the moment that *Final* has verified, its death
-//! changes nothing here.
+//! Once *Final* is verified, the destination reaches *Complete* even if the source dies.
 
 pub(crate) mod admission;
 mod channel;

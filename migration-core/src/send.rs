@@ -1,11 +1,11 @@
-//! The source's driver: measures, asks the policy, and carries out what it says.
+//! The source side of a migration: measures progress, consults the policy, and carries out its verdict.
 //!
 //! ```text
 //!  set_up ──► copy_rounds ──(verdict: stop)──► stop_machine ──► hand_over ──► Sent
 //!    │            │ give up, error, cancel        │                 │
 //!    └────────────┴──────────► Failed             └─ Failed         └─ Failed
-//!                              not quiet             not quiet,        said quiet: stays stopped
-//!                              never stopped         stopped           until the log says abort
+//!                              not quiet,            not quiet,        quiet: stays paused
+//!                              never paused          paused            until the log aborts
 //! ```
 
 mod channel;

@@ -1,4 +1,4 @@
-//! What each side publishes while it works, and what it returns when it is done.
+//! The progress that each side publishes, and its final statistics.
 
 use crate::capabilities::Agreed;
 use serde::Serialize;

@@ -1,24 +1,23 @@
-//! TLS 1.3 over the engine's connections: each side proves the one key that the other was told of.
+//! TLS 1.3 for migration connections, with each side's certificate pinned by the other.
 //!
-//! A monitor runs a guest, and who breaks out of the guest has what the monitor has: so it holds no identity
-//! of its node. It draws a key when it starts, keeps it in memory alone, and those who arrange a migration tell
-//! each side the fingerprint of the other's certificate over connections of their own. There is no authority,
-//! no name and no date to check: a certificate is the announced one, byte for byte, or it is refused.
+//! A guest that escapes gains whatever its monitor has, so a monitor never holds the node's identity. It generates a key at startup
+//! and keeps it only in memory. The daemons exchange the certificates' fingerprints over their own connections. There is no
+//! authority, name or expiry to check: a certificate either matches the announced one exactly or is rejected.
 //!
 //! ```text
 //!  source                                        destination
-//!  Identity::draw   ── fingerprint, arranged ──►  ExpectedSource::announce
-//!  TlsConnector     ◄── fingerprint, arranged ──  Identity::draw
-//!  ClientHello      ─────────────────────────►    nobody announced: closed
-//!                   ◄─────────────────────────    certificate, signature: the announced ones, or the source leaves
-//!  certificate, signature  ──────────────────►    the announced ones, or refused; proved: none but it from now on
-//!  Hello(ticket)    ─────────────────────────►    the door, which knows nothing of all this
+//!  Identity::draw   ── fingerprint (clusterd) ──► ExpectedSource::announce
+//!  TlsConnector     ◄── fingerprint (clusterd) ── Identity::draw
+//!  ClientHello      ─────────────────────────►    closed if no source is announced
+//!                   ◄─────────────────────────    certificate, signature: the source disconnects unless they match
+//!  certificate, signature  ──────────────────►    rejected unless they match; from then on no other source is accepted
+//!  Hello(ticket)    ─────────────────────────►    admission, which is independent of TLS
 //! ```
 //!
-//! No resumption and no early data: both would let in somebody who did not sign this handshake.
+//! Resumption and early data are disabled, because both would admit a peer that did not sign this handshake.
 //!
-//! The kernel could seal records itself (`CONFIG_TLS`) and spare a copy; where it is not built, and for the
-//! sake of one way of doing it everywhere, records are sealed here. [`kernel_seals`] says what a host offers.
+//! Kernel TLS (`CONFIG_TLS`) would save a copy, but not every kernel has it, so records are always encrypted here.
+//! [`kernel_seals`] reports whether a host supports it.
 
 mod identity;
 pub mod rdma;

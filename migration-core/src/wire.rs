@@ -1,4 +1,4 @@
-//! Frames over a stream, with an end to patience.
+//! Reads and writes frames on a stream, with timeouts.
 
 use crate::error::{FrameError, ReceiveError, SendError};
 use crate::frame::{Frame, HEADER_BYTES, Header, Kind};

@@ -1,4 +1,4 @@
-//! What a monitor is told to be, as far as no hypervisor is concerned: the rest of its machine file is its driver's.
+//! The hypervisor-independent configuration of a monitor. The driver reads the rest of the machine file.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! The serial console's two ends: the last 64 KiB that the guest wrote, and what was typed for it.
+//! The serial console's buffers: the last 64 KiB of guest output, and pending input.
 
 use std::collections::VecDeque;
 use std::ops::Range;

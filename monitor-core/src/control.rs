@@ -1,6 +1,6 @@
-//! The control service: what `clusterd` asks of this monitor, over the monitor's own Unix socket.
+//! The gRPC service through which `clusterd` controls this monitor, on the monitor's Unix socket.
 //!
-//! Nothing here outlives a request but its effect: a client that dies takes nothing along.
+//! No state belongs to a connection, so a client's death does not affect the VM.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! Work that must go on while other work waits for guest memory.
+//! Dedicated threads for work that must continue while other threads wait for guest memory.
 //!
-//! A machine may run before all of its memory is there ([`migration_core::PostCopyPages`]). Whoever touches what is missing waits, with its
-//! thread, until that has come. So what brings it never shares a thread with what may wait for it.
+//! With post-copy ([`migration_core::PostCopyPages`]), a thread that touches a missing page blocks until the page arrives. The code
+//! that fetches pages must therefore never share a thread with code that may touch them.
 
 use std::io;
 

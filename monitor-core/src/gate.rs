@@ -1,8 +1,8 @@
-//! The gate: the one place where the guest is let go and where it is stopped, with its lease deadline.
+//! The gate: the only place that starts and stops the guest, and the holder of its lease deadline.
 //!
-//! [`Gate::run`] takes a [`RunPermit`] by value; nothing else lets vCPUs go. A thread of its own
-//! watches the deadline on CLOCK_BOOTTIME and closes the gate without being told and without help
-//! of the async runtime: vCPUs stopped, disks held. A driver whose vCPUs can look at the deadline themselves is told it too.
+//! [`Gate::run`] takes a [`RunPermit`] by value, and nothing else can start vCPUs. A dedicated thread watches the deadline on
+//! CLOCK_BOOTTIME and closes the gate without the async runtime: it stops the vCPUs and holds the disks. Drivers whose vCPUs can
+//! check the deadline themselves also receive it.
 //!
 //! ```text
 //!            run (permit)                   stop_vcpus
@@ -11,9 +11,9 @@
 //!     └──────────────────────┴────────────────────────────────┘
 //! ```
 //!
-//! A gate that drains still writes to its disks, so its deadline counts as an open gate's does: where nothing but time
-//! protects a disk (a `dir:` volume behind a watchdog), another node may own it from the lease's end on. What a deadline,
-//! an extension and a permit mean to each other is [`Fuse`]'s to say.
+//! A draining gate still writes to its disks, so the deadline applies as it does to an open gate: if only time protects a disk
+//! (a `dir:` volume with a watchdog), another node may own it as soon as the lease ends. [`Fuse`] defines how deadlines, extensions
+//! and permits interact.
 
 use std::fmt;
 use std::io;

@@ -1,4 +1,4 @@
-//! A guest as its gate sees it, and its disks.
+//! The interface through which the gate controls a guest and its disks.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,9 +1,9 @@
-//! What a driver gives its monitor: a guest that is let go and stopped, and the machine around it.
+//! The interface that a driver implements for its monitor.
 //!
 //! ```text
-//!  Gate ───────► Guest::let_go (with a permit) · pause · set_deadline     one call at a time, under the gate's lock
-//!  Monitor ────► Hypervisor::drain · save · restore · source · sink · announce · what the status shows
-//!  the machine ► Happenings: lapsed, shut down, reset, failed             what happens to it by itself
+//!  Gate ──────► Guest::let_go (with a permit) · pause · set_deadline     one call at a time, under the gate's lock
+//!  Monitor ───► Hypervisor::drain · save · restore · source · sink · announce · status queries
+//!  the VM ────► EventChannels: lease expiry, shutdown, reset, failure
 //! ```
 
 use std::fmt;

@@ -1,20 +1,18 @@
-//! The monitor without its hypervisor: what one machine's monitor is told, what it may do next, and when it stops by
-//! itself.
+//! The hypervisor-independent part of a monitor, the process that runs or supervises one VM.
 //!
 //! ```text
 //!                     control socket
 //!                           │
 //!  permit ─► control ─► monitor ─► gate ─► Guest::{let_go, pause}   ┐
-//!                           │        └───► disks held, released     │ what a driver implements
+//!                           │        └───► disks held, released     │ implemented by a driver
 //!                           ├─► migration (both sides) ─► Hypervisor┘ (`hypervisor`)
 //!                           └─► status
 //! ```
 //!
-//! A driver is a program that runs machines of one kind of hypervisor (`vmm`: KVM). It reads its machine file
-//! ([`proto::machine_file`]), builds its machine, implements [`hypervisor::Guest`] and [`hypervisor::Hypervisor`] for it,
-//! and hands it to [`monitor::Monitor::start`] and that to [`control::Control`]. Nothing in this crate knows what a
-//! hypervisor is made of; whatever decides whether a guest runs is here, and a driver cannot leave it out: its guest is
-//! let go with a permit in hand, which there is only where it agrees with what this monitor knows.
+//! A driver reads the machine file ([`proto::machine_file`]), builds the VM, and implements [`hypervisor::Guest`] and
+//! [`hypervisor::Hypervisor`] for it. It passes the VM to [`monitor::Monitor::start`], and the monitor to [`control::Control`].
+//! Every decision about whether a guest runs is made in this crate. A driver cannot bypass it, because starting a guest requires
+//! a permit that this monitor has validated.
 
 #![forbid(unsafe_code)]
 

@@ -1,16 +1,15 @@
-//! The monitor: one machine, what it has been told, and what it may do next.
+//! The state of one VM's monitor. The submodules implement its operations.
 //!
 //! ```text
 //!  control socket ─► run · extend · rekey · send · cancel · stop · quit ─┐
-//!  deadline thread ─► lapsed ──────────┐                                 ├─► phase, gate, status
+//!  deadline thread ─► lease expired ───┐                                 ├─► phase, gate, status
 //!  guest, devices ─► shut down, failed ┼─► one task, in order ───────────┤
 //!  disks ─► needs re-key ──────────────┘                                 │
-//!  migration ─► stop · quiet · gave up · arrived ────────────────────────┘
+//!  migration ─► stop · quiet · aborted · arrived ────────────────────────┘
 //! ```
 //!
-//! What changes the machine's phase holds `operation`, so that one such step ends before the next
-//! begins; the state's own lock is held for moments only and never across an await. The promise of
-//! *quiet* alone takes just the state's lock, because it may neither wait nor fail.
+//! Each operation that changes the phase holds the `operation` lock, so they run one at a time. The state lock is held only briefly
+//! and never across an await. The *quiet* promise takes only the state lock, because it must neither wait nor fail.
 
 mod actions;
 mod events;

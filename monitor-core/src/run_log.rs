@@ -1,17 +1,17 @@
-//! When a guest executed, for tests that look for a second copy of it and for freezes that come late.
+//! Records when a guest executed, so that tests can detect a second running copy or a late freeze.
 //!
-//! With [`VARIABLE`] set a monitor keeps one file beside its control socket. Its driver maps it ([`Words`]): an entry into the
-//! guest or an exit from it costs a reading of the clock and a few stores, and what kills the monitor takes nothing of it away.
+//! If [`VARIABLE`] is set, the monitor keeps a file next to its control socket. The driver maps it ([`Words`]), so a guest entry or
+//! exit costs one clock read and a few stores, and the data survives the monitor's death.
 //!
 //! ```text
-//!  header   magic · version · machine · vCPUs
-//!  vCPU 0   spells begun · a ring of spells: began · entered · left · deadline · flags
+//!  header   magic · version · VM · vCPUs
+//!  vCPU 0   interval count · a ring of intervals: began · entered · left · deadline · flags
 //!  vCPU 1   …
 //! ```
 //!
-//! A *spell* is execution without a gap above [`MERGED`]. Merging hides nothing: a copy that executed between two
-//! entries of one monitor ran beside it all the same. Times are CLOCK_MONOTONIC, which all hosts on one machine share;
-//! the deadline alone is CLOCK_BOOTTIME as the monitor reads it.
+//! An *interval* is execution without a gap longer than [`MERGED`]. Merging hides nothing: a copy that executed between two entries
+//! of another monitor still overlapped with it. Times are CLOCK_MONOTONIC, which all test nodes on one host share. Only the
+//! deadline is CLOCK_BOOTTIME, as the monitor reads it.
 
 use std::cell::Cell;
 use std::fs::{File, OpenOptions};

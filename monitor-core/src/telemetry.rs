@@ -1,4 +1,4 @@
-//! What the monitor says of itself: a log on stderr, and traces where a collector is configured.
+//! Sets up the monitor's log on stderr, and traces if a collector is configured.
 
 use std::collections::HashMap;
 use std::hash::Hash;

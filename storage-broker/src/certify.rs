@@ -1,4 +1,4 @@
-//! Trying what a server really enforces, with files of our own, before machines rely on it.
+//! Tests with scratch files whether a storage server enforces fencing, before VMs rely on it.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};

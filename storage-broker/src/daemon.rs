@@ -1,7 +1,7 @@
-//! The broker daemon: the gRPC service through which `clusterd` has volumes and disks worked on.
+//! The broker daemon: the gRPC service through which `clusterd` manages volumes and disks.
 //!
-//! It keeps nothing that matters: every answer comes from the volume itself, so it may be killed
-//! and started again at any moment, and a request whose answer was lost may be asked again.
+//! The daemon has no state of its own, because every answer comes from the volume. It can be restarted at any time, and every
+//! request can be repeated.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

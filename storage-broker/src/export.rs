@@ -1,11 +1,11 @@
-//! A disk for whoever speaks NBD, under its token: what `storage-broker export` does.
+//! `storage-broker export`: serves a disk to NBD clients under its fencing token.
 //!
 //! ```text
-//!  look: which token is the disk under? ─► open ─► serve clients ─┬─ asked to stop ─► drain
-//!                                                                 └─ the token is refused ─► end, and say so
+//!  check the disk's token ─► open ─► serve clients ─┬─ stop requested ─► drain
+//!                                                   └─ token rejected ─► exit with an error
 //! ```
-//! While the storage server does not answer, clients wait. The fence goes by the token alone: a machine that runs under the
-//! same one is not kept out.
+//! Clients wait while the storage server is unresponsive. Fencing depends only on the token, so it does not exclude a VM that runs
+//! under the same one.
 
 mod listener;
 

@@ -1,4 +1,4 @@
-//! Disks that nobody runs on: filled with what comes, read to their end, and copied into new ones.
+//! Writes, reads and copies the contents of disks that no VM is using.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

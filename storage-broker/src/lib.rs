@@ -1,13 +1,13 @@
-//! The storage broker: what changes hands on shared storage, beside `clusterd` and away from the monitors.
+//! The storage broker: the process that creates, claims and deletes files on volumes for `clusterd`.
 //!
 //! ```text
-//!  daemon   the gRPC service that `clusterd` talks to
-//!  certify  trying what a server really enforces
-//!  export   a disk for NBD clients, under its token
-//!  relay    this node's way to storage servers, for nodes that have lost theirs
+//!  daemon   the gRPC service for `clusterd`
+//!  certify  tests whether a server enforces fencing
+//!  export   serves a disk to NBD clients
+//!  relay    forwards storage connections for nodes that cannot reach a server
 //! ```
 //!
-//! What a volume, a disk and a claim are stands in `storage-disk`; the embedded NFS server in `nfs-server`.
+//! Volumes, disks and claims are implemented in `storage-disk`, and the embedded NFS server in `nfs-server`.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! The storage broker's command: the daemon beside `clusterd`, and the embedded NFS server.
+//! The `storage-broker` command: runs the broker daemon or the embedded NFS server, exports a disk, or fetches cluster backups.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! What requests name, parsed; and what becomes of errors on their way back.
+//! Parses request fields, and converts errors to gRPC statuses.
 
 use cluster_model::ids::Token;
 use proto::broker as wire;

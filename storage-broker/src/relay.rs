@@ -1,7 +1,7 @@
-//! This node's way to storage servers, lent to nodes that have lost theirs: the serving side of [`storage_disk::relay`].
+//! Forwards storage connections for nodes that cannot reach a server: the server side of [`storage_disk::relay`].
 //!
-//! Who may pass is told anew each time: whose ticket is not in the list any more is cut off. Nothing is kept: after a restart
-//! there is another certificate, and whoever was connected asks for it.
+//! Each update replaces the list of admitted tickets and disconnects clients that are no longer on it. Nothing is stored: a
+//! restarted relay has a new certificate, which its clients must fetch.
 
 use std::collections::HashMap;
 use std::io;

@@ -1,7 +1,7 @@
-//! Disks as they were at a snapshot: read a stretch at a time, or put back. Also merges the files of deleted snapshots.
+//! Reads a disk as it was at a snapshot, reverts it, and merges the files of deleted snapshots.
 //!
-//! Each call opens what it needs and is done within seconds, so a disk may change its owner between two of them. Which files a
-//! snapshot is read through is for the caller to say, and to look at again when it has the answer.
+//! Each call opens its files and finishes within seconds, so a disk may change owners between calls. The caller supplies the
+//! snapshot's files, and must check that they are still current when it has the reply.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,7 @@
-//! What the self-checking guest and its monitor agree on: ports, boot parameters, the report.
+//! The interface between the self-checking guest and its monitor: ports, boot parameters and the report.
 //!
-//! This one file is compiled into both. It uses nothing but `core`, holds no `unsafe`, and every record is a run of
-//! little-endian 64-bit words whose last word is a checksum of the words before it, so that neither side ever acts on
-//! a half-written or stale record.
+//! Both compile this file. It uses only `core` and no `unsafe`. Every record is a sequence of little-endian 64-bit words that ends
+//! with a checksum, so neither side acts on a partial or stale record.
 
 /// Write, 32 bits: a command, one of the `COMMAND_…` values.
 pub const PORT_COMMAND: u16 = 0x510;

@@ -1,4 +1,4 @@
-//! A processor: entry, ports, time stamp counter, raw memory. With `virtio` all of the guest's `unsafe`.
+//! Low-level CPU access: entry point, ports, time stamp counter and raw memory. Only this module and `virtio` use `unsafe`.
 
 use core::arch::{asm, global_asm, x86_64::_rdtsc};
 use core::sync::atomic::{AtomicU64, Ordering, fence};

@@ -1,4 +1,4 @@
-//! Numbered, checksummed blocks on the disk, in a ring: written, flushed, reported, read back, for ever.
+//! The disk check: continuously writes, flushes, reports and rereads numbered, checksummed blocks in a ring.
 //!
 //! ```text
 //!  Scan ──► Flush ──► Idle ──► Write ──► Flush ──► Check ──┐
@@ -6,9 +6,9 @@
 //!                               └──────────────────────────┘
 //! ```
 //!
-//! Block `n` lies in slot `(n − 1) mod blocks`. It carries its number, the machine, the life of its writer and the
-//! highest number that the writer knew to be flushed. So a guest that boots and is told nothing can say from the disk
-//! alone up to where it is whole, and which blocks must be there because a later one says they were flushed.
+//! Block `n` is in slot `(n − 1) mod blocks`. It contains its number, the VM, the writer's boot count and the highest number that
+//! the writer knew to be flushed. A newly booted guest can therefore tell from the disk alone how far it is intact, and which blocks
+//! must be present because a later block records them as flushed.
 
 use crate::abi::{
     BlockContents, BootParams, DISK_BLOCKS_MAX, ErrorCode, FLAG_SCANNED, PATTERN_STEP, block_slot,

@@ -1,18 +1,17 @@
-//! The self-checking guest: a program without an operating system that proves, from inside a machine, that neither
-//! its memory nor its disk nor its time was tampered with.
+//! The self-checking guest: a bare-metal program that verifies its memory, disk and clock from inside a VM.
 //!
 //! ```text
-//!  boot ─► read parameters ─► loop: ┬─ clock     every look: how long was I gone?
-//!                                   ├─ memory    dirty what is due, check a few pages, report the first lie
+//!  boot ─► read parameters ─► loop: ┬─ clock     measure the gap since the last reading
+//!                                   ├─ memory    dirty the pages that are due, check a few, report the first mismatch
 //!                                   ├─ disk      scan once; then write, flush, report, read back
 //!                                   └─ wait      in a port exit until the next step
 //! ```
 //!
-//! Each processor goes round this loop with a part of the memory of its own. The first one has the disk too, and
-//! reports for all: a step counts when every processor has made it, and an error is one whoever finds it.
+//! Each vCPU runs this loop on its own part of the memory. The first one also checks the disk and reports for all: a step counts
+//! when every vCPU has completed it, and any vCPU's error is reported.
 //!
-//! It runs at CPL3 with I/O privilege, identity-mapped, interrupts off. So it uses no privileged instruction, and it
-//! tells time by the time stamp counter alone.
+//! The program runs at CPL3 with I/O privilege, identity-mapped and with interrupts off. It uses no privileged instruction, and
+//! its only clock is the time stamp counter.
 #![no_std]
 #![no_main]
 

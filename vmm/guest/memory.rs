@@ -1,9 +1,7 @@
-//! A processor's part of the working set: dirtied at a set rate, and every page compared, again and again, with the one generation that it
-//! must hold now.
+//! The memory check: dirties one vCPU's part of the working set at a set rate, and compares each page with its expected generation.
 //!
-//! What a page must hold follows from how many pages were ever written: one count, kept twice in two other pages.
-//! So an older copy of a page is as wrong as a damaged one, and an older copy of the count contradicts its twin and
-//! every page written since.
+//! A page's expected contents follow from the total number of page writes, a counter that is stored twice in two other pages. A stale
+//! page is therefore detected like a damaged one, and a stale counter contradicts its copy and every page written since.
 
 use crate::abi::{
     BootParams, DIRTY_UNLIMITED, ErrorCode, FLAG_FILLED, PAGE_BYTES, PAGE_WORDS, PATTERN_STEP, PageOrder, VCPUS_MAX,

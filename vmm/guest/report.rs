@@ -1,4 +1,4 @@
-//! What the guest has to say, and the first thing that was ever wrong.
+//! Publishes the guest's report, including its first error.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,12 +1,12 @@
-//! What the processors of the guest say to each other.
+//! The memory that the guest's vCPUs share.
 //!
 //! ```text
-//!  SHARES  a page for each processor, which it alone writes: its figures, its first error, the time it has seen
-//!  TURNS   one count that all of them raise; each keeps its own share of it in its page
+//!  SHARES  one page per vCPU, written only by that vCPU: its counters, its first error, its latest time
+//!  TURNS   one counter that all vCPUs increment; each records its own increments in its page
 //! ```
 //!
-//! The first processor gathers the pages for the report. The one count is there because several processors write its
-//! page at once: where a copier loses one of these writes, the count falls behind the sum of what they did.
+//! The first vCPU combines the pages into the report. The shared counter tests concurrent writes to one page: if a migration loses
+//! one of them, the counter falls behind the sum of the increments.
 
 use crate::abi::{ErrorCode, PAGE_WORDS, Report, VCPUS_MAX};
 use crate::cpu;

@@ -1,4 +1,4 @@
-//! Waiting for a file or an event on the runtime. `unsafe` for its promise that a descriptor stays the same.
+//! Registers files and eventfds with the async runtime. Uses `unsafe` to assert that a descriptor does not change.
 #![allow(unsafe_code)]
 
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! Why there is no machine, or no monitor of it.
+//! The error for a VM or monitor that cannot be built.
 
 use migration_core::tls::IdentityError;
 use storage_disk::disk::OpenError;

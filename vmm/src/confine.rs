@@ -1,15 +1,14 @@
-//! Confinement: what a monitor gives up before its guest's first instruction, so that a guest that breaks out of
-//! it finds nothing.
+//! Sandboxes the monitor before the guest's first instruction, so that a guest that escapes gains as little as possible.
 //!
 //! ```text
 //!  handles opened (KVM, taps, files) ─► no core dumps ─► empty root ─► own uid, no capabilities ─► Landlock ─► seccomp
 //!                                                                                                      │
-//!                                       runtime, disks, devices, guest: every thread begins here ◄─────┘
+//!                                       runtime, disks, devices, guest: every thread starts here ◄─────┘
 //! ```
 //!
-//! All of it happens on the only thread there is, so that every later thread inherits it; threads that run vCPUs
-//! or watch the lease take a narrower seccomp filter on top. What takes no privilege is done in any case; what
-//! the host refuses is told as a [`Measure`] that does not hold.
+//! These steps run while the process has only one thread, so all later threads inherit them. The vCPU and lease threads add a
+//! stricter seccomp filter. Steps that need no privilege always run, and one that the host refuses is reported as a [`Measure`]
+//! that is not applied.
 
 pub mod child;
 mod files;

@@ -1,5 +1,4 @@
-//! Disks that others than this process's own devices ask: programs, or a hypervisor that does its own disk I/O. They speak NBD, and
-//! whatever they say, nothing reaches a disk while its machine is stopped.
+//! Serves a VM's disks over NBD to QEMU or to other programs. No request reaches a disk while the VM's gate is closed.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

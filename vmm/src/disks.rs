@@ -1,4 +1,4 @@
-//! Opens what the machine file says of disks.
+//! Opens the disks and snapshot files that the machine file lists.
 
 use std::sync::Arc;
 

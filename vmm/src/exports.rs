@@ -1,8 +1,8 @@
-//! A machine whose disks programs have, in place of its guest: there are neither processors nor memory. All else is as with any
-//! machine: token and permit, deadline, re-keys, ways to the storage, snapshots.
+//! The driver for `vm export`: serves a VM's disks over NBD instead of running a guest. It has no vCPUs or memory, but tokens, permits,
+//! deadlines, storage routes and snapshots work as for any VM.
 //!
 //! ```text
-//!  program ─► clusterctl ─► clusterd ─► control socket ─► served ─► WatchedDisk ─► storage
+//!  program ─► clusterctl ─► clusterd ─► control socket ─► disk_server ─► WatchedDisk ─► storage
 //! ```
 
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! What a monitor opens of its host before it gives up the right to: KVM, taps, files.
+//! Opens the host resources that a monitor needs before it confines itself: KVM, taps and files.
 
 use std::fs::File;
 use std::path::Path;

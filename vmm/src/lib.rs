@@ -1,5 +1,5 @@
-//! The monitor of KVM: one virtual machine in one process. What is the same for every hypervisor is `monitor-core`'s; [`driver`]
-//! is where the two meet.
+//! The monitor program's drivers. Each process runs one VM, with the built-in VMM ([`builtin`]) or QEMU ([`qemu`]), or serves its
+//! disks ([`exports`]). The other modules are shared by the drivers, and `monitor-core` has the hypervisor-independent logic.
 
 pub use monitor_core::{clock, console, control, gate, monitor, permit, phase, telemetry};
 

@@ -1,4 +1,4 @@
-//! `vmm`: runs one virtual machine, as its machine file says and as its control socket allows.
+//! `vmm`: runs one VM, configured by its machine file and controlled through its control socket.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! The memory of a machine of which nothing can be sent or taken.
+//! A memory source and sink for drivers that cannot give the migration engine access to guest pages.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! Files that `clusterd` hands to a monitor that runs: it has given up the right to open any itself.
+//! Receives files from `clusterd`, because a confined monitor cannot open any itself.
 //!
-//! One connection to the socket beside the control socket (`ctl.files`) is one file: its name, and its descriptor beside it
-//! (unix(7), SCM_RIGHTS). It waits here until a call on the control socket speaks of it.
+//! Each connection to `ctl.files`, next to the control socket, passes one file name and its descriptor (unix(7), SCM_RIGHTS). The
+//! file is kept until a call on the control socket refers to it.
 
 use std::collections::VecDeque;
 use std::fs::File;

@@ -1,15 +1,15 @@
-//! The driver for QEMU: machines that boot from their disks as a PC does. This process is QEMU's supervisor. Whatever QEMU does has its
-//! effects through it alone, so that a hypervisor that is not ours runs under the same permit, deadline and fence.
+//! The QEMU driver, for VMs that boot from disk through firmware. This process supervises QEMU and mediates all of its effects, so
+//! QEMU runs under the same permit, lease deadline and fencing as the built-in VMM.
 //!
 //! ```text
-//!  Gate ─► stop, cont (QMP); SIGSTOP when it does not listen ─► qemu-system-x86_64
-//!      └─► Asking ◄── NBD on inherited sockets ──────────────────────┤  what it asks for waits while it may not run
-//!      └─► the taps' links, down while it may not run ───────────────┤
-//!      └─► serial port, screen, agent: held while it may not run ────┤
-//!  NVRAM ◄── UEFI's variables; the state of swtpm, its other child ──┘  no path, no network, dies with this process
+//!  Gate ─► stop, cont (QMP); SIGSTOP if it does not respond ─► qemu-system-x86_64
+//!      └─► RequestGate ◄── NBD on inherited sockets ─────────────────┤  requests wait while the gate is closed
+//!      └─► tap links, down while the gate is closed ─────────────────┤
+//!      └─► serial port, screen, agent: held while it is closed ──────┤
+//!  NVRAM ◄── UEFI variables; the state of swtpm, the other child ────┘  no paths, no network, dies with this process
 //! ```
-//! Its memory moves in a stream of QEMU's own ([`sent`], [`received`]), which ends here on both sides: `migrate` and `migrate-incoming` have
-//! one end of a socket pair, and the engine's channel lies in between, or a snapshot's file ([`saved`]).
+//! Memory migrates in QEMU's own stream ([`outgoing`], [`incoming`]). `migrate` and `migrate-incoming` each get one end of a socket
+//! pair, and this process connects the other end to the migration engine or to a snapshot file ([`saved_memory`]).
 
 mod agent;
 mod build;

@@ -1,4 +1,4 @@
-//! The log of runs ([`monitor_core::run_log`]), mapped: what a vCPU writes into it costs a few stores.
+//! Maps the run log ([`monitor_core::run_log`]) into memory, so that a vCPU's record costs only a few stores.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! The machine file ([`proto::machine_file`]) of a KVM machine, read and checked once at the door.
+//! Reads and validates the machine file ([`proto::machine_file`]).
 
 use std::path::{Path, PathBuf};
 

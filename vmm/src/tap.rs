@@ -1,9 +1,8 @@
-//! A tap: the host's end of the guest's network cable. `unsafe` for its ioctls.
+//! A tap device: the host side of a guest's network interface. Uses `unsafe` for its ioctls.
 //!
-//! Its link is down until the guest runs, and down again once the guest is quiet: a bridge then neither
-//! sends frames to it nor remembers the guest's address there, so that of a migration's two taps it
-//! sees one at a time (but for up to a second after a link went down: the kernel looks at carriers that are gone once
-//! a second, and meanwhile the other side's announcement decides).
+//! The link is down until the guest runs, and again once the guest is quiesced. A bridge then neither sends frames to the tap nor
+//! remembers the guest's address there, so it sees only one of a migration's two taps. The kernel can take up to a second to notice
+//! a lost carrier, and during that time the other side's announcement decides.
 #![allow(unsafe_code)]
 
 mod vlan;

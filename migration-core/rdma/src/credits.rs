@@ -1,7 +1,8 @@
-//! Who may send how much: a message needs a buffer that its receiver has posted, and a *credit* is the promise of one.
+//! Credit-based flow control: a message needs a buffer that the receiver has posted, and a *credit* grants one.
 //!
-//! Credits travel in the number beside each message. Who has none to send anything says so with an empty message, which needs a credit
-//! itself: the last one is kept for that. So both sides can write until nothing more fits, and each goes on as soon as the other reads.
+//! Credits travel in each message's immediate data. A side with no data returns credits in an empty message, which itself needs a
+//! credit, so the last one is reserved for that. Both sides can therefore write until the buffers are full, and each continues as
+//! soon as the other reads.
 
 /// Fewer buffers cannot be half given back with one to spare.
 pub const RECEIVES_MIN: u32 = 4;

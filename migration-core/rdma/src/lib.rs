@@ -1,10 +1,10 @@
-//! A byte stream by RDMA, for connections between hosts whose network cards put messages into each other's memory without their kernels.
+//! A byte stream over RDMA, for hosts whose network cards transfer messages without the kernel.
 //!
-//! Two sides that have a connection [`agree`] on it, over that connection, and go on with an [`RdmaStream`]; where one of them has no
-//! device for its address, or nothing gets through, they stay where they are. What is spoken is RoCE v2: reliable-connected queue pairs,
-//! and messages into buffers that the receiver has posted ([`credits`]). Neither side may read or write the other's memory by itself.
+//! Two connected peers [`agree`] on RDMA over their connection and continue with an [`RdmaStream`]. If either has no device for its
+//! address, or a test message is lost, they keep the original connection. The transport is RoCE v2 with reliable-connected queue pairs
+//! and posted receive buffers ([`credits`]). Neither side can read or write the other's memory directly.
 //!
-//! Nothing is sealed here: TLS goes over the stream, as it does over TCP.
+//! This crate does not encrypt: TLS runs over the stream, as it does over TCP.
 
 mod credits;
 mod offer;

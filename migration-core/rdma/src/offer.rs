@@ -1,4 +1,4 @@
-//! What the two sides tell each other before bytes go another way: 20 bytes each, then one.
+//! The messages that negotiate the switch to RDMA: 20 bytes from each side, then one.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! How two sides that are connected find out whether their bytes can go by RDMA, and agree on it.
+//! Tests whether two connected peers can use RDMA, and negotiates the switch.
 //!
 //! ```text
 //!  first                                          second
@@ -8,8 +8,8 @@
 //!                               ◄════ RDMA ══════  another
 //!  go, or stay                  ◄──── stream ───►  go, or stay
 //! ```
-//! Only if both say *go* do they leave the stream. It may be any that is sealed: what is said here is believed, within bounds.
-//! The peer's address is that of its connection, so nobody can have this host send somewhere else.
+//! The peers switch only if both send *go*. The original stream must be authenticated, because its messages are trusted within bounds.
+//! The peer's address comes from the connection, so a peer cannot make this host send to another address.
 
 use std::future::poll_fn;
 use std::io;

@@ -1,7 +1,7 @@
-//! Bytes over a queue pair, as a stream that ends as TCP's does.
+//! A byte stream over a queue pair, with TCP's end-of-stream behavior.
 //!
-//! The connection on which both sides agreed stays beside it and says one thing more: how many messages there were, and then its
-//! end. So a peer that dies is noticed at once, as its host closes that connection, and an end is told from a cut.
+//! The original connection stays open and carries one more message, the final message count, before it closes. A peer's death is
+//! therefore noticed at once, and a clean end can be distinguished from a truncated stream.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};

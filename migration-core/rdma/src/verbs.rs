@@ -1,7 +1,7 @@
-//! The verbs API: devices and queue pairs, behind functions that are safe to call. `unsafe` for libibverbs, a C library.
+//! Safe wrappers for the devices and queue pairs of libibverbs. Uses `unsafe` to call that C library.
 //!
-//! A queue pair's buffers are its own, and each is either the card's (posted) or the caller's; who has which is kept here, so
-//! that no caller reads what the card writes.
+//! A queue pair owns its buffers and tracks whether each is posted to the card or lent to the caller, so that no caller reads a
+//! buffer while the card writes it.
 #![allow(unsafe_code)]
 
 mod abi;

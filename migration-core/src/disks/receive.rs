@@ -1,4 +1,4 @@
-//! The destination of the disks: puts what comes into its place.
+//! The destination side of a storage migration: writes the received blocks to the disks.
 
 use std::sync::Arc;
 use std::time::Duration;

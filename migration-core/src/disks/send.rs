@@ -1,4 +1,4 @@
-//! The source of the disks: reads what has to go, and sends it.
+//! The source side of a storage migration: reads dirty blocks and sends them.
 
 use std::collections::VecDeque;
 use std::io;

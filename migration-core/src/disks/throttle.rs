@@ -1,5 +1,5 @@
-//! How much may be left to go while a guest writes: it goes down as the copy goes on, so that even a guest that writes as
-//! fast as it can is caught up with, and still gets half of what the connection carries.
+//! Limits the dirty backlog of a storage migration. The limit shrinks as the copy proceeds, so the copy catches up with any guest,
+//! and the guest still gets half of the connection's throughput.
 
 /// What may be left at the least, bytes.
 const FLOOR_BYTES: (u64, u64) = (1 << 20, 16 << 20);

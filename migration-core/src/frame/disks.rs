@@ -1,4 +1,4 @@
-//! What the connection carries that disks come along on.
+//! The payloads of the storage migration connection.
 
 use super::payload::malformed;
 use super::{BLOCKS_BYTES_MAX, DISKS_MAX, Frame, HEADER_BYTES, Kind, Reader};

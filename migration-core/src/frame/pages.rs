@@ -1,4 +1,4 @@
-//! Payloads of memory: runs of pages, their contents, and a batch being filled.
+//! The payloads that carry memory: page runs, their contents, and the batch builder.
 
 use super::payload::malformed;
 use super::{BATCH_PAGES_MAX, Frame, HEADER_BYTES, Kind, RUN_BYTES, RUNS_MAX, Reader};

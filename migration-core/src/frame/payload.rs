@@ -1,4 +1,4 @@
-//! What the kinds of frames hold, and how it is checked. Nothing here believes a number it has not compared.
+//! Encodes and decodes the control payloads. Every number is validated before it is used.
 
 use super::{
     DEVICE_STATE_BYTES_MAX, Frame, Kind, REASON_BYTES_MAX, REGIONS_MAX, Reader, VERSION_MAX,

@@ -1,4 +1,4 @@
-//! Which pages are left to go after the cutover, as pieces of the regions' bitmaps.
+//! The pages that remain to be sent after a post-copy cutover, as pieces of the regions' bitmaps.
 
 use super::payload::malformed;
 use super::{Frame, Kind, Reader};

@@ -1,4 +1,4 @@
-//! What must have arrived: the counts and digests that both sides make alike, and *Final*.
+//! The counts and digests with which both sides verify the transfer, and the *Final* frame that carries them.
 
 use super::payload::malformed;
 use super::{Frame, Kind, Reader};

@@ -1,4 +1,4 @@
-//! The destination after its cutover: it asks for what is missing, first for what somebody waits for.
+//! The destination side of post-copy: requests the missing pages, faulting ones first.
 
 use crate::error::{FrameError, HostError, ReceiveError};
 use crate::frame::{

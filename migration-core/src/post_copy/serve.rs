@@ -1,4 +1,4 @@
-//! The source after its cutover: it gives away what it still has.
+//! The source side of post-copy: serves the pages that the destination still lacks.
 
 use crate::clock::monotonic_ns;
 use crate::error::{FrameError, HostError, SendError};

@@ -1,8 +1,8 @@
-//! The destination's door: who may come in. One task owns what it knows.
+//! Decides which connections the destination admits. One task owns this state.
 //!
-//! A connection must show the migration's ticket in its first frame, within the bound of a handshake.
-//! The ticket opens each channel once, channel 0 first, and once more for each time that a source comes back after its connections
-//! broke; anyone else is told why and closed, and whoever is inside already does not notice.
+//! A connection must present the migration's ticket in its first frame, within the handshake timeout. The ticket opens each channel
+//! once, starting with channel 0, and once more each time the source reconnects. Other connections get a reason and are closed,
+//! without affecting the admitted ones.
 
 use crate::capabilities::{Agreed, Capabilities};
 use crate::disks::{DiskStream, DiskStreams};

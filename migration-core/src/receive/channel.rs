@@ -1,4 +1,4 @@
-//! One connection of the destination: a task that reads, a thread that writes memory, a task that answers.
+//! One connection on the destination: a reader task, a thread that writes guest memory, and a task that replies.
 
 use super::intake::{Arrived, Intake};
 use crate::error::ReceiveError;

@@ -1,7 +1,7 @@
-//! What arrives on one channel: checked frame by frame, written to memory, reported when it matters.
+//! Validates the frames of one channel, writes their pages to memory, and reports progress.
 //!
-//! Synchronous and without a socket: the driver runs it on a blocking thread (a fresh page costs a
-//! fault), the tests feed it bytes.
+//! This code is synchronous and has no socket. The receiver runs it on a blocking thread, because a new page costs a fault, and
+//! tests feed it bytes.
 
 use crate::clock::monotonic_ns;
 use crate::compression::BatchDecompressor;

@@ -1,4 +1,4 @@
-//! One connection of the source: a task that writes, a task that listens.
+//! One connection on the source: a writer task and a reader task.
 
 use crate::capabilities::Agreed;
 use crate::clock::monotonic_ns;

@@ -1,4 +1,4 @@
-//! The source's parts: copying what a bitmap names, reading the dirty log, saying something on a channel.
+//! The sender's basic steps: copy the pages in a bitmap, read the dirty log, and send a control frame.
 
 use super::channel::Outgoing;
 use super::portions::{Place, forget_before, portion_end};

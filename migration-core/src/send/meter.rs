@@ -1,4 +1,4 @@
-//! The rate of sending, and whether it stands still; told the time.
+//! Measures the send rate and detects stalls. The caller supplies the time.
 
 use std::time::Duration;
 use tokio::time::Instant;

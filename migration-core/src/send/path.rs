@@ -1,5 +1,4 @@
-//! Paths that let connections through and lose what is sent over them: mostly packets that are too large for a link on the way, whose
-//! word about it does not come back (RFC 2923, section 2.1).
+//! Detects network paths that accept connections but drop data, usually MTU black holes (RFC 2923, section 2.1).
 
 /// What the buffers of one connection take without an answer from the other side (Linux's usual `tcp_wmem`).
 const BUFFERED_BYTES: u64 = 4 << 20;

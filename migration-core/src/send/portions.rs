@@ -1,4 +1,4 @@
-//! A round in portions: what has arrived of it does not go again when the connections break.
+//! Splits a round into acknowledged portions, so that they need not be resent after a reconnect.
 
 use crate::pages::{CHUNK_PAGES, count_set};
 

@@ -1,4 +1,4 @@
-//! A hand-over that leaves memory here: the destination fetches it afterwards ([`crate::post_copy`]).
+//! The source's post-copy cutover, which leaves memory for the destination to fetch ([`crate::post_copy`]).
 
 use super::Driver;
 use crate::capabilities::Capabilities;

@@ -1,5 +1,5 @@
-//! Coming back to the destination after the connections broke. Before *Quiet* nothing is lost by that but time: the machine runs, and
-//! what was on its way goes again.
+//! Reconnects to the destination after the connections broke. Before *Quiet* this costs only time: the VM keeps running, and
+//! unacknowledged pages are resent.
 
 use super::path::Advice;
 use super::{Driver, SCANS_MAX, within};

@@ -1,4 +1,4 @@
-//! From a bitmap of dirty pages to frames: what one channel carries of one round.
+//! Turns one channel's share of a round's dirty bitmap into frames.
 
 use crate::clock::monotonic_ns;
 use crate::compression::{BatchCompressor, BatchOutcome, Link};

@@ -1,5 +1,5 @@
-//! The source of a machine whose hypervisor sends the memory itself. What it says is carried as it is; when the machine stops, and what
-//! is promised when, is decided as for any other.
+//! The source side for a hypervisor that sends the memory itself. Its stream is forwarded unchanged, and the cutover follows the
+//! same steps as for any other VM.
 
 use super::{Driver, flatten};
 use crate::error::{HostError, SendError};

@@ -1,4 +1,4 @@
-//! Waiting, at the source: for some work, and meanwhile for the destination, the caller and the clock.
+//! Waits for work on the source while watching for destination messages, cancellation and stalls.
 
 use super::Driver;
 use super::channel::Heard;

@@ -1,4 +1,4 @@
-//! Who a monitor is on its memory channels: a key and a certificate that live as long as the process.
+//! A monitor's identity on migration connections: a key and a certificate that last as long as the process.
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};

@@ -1,8 +1,8 @@
-//! Memory by RDMA: a sealed connection's records leave TCP where both hosts have a network card for that.
+//! Moves a TLS session's records from TCP to RDMA when both hosts have a suitable network card.
 //!
-//! The source offers it in its first message, as a second name of the protocol inside; a destination that has devices takes that name,
-//! any other the old one. Then both have proved who they are, and try the way: see [`::rdma::agree`]. The session goes on over what was
-//! found, so all that passes is sealed as before.
+//! The source offers RDMA as a second ALPN protocol name. A destination with RDMA devices selects it, and any other selects the
+//! original name. After authenticating, the peers test the path ([`::rdma::agree`]). The same session continues over the result, so
+//! all data stays encrypted.
 
 use std::io;
 

@@ -1,7 +1,7 @@
-//! Which certificate counts: the announced one, with a signature of this handshake by its key.
+//! Verifies that a peer presents the announced certificate and signs this handshake with its key.
 //!
-//! The fingerprint says *which* key must sign; the signature says that the peer *has* it. A certificate is
-//! public, so that the first without the second would prove nothing: both are checked, always.
+//! The fingerprint identifies the key, and the signature proves that the peer has it. A certificate is public, so both checks are
+//! always needed.
 
 use super::{ExpectedSource, Fingerprint};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

@@ -1,4 +1,5 @@
-//! What people want of a machine that runs. Each wish is carried out once, however often and however late it is told.
+//! Applies requested actions, such as pause, reset or a CD change, to a running VM. Each is applied once, even if the request is
+//! repeated or delayed.
 
 use cluster_model::ids::Token;
 use cluster_model::state::Wish;

@@ -1,4 +1,4 @@
-//! A migration as the monitor sees it: what it was asked, how it stands, and how it ends.
+//! Starts, tracks and cancels the monitor's migrations, as source or destination.
 
 mod channels;
 mod listeners;

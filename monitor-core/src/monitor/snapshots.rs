@@ -1,4 +1,4 @@
-//! Snapshots of a machine that runs: from one moment on all its disks keep what is written over.
+//! Takes snapshots of a running VM: from one instant on, all of its disks preserve the blocks that they overwrite.
 
 use std::sync::Arc;
 use std::time::Duration;

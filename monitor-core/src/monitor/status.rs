@@ -1,4 +1,4 @@
-//! The status that the control service shows.
+//! Builds the status that the control service reports.
 
 use cluster_model::MonitorPhase;
 use cluster_model::phase::Phase;

@@ -1,17 +1,16 @@
-//! A whole block device of this host: which one it is, and how a monitor has it for itself.
+//! Identifies a whole block device of this host, and opens it exclusively for a monitor.
 //!
-//! Nothing is ever written to a device but what a guest writes, so what tells it from others is what the kernel says of it
-//! (`/sys`), never a mark on it. It stands in the volume's address, and whoever uses the address compares: a path that is
-//! another device on this host is refused.
+//! Only the guest writes to a device, so it is identified by what the kernel reports (`/sys`) and never by a label on it. The
+//! identity is part of the volume's address and is checked at every use, so a path that leads to another device is rejected.
 //!
 //! ```text
-//!  starts    ─► exclusive (O_EXCL): not mounted, no swap, no part of LVM or RAID, no other machine's; and it stays so
-//!  arrives   ─► the same; where its source is a monitor of this very host, beside it
-//!  volume add ─► exclusive for a moment
+//!  VM start   ─► exclusive (O_EXCL): not mounted, not swap, not part of LVM or RAID, not used by another VM
+//!  migration  ─► the same, but shared with the source if that is a monitor on this host
+//!  volume add ─► briefly exclusive
 //! ```
 //!
-//! All I/O goes past the page cache (`O_DIRECT`): another host writes the device before a machine arrives here, and this
-//! kernel would go on answering with what it read earlier.
+//! All I/O bypasses the page cache (`O_DIRECT`): another host writes the device before a VM arrives, and this kernel would
+//! otherwise return stale data.
 
 use std::fs::{File, Metadata, OpenOptions, TryLockError};
 use std::io;

@@ -1,4 +1,4 @@
-//! What a monitor does its disk I/O through: one trait, over NFS under the machine's token, in a directory or on a device.
+//! The [`Disk`] trait for a monitor's I/O: on NFS under the VM's fencing token, in a directory or on a device.
 //!
 //! ```text
 //!                    hold                     refused · writes in doubt · verifier changed
@@ -11,8 +11,8 @@
 //!   └─────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The guest sees latency, never an error: whatever goes wrong below pends its requests and is
-//! told on [`Disk::watch`], and the monitor and `clusterd` decide what to do.
+//! The guest sees latency, never an error. A failure leaves its requests pending and is reported through [`Disk::watch`], and the
+//! monitor and `clusterd` decide what to do.
 
 mod engine;
 mod fenced;

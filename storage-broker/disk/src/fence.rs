@@ -1,12 +1,12 @@
-//! The fence: moving files from token to token on the server, and how long to wait after it.
+//! Storage fencing: claims files for a new fencing token on the server, and determines the settle time.
 //!
 //! ```text
-//!  claim (once a file) ──acknowledged on all──► [settle, after a takeover] ──► verify + COMMIT ──► run
-//!        └── anything else ──► the token is burnt; ask the log for the next
+//!  claim (once per file) ──all acknowledged──► [settle, after a failover] ──► verify + COMMIT ──► run
+//!        └── any other result ──► the token is unusable; request a new one from the log
 //! ```
 //!
-//! A disk file belongs to the broker's uid, its group is the token's gid, its mode is 0060. So
-//! only who presents the token's gid may read or write it, and only the broker may move it on.
+//! A disk file is owned by the broker's uid, with the token's gid as its group and mode 0060. Only a client that presents that gid
+//! can read or write it, and only the broker can change the group.
 
 use std::future::Future;
 

@@ -1,4 +1,4 @@
-//! How long the slowest of the last minutes' WRITEs took: what the settle time is computed from.
+//! Tracks the slowest WRITE latencies of the last minutes, from which the settle time is computed.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};

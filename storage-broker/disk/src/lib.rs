@@ -1,20 +1,20 @@
-//! Shared storage for virtual machines: volumes, disks, and the fence that the storage server enforces.
+//! Storage for VMs: volumes, disks, and the fencing that the storage server enforces.
 //!
 //! ```text
-//!  volume   what `nfs://…`, `dir:…` and `dev:…` mean; the identity file; paths of disks
-//!  device   whole block devices: which is which, who has it, I/O past the page cache
-//!  dialer   the one place where connections to storage servers are made
-//!  relay    another node's way to a server, for one that has lost its own
-//!  tls      RPC-with-TLS: the question, the handshake, who is trusted
+//!  volume   `nfs://…`, `dir:…` and `dev:…` addresses, the identity file, disk paths
+//!  device   whole block devices: identity, exclusive access, direct I/O
+//!  dialer   the only place that connects to storage servers
+//!  relay    reaches a server through another node
+//!  tls      RPC-with-TLS: probe, handshake, trust
 //!  nfs      a pipelined NFSv3 client: record marking, calls, MOUNT
-//!  fence    claim and verify: moving files from token to token
-//!  disk     what a monitor does I/O through: hold, drain, re-key, replay
-//!  snapshot what a disk held at a moment, while it goes on being written
-//!  store    the metadata work on a volume: probe, adopt, create, delete
+//!  fence    claims files for a fencing token and verifies them
+//!  disk     a monitor's I/O: hold, drain, re-key, replay
+//!  snapshot copy-on-write snapshots
+//!  store    metadata operations on a volume: probe, adopt, create, delete
 //! ```
 //!
-//! It is what a confined monitor is linked with: nothing in it listens. What both ends of an NFS connection need stands
-//! here once ([`nfs::xdr`], [`nfs::record`], [`tls::starttls`]), and the embedded server takes it from here.
+//! Confined monitors link this crate, so nothing in it listens for connections. The embedded NFS server reuses [`nfs::xdr`],
+//! [`nfs::record`] and [`tls::starttls`].
 
 #![forbid(unsafe_code)]
 

@@ -1,14 +1,13 @@
-//! An NFSv3 client (RFC 1813 over RFC 5531) in user space: many calls in flight on one connection.
+//! A user-space NFSv3 client (RFC 1813 over RFC 5531) with many calls in flight on one connection.
 //!
 //! ```text
 //!  caller ──start──► queue ──► writer task ──► socket ──► reader task ──► oneshot ──► caller
 //!                                  └── pending: xid → oneshot, deadline, slot ──┘
 //! ```
 //!
-//! The socket belongs to its two tasks. A caller that goes away leaves its call to run to its end,
-//! so a half-sent record never stands in the stream. A call that is not answered in time closes
-//! the connection, and every unanswered call becomes *unknown*: it may or may not have been
-//! executed, now or later. Nothing here sends a call twice.
+//! The two tasks own the socket. A call continues when its caller is dropped, so the stream never contains half a record. A timeout
+//! closes the connection and makes every unanswered call *unknown*: the server may have executed it, or may still do so. This
+//! module never sends a call twice.
 
 pub mod client;
 pub mod connection;

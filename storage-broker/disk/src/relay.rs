@@ -1,15 +1,15 @@
-//! Another node's way to a storage server, for a node that has lost its own.
+//! Redirected I/O: connects to a storage server through another node, when this node cannot reach it.
 //!
 //! ```text
 //!  monitor or broker                    relay: the storage broker of a node that reaches the server        server
-//!    │  TLS 1.3, its certificate is the one that the volume's path names  ►│                                 │
-//!    │  ticket, port  ────────────────────────────────────────────────────►│  the ticket's volume: its server│
+//!    │  TLS 1.3, with the relay's certificate pinned ─────────────────────►│                                 │
+//!    │  ticket, port  ────────────────────────────────────────────────────►│  the ticket selects the server  │
 //!    │  ◄──────────────────────────────── 0, or the length of a reason ────│──── TCP ───────────────────────►│
 //!    │  ◄═══════════════ from here on the server's own bytes, both ways ═══════════════════════════════════► │
 //! ```
 //!
-//! A relay understands nothing of what passes. The token travels in each call, so that the server refuses a former owner
-//! whatever way its calls take; and the TLS of a volume that has it is between the two ends.
+//! A relay does not interpret the traffic. Every call carries the fencing token, so the server rejects a former owner on any route.
+//! A volume's TLS remains end to end.
 
 use std::fmt;
 use std::io;

@@ -1,17 +1,17 @@
-//! What a disk held at a moment, while it goes on being written: the files of snapshots, who writes them, who reads through them.
+//! Copy-on-write disk snapshots: the file format, its writer and its readers.
 //!
 //! ```text
-//!  file:  table, 8 bytes for each block of 64 KiB │ the blocks, each at its own place; holes where none was kept
-//!         0 nothing kept · 1 it was all zeroes · 2 written since, contents not kept · else kept, and this is its sum
+//!  file:  table, 8 bytes for each 64 KiB block │ the blocks, each at its own offset; holes where none is preserved
+//!         0 unchanged · 1 was all zeroes · 2 changed, contents not preserved · otherwise preserved, and this is its checksum
 //! ```
-//! A block's content is on stable storage before its entry is written, and its entry before anything is written over it. So a file
-//! that has an entry has the block, whoever lost power or died, and a reader needs nobody's help:
+//! A block's contents reach stable storage before its entry is written, and the entry does before the disk's block is overwritten.
+//! An entry therefore implies the block after any crash, and readers need no coordination:
 //!
 //! ```text
-//!  read:  entry? ── yes ─► the block of this file          no ─► the next newer snapshot's file … ─► the disk itself,
-//!                                                          and if an entry has come meanwhile, once more from the start
+//!  read:  entry? ── yes ─► the block in this file          no ─► the next newer snapshot's file … ─► the disk itself;
+//!                                                          start again if an entry has appeared meanwhile
 //! ```
-//! Which files there are is for the caller to say ([`cluster_model::snapshots`]).
+//! The caller supplies the list of files ([`cluster_model::snapshots`]).
 
 mod cow_disk;
 mod merge;

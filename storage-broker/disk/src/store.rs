@@ -1,7 +1,6 @@
-//! The metadata work on volumes: probing, adopting, creating, deleting, claiming and verifying.
+//! Metadata operations on volumes: probe, adopt, create, delete, claim and verify.
 //!
-//! Each operation may be asked again after a crash or a lost answer, and then ends the same. The
-//! connections and file handles kept between calls only save time: nothing is lost with them.
+//! Every operation is idempotent, so it can be repeated after a crash or a lost reply. Connections and file handles are only cached.
 
 mod backups;
 mod copy;

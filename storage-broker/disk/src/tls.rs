@@ -1,20 +1,19 @@
-//! RPC-with-TLS (RFC 9289): connections to storage servers that nobody on the path can read or change.
+//! RPC-with-TLS (RFC 9289): encrypted and authenticated connections to storage servers.
 //!
 //! ```text
 //!  client                                         server
 //!    │  NULL, credential AUTH_TLS ───────────────►  │
-//!    │  ◄─────────── success, verifier "STARTTLS"   │   from here on not one byte in clear
+//!    │  ◄─────────── success, verifier "STARTTLS"   │   nothing is sent unencrypted after this
 //!    │  ClientHello (TLS 1.3, ALPN "sunrpc") ────►  │
-//!    │  ◄──────────────────────── its certificate   │   chain to the volume's authority; name = host of the address
+//!    │  ◄──────────────────────── its certificate   │   must chain to the volume's authority and match the address's host
 //!    │  ordinary calls, AUTH_SYS, under TLS  ────►  │
 //! ```
 //!
-//! What the server's answer to the first call says is not to be trusted: who stands in the path can
-//! strip it. So whether TLS is used never follows from the answer, only from the volume's record:
-//! with an authority in it every connection is under TLS or there is none.
+//! An attacker on the network path can strip the server's offer, so only the volume's record decides whether TLS is used. If it has
+//! a certificate authority, every connection uses TLS or fails.
 //!
-//! The server's name is verified, AUTH_SYS goes on inside. A client certificate is presented only by
-//! who was given one ([`ClientTls::with_certificate`]); nodes have none for this yet.
+//! The server's name is verified, and AUTH_SYS is still used inside the session. A client certificate is presented only if one is
+//! configured ([`ClientTls::with_certificate`]); nodes have none yet.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};

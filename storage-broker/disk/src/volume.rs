@@ -1,4 +1,4 @@
-//! What a volume's address means, whose volume it is, and which paths on it may name a disk.
+//! Volume addresses, the identity file that ties a volume to a cluster, and disk paths.
 
 use std::fmt;
 use std::path::PathBuf;

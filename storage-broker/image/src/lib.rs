@@ -1,7 +1,7 @@
-//! Disk images as files, raw or qcow2: read like disks.
+//! Reads raw and qcow2 disk images.
 //!
-//! A qcow2 image may be based on others. They have to lie in its own folder, or below it: whoever made an image could else
-//! have any file of this host copied to where a guest reads it.
+//! The backing files of a qcow2 image must be in its directory or below it. Otherwise a crafted image could expose any file of this
+//! host to a guest.
 
 #![forbid(unsafe_code)]
 

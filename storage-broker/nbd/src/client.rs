@@ -1,12 +1,11 @@
-//! A disk of an NBD server, as a client holds it: a handle on the task that owns the connection.
+//! The NBD client: a handle to the task that owns the connection.
 //!
 //! ```text
 //!  read, write, … ─► bounds ─► queue ─► write ─► server
 //!        ▲                                         │
 //!        └──────── reply, by its cookie ◄── read ◄─┘
 //! ```
-//! Everything the server says is checked against what it was asked. One word that makes no sense ends the connection, and
-//! every call with it.
+//! Every reply is validated against its request. An invalid reply closes the connection and fails all pending calls.
 
 mod handshake;
 mod replies;

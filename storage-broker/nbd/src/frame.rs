@@ -1,4 +1,4 @@
-//! Messages on their way out: a head, mostly with a payload, many of them in one write.
+//! Queues outgoing messages, each a header with an optional payload, and sends many in one write.
 
 use std::io;
 use std::time::Duration;

@@ -1,15 +1,15 @@
-//! Disks over the Network Block Device protocol (NBD), so that whatever speaks it can use a disk under its fence.
+//! A Network Block Device (NBD) server and client, through which other programs can use a fenced disk.
 //!
 //! ```text
 //!  client ── greeting, options ─► server      handshake: which export, which replies
 //!  client ══ requests, replies ═► server      transmission: many at once, answered in any order
 //! ```
 //!
-//! [`serve`] gives a client the disks that it may have; [`NbdDisk`] is a disk of some server. Both take any stream, so
-//! the caller decides who may connect and how the way there is protected.
+//! [`serve`] exports disks to a client, and [`NbdDisk`] is a disk on a server. Both accept any stream, so the caller handles access
+//! control and encryption.
 //!
-//! What they speak is the NBD project's `doc/proto.md`, cited by its sections: the fixed newstyle handshake with
-//! `NBD_OPT_GO`, structured replies and the context `base:allocation`.
+//! The protocol is the NBD project's `doc/proto.md`, cited by section: the fixed newstyle handshake with `NBD_OPT_GO`, structured
+//! replies and the `base:allocation` context.
 
 #![forbid(unsafe_code)]
 

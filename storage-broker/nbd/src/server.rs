@@ -1,4 +1,4 @@
-//! The server's side of one connection.
+//! The server side of one NBD connection.
 //!
 //! ```text
 //!  greeting ─► options ─┬─ GO, EXPORT_NAME ─► transmission ─► DISC, or the stream ends
@@ -6,8 +6,8 @@
 //!                       └─ ABORT
 //! ```
 //!
-//! A disk that is held (`Disk::hold`) can be exported all the same: its size is told, and requests wait as long as it is
-//! held. So a client may connect before the disk's token is confirmed.
+//! A held disk (`Disk::hold`) can still be exported: its size is reported, and requests wait until it is released. A client may
+//! therefore connect before the disk's fencing token is confirmed.
 
 mod handshake;
 mod transmission;

@@ -1,4 +1,4 @@
-//! The numbers of the protocol and its fixed messages, both ways (`doc/proto.md`, "Handshake", "Transmission", "Values").
+//! The constants and fixed-size messages of the NBD protocol (`doc/proto.md`, "Handshake", "Transmission", "Values").
 
 /// The port that IANA reserved for NBD.
 pub const PORT: u16 = 10809;

@@ -1,4 +1,4 @@
-//! Times and errors of the file system under the server, as NFS has them.
+//! Converts the local file system's times and errors to their NFS forms.
 
 use std::io;
 use std::time::{SystemTime, UNIX_EPOCH};

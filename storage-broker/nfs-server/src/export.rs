@@ -1,9 +1,8 @@
-//! The exported directory: which file a handle means, and names made, moved and removed.
+//! The exported directory: maps handles to files, and creates, renames and removes entries.
 //!
-//! Files are ordinary files under the root. What a client sees as owner, group and mode is kept in
-//! the journal; on the disk everything belongs to the server's own user. A new file is made under a
-//! temporary name, its record is made durable, and only then it gets its name, in one step: nobody
-//! ever finds a file whose owner is not decided. Symbolic links and devices are not shown.
+//! Files are ordinary files under the root, all owned by the server's user. The owner, group and mode that clients see are in the
+//! journal. A new file is created under a temporary name and renamed only after its record is durable, so no client finds a file
+//! without an owner. Symbolic links and devices are hidden.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io;

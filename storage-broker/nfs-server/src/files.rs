@@ -1,13 +1,12 @@
-//! A file's data and attributes: the gate that orders WRITE and SETATTR, and the syncs.
+//! Reads, writes and syncs a file, and orders WRITE against SETATTR with a per-file gate.
 //!
 //! ```text
-//!  WRITE    gate shared    [ check the caller's right ── write to the file ]  sync, if asked ── reply
-//!  SETATTR  gate exclusive [ check ── make it durable ── let it be seen    ]  reply
+//!  WRITE    gate shared    [ check permission ── write to the file ]  sync, if requested ── reply
+//!  SETATTR  gate exclusive [ check ── make durable ── make visible ]  reply
 //! ```
 //!
-//! A WRITE is checked and written inside the gate, and a SETATTR takes effect inside it alone. So
-//! when the reply to a SETATTR has been sent, no WRITE that was allowed before it is still to land:
-//! this server needs no settle time. The gate is fair: a SETATTR waits only for the WRITEs before it.
+//! Once a SETATTR has been answered, no WRITE that was permitted before it is still pending, so this server needs no settle time.
+//! The gate is fair: a SETATTR waits only for earlier WRITEs.
 
 use std::collections::VecDeque;
 use std::fs::{File, FileTimes, Metadata, OpenOptions};

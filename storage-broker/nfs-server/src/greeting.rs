@@ -1,4 +1,4 @@
-//! How a connection begins: with the question for TLS and a handshake, or with ordinary calls.
+//! Handles the start of a connection: either a TLS probe and handshake, or ordinary calls.
 
 use bytes::{Buf, BytesMut};
 use nfs3_types::{mount as mount3, nfs3};

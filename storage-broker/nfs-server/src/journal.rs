@@ -1,17 +1,16 @@
-//! The durable record of every file's owner, group and mode: an append-only journal with one sync per batch.
+//! An append-only journal of every file's owner, group and mode, with one sync per batch.
 //!
 //! ```text
 //!  header (64 bytes) │ record (64 bytes) │ record │ …        one file, `<root>/.baton-nfs/attributes`
 //! ```
 //!
-//! A file is known by its inode and the time of its birth, so that a file put in its place behind
-//! the server's back is not taken for it. The last record of an inode holds. One thread writes:
-//! it takes all that is waiting, writes it at once, syncs once, and only then answers. At start,
-//! and when most of the journal is history, it is written anew (temporary file, sync, rename, sync
-//! of the directory). Room for the next records is reserved ahead, so that a full volume can still
-//! pass from owner to owner. A crash can tear only the last batch, of which nothing was acknowledged: a bad
-//! record after which another batch begins is damage of another kind, and the server refuses to
-//! start, because a lost record might be a lost fence.
+//! A file is identified by its inode and birth time, so a file that was replaced outside the server is not mistaken for it. The last
+//! record of an inode is the current one. One thread writes all waiting records, syncs once, and then replies. The journal is
+//! compacted at startup and when it is mostly obsolete (temporary file, sync, rename, directory sync). Space for new records is
+//! preallocated, so files on a full volume can still change owners.
+//!
+//! A crash can tear only the last batch, which was never acknowledged. A bad record before a later batch is real damage, and the
+//! server then refuses to start, because a lost record could undo a fence.
 
 use std::collections::HashMap;
 use std::fs::{File, OpenOptions};

@@ -1,58 +1,51 @@
-//! An NFSv3 server over a directory of this host, for clusters that have no storage server of their own.
+//! An NFSv3 server for a local directory, for clusters without a storage server.
 //!
 //! ```text
-//!  greeting     TLS or not (RFC 9289), before the first call
-//!  connection   records in and out, many calls at once, bounds
-//!  rpc          the head of a call: program, procedure, who it is from (AUTH_SYS)
+//!  greeting     optional TLS (RFC 9289), before the first call
+//!  connection   records, concurrent calls, limits
+//!  rpc          call headers: program, procedure, caller (AUTH_SYS)
 //!  mount        MOUNT v3, on the same port (there is no portmapper)
-//!  procedures   NFSv3, arguments and results; listing: READDIR and READDIRPLUS
-//!  permission   who may do what: the fence
+//!  procedures   NFSv3 arguments and results; listing: READDIR and READDIRPLUS
+//!  permission   access checks, which enforce fencing
 //!  files        READ, WRITE, COMMIT, SETATTR; the gate between WRITE and SETATTR
-//!  export       handles, names, what lies under the root
-//!  journal      owner, group and mode of every file, durable
-//!  tls          the server's certificate, and one of its own making
-//!  convert      times and errors of the file system, as NFS has them
+//!  export       handles, names and the file index
+//!  journal      durable owner, group and mode of every file
+//!  tls          the server's certificate, supplied or self-signed
+//!  convert      file system times and errors in their NFS forms
 //! ```
 //!
-//! It is a service of our own on the XDR of `nfs3_types`, and not one of the server crates, because
-//! the fence needs the credential of every call at the place of the check, and check and write in
-//! one gate. 4 KiB FILE_SYNC writes on a virtual disk: 0.5–2.8 thousand a second one by one,
-//! 6–10 by 8 in flight, 10–22 by 32; a SETATTR costs one `fdatasync`.
+//! The server uses only the XDR types of `nfs3_types` and no existing server crate, because fencing needs each call's credential at
+//! the permission check, and needs the check and the write inside one gate. On a virtual disk it completes 500–2,800 FILE_SYNC writes
+//! of 4 KiB per second one at a time, 6,000–10,000 with 8 in flight and 10,000–22,000 with 32. A SETATTR costs one `fdatasync`.
 //!
-//! # What it promises
+//! # Guarantees
 //!
-//! - **The fence is exact.** Each call is checked against owner, group and mode with the user and
-//!   groups that it carries, by POSIX rules without any right from mere ownership. When a SETATTR
-//!   has been answered, no WRITE that it forbids lands any more: a WRITE is checked and written
-//!   inside a gate of the file that a SETATTR enters alone. No settle time is needed.
-//! - **A SETATTR is durable before it is answered**, whatever kills the server. Owners, groups and
-//!   modes are kept in `<root>/.baton-nfs/attributes`; if that record is damaged the server does
-//!   not start, since a lost record might be a lost fence.
-//! - **WRITE with FILE_SYNC or DATA_SYNC, and COMMIT, are answered after `fdatasync`.** Data written
-//!   UNSTABLE survives a crash of the server but not of the host. The write verifier is another one
-//!   after every start and after every failed sync.
-//! - **CREATE is atomic** (GUARDED and EXCLUSIVE too), and nobody finds a file whose owner is not
-//!   yet decided. Names made, moved and removed are durable when the call is answered.
-//! - **Handles outlive restarts**; those of files that are gone are STALE, even if the inode is used anew.
-//! - It needs no privileges. Everything on the disk belongs to its own user. In the root, which
-//!   starts with mode 1777, anybody may make entries and only owners remove theirs.
-//! - **A killed server leaves nothing behind**: the directory's lock is free only when the last of its
-//!   threads has ended, so no WRITE of a former server lands beside its successor.
+//! - **Fencing is exact.** Each call's user and groups are checked against the file's owner, group and mode by POSIX rules, with no
+//!   override for the owner. Once a SETATTR has been answered, no WRITE that it forbids can take effect, so no settle time is needed.
+//! - **A SETATTR is durable before it is answered.** Owners, groups and modes are stored in `<root>/.baton-nfs/attributes`. If that
+//!   file is damaged, the server does not start, because a lost record could undo a fence.
+//! - **WRITE with FILE_SYNC or DATA_SYNC, and COMMIT, are answered after `fdatasync`.** UNSTABLE data survives a crash of the
+//!   server but not of the host. The write verifier changes at every start and after every failed sync.
+//! - **CREATE is atomic**, including GUARDED and EXCLUSIVE, and no client finds a file without an owner. Directory changes are
+//!   durable before they are answered.
+//! - **Handles survive restarts.** Those of deleted files are STALE, even if the inode is reused.
+//! - It needs no privileges. All files on disk belong to its user. The root starts with mode 1777, so anyone can create entries and
+//!   only their owners can remove them.
+//! - **A killed server cannot overlap with its successor.** The directory's lock is released only when its last thread has exited.
 //!
-//! # What it does not
+//! # Limitations
 //!
-//! - AUTH_SYS is not authentication: whoever reaches the port may claim to be anybody. It stops
-//!   stale hosts, not hostile ones; bind it to a storage network. With TLS (`--tls-cert`,
-//!   `--tls-self-signed`) nobody on the path reads or changes what is said, and clients know whom they
-//!   talk to; only `--tls-client-ca` keeps strangers out.
-//! - It is one process on one host: not replicated, and away while its host is. Durability is that of
-//!   the file system under it; after a power loss the times of files may be older than their data.
-//! - No symbolic or hard links, no devices, no locks (NLM), no portmapper, no duplicate-request
-//!   cache: a client that sends a CREATE or REMOVE twice must expect EXIST or NOENT.
-//! - The directory is the server's. A file put there by other means is shown, as belonging to whom the
-//!   disk says, once it is looked up; changes behind the server's back are not ordered with its calls.
-//! - Files are known by inode and birth: a copy of the directory, or one restored from a backup, holds
-//!   new files, which belong to the server's own user; create the disks anew and copy them in.
+//! - AUTH_SYS is not authentication: any client that reaches the port can claim any identity. It stops stale hosts, not hostile ones,
+//!   so bind the server to a storage network. TLS (`--tls-cert`, `--tls-self-signed`) protects the traffic and authenticates the
+//!   server; only `--tls-client-ca` authenticates clients.
+//! - It is one process without replication, and is unavailable while its host is. Durability is that of the underlying file system;
+//!   after a power loss, file times may be older than the data.
+//! - There are no symbolic links, devices, locks (NLM), portmapper or duplicate-request cache: a client that repeats a CREATE or
+//!   REMOVE must expect EXIST or NOENT.
+//! - The server must be the directory's only writer. A file added by other means appears with its on-disk owner once it is looked up,
+//!   and outside changes are not ordered with the server's calls.
+//! - Files are identified by inode and birth time. In a copied or restored directory they are new files that belong to the server's
+//!   user, so recreate the disks and copy their contents in.
 
 #![forbid(unsafe_code)]
 

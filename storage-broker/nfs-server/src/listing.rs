@@ -1,7 +1,7 @@
-//! READDIR and READDIRPLUS: directories in pieces, with cookies that stay valid while entries come and go.
+//! READDIR and READDIRPLUS, with cookies that stay valid while entries are added and removed.
 //!
-//! A cookie is made of the inode of the entry it follows, and entries are listed in the order of
-//! inodes: a listing goes on where it stopped whatever was removed meanwhile, and across restarts.
+//! Entries are listed in inode order, and a cookie is derived from the preceding entry's inode. A listing therefore resumes
+//! correctly after removals and across restarts.
 
 use bytes::Bytes;
 use nfs3_types::nfs3::{self, Nfs3Option, nfsstat3};

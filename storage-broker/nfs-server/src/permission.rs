@@ -1,9 +1,8 @@
-//! Who may do what to a file: POSIX rules over the owner, group and mode that the server keeps.
+//! Checks access to a file by POSIX rules, using the owner, group and mode that the server records.
 //!
-//! These rules are the fence. A disk's group is the token of its grant and its mode is 0060, so
-//! [`Attributes::allows`] lets exactly the holder of the token read and write, and
-//! [`change`] lets nobody but the file's owner (the broker) move it to another token. No right
-//! comes from owning a file alone: an owner whose class has no `w` writes nothing.
+//! These rules enforce fencing. A disk's group encodes its fencing token and its mode is 0060, so [`Attributes::allows`] permits
+//! only the token's holder to read and write, and [`change`] permits only the file's owner (the broker) to change the token.
+//! Ownership alone grants no access: an owner without the `w` bit cannot write.
 
 use nfs3_types::nfs3::nfsstat3;
 

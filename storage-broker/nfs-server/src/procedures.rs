@@ -1,4 +1,4 @@
-//! The NFSv3 procedures (RFC 1813): arguments off the wire, the work on a blocking thread, results onto it.
+//! The NFSv3 procedures (RFC 1813): decodes the arguments, runs the operation on a blocking thread, and encodes the result.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The RPC layer as a server sees it (RFC 5531): the head of a call, who it is from, the head of a reply.
+//! The server's RPC layer (RFC 5531): call headers, credentials and reply headers.
 
 use bytes::Bytes;
 

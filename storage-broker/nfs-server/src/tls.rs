@@ -1,4 +1,4 @@
-//! The embedded server's side: its certificate, and whether its clients need one.
+//! The embedded server's TLS configuration: its certificate, and whether clients need one.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

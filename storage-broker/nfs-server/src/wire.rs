@@ -1,4 +1,4 @@
-//! What a connection is read and written by, from its greeting to its end.
+//! Reads and writes the records of one connection.
 
 use std::time::Duration;
 

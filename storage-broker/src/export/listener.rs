@@ -1,4 +1,4 @@
-//! Where NBD clients come in: a Unix socket for its owner, or an address for those that show a certificate.
+//! Accepts NBD clients on an owner-only Unix socket, or on a TCP address with client certificates.
 
 use std::io;
 use std::net::SocketAddr;

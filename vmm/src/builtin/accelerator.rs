@@ -1,4 +1,4 @@
-//! What executes the guest: KVM; or, for trials on a host without it, this process itself ([`crate::builtin::usermode`]).
+//! Selects what executes the guest: KVM, or this process itself for testing on hosts without KVM ([`crate::builtin::usermode`]).
 
 use std::io;
 use std::sync::Arc;

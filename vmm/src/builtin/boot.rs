@@ -1,10 +1,10 @@
-//! Loading what a machine boots, and where its vCPUs begin.
+//! Loads the guest's kernel or program, and sets the vCPUs' initial state.
 //!
 //! ```text
 //!  selfcheck  the embedded guest: 64-bit user mode with I/O privilege, identity-mapped
 //!  linux      vmlinux by its PVH entry, or vmlinux and bzImage by the 64-bit boot protocol
-//!  mptable    what tells Linux of its processors and interrupts, there being no ACPI
-//!  start      first registers
+//!  mptable    describes the CPUs and interrupts to Linux, because there is no ACPI
+//!  start      initial registers
 //! ```
 
 pub mod linux;

@@ -1,4 +1,4 @@
-//! What the machine and its devices ask of each other.
+//! The interfaces between the VM and its devices.
 //!
 //! ```text
 //!   vCPU thread ── exit ──► Bus ──► BusDevice::{read, write}        (may block in ExitContext::wait)
@@ -7,11 +7,10 @@
 //!   machine ── Migratable::{quiesce, save, restore, resume} ──► device
 //! ```
 //!
-//! A device is an `Arc` with interior mutability: the buses, its own tasks and the machine share it.
-//! Devices write guest memory through vm-memory alone, whose bitmap then knows the page as dirty.
-//! A disk's backend is `storage_disk::disk::Disk`: it pends and never fails; holding, draining and
-//! re-keying it is the machine's part, not the device's. Each device is made by
-//! `Device::new(&DeviceContext, …) -> Result<Arc<Device>, …>`; the machine puts it on its bus (see [`crate::builtin::layout`]).
+//! A device is an `Arc` with interior mutability, shared by the buses, its own tasks and the VM. Devices write guest memory only
+//! through vm-memory, whose bitmap marks the pages dirty. A disk's backend is `storage_disk::disk::Disk`, which waits instead of
+//! failing; the VM, not the device, holds, drains and re-keys it. Each device is created by
+//! `Device::new(&DeviceContext, …) -> Result<Arc<Device>, …>`, and the VM adds it to a bus (see [`crate::builtin::layout`]).
 
 pub mod i8042;
 pub mod power;

@@ -1,11 +1,8 @@
-//! Which pages were written since they were last sent: by the guest, as KVM (or
-//! what is there in its place) says, and by
-//! devices, as vm-memory's bitmap says.
+//! Tracks the pages written since they were last sent: by the guest (the accelerator's log) and by devices (vm-memory's bitmap).
 //!
-//! The order that loses nothing: [`DirtyLog::fetch`] learns what is dirty and forgets nothing; before a
-//! chunk of pages is read, [`DirtyLog::clear`] clears that chunk, so that a write after it is logged
-//! anew. vm-memory's bitmap can only be read and reset in one, so what was read of it is kept here
-//! until it is cleared: both halves of the log then behave alike, however often it is fetched.
+//! [`DirtyLog::fetch`] reads the log without clearing it. [`DirtyLog::clear`] clears a chunk just before its pages are read, so a
+//! later write is logged again. vm-memory's bitmap can only be read and reset together, so its bits are kept here until they are
+//! cleared. Both logs then behave alike, however often they are fetched.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 

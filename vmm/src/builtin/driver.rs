@@ -1,4 +1,4 @@
-//! What `monitor-core` asks of a machine, on KVM.
+//! Implements `monitor-core`'s `Hypervisor` trait for the built-in VMM.
 
 mod memory;
 mod post_copy;

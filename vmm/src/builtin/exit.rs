@@ -1,4 +1,4 @@
-//! Why a vCPU left its guest, in the monitor's words; string I/O comes as its single accesses.
+//! The reasons for a vCPU exit, independent of the accelerator. String I/O is split into single accesses.
 
 /// One exit.
 #[derive(Debug)]

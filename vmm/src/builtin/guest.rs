@@ -1,4 +1,4 @@
-//! The self-checking guest that Baton carries: its program, and the parameters it is started with.
+//! The embedded self-checking guest: its program and boot parameters.
 //!
 //! ```text
 //!  0x10_0000  program, rings, buffers (guest/link.ld)

@@ -1,16 +1,15 @@
-//! KVM: the machine's VM, its vCPUs' states, KVM's half of the dirty log. `unsafe` for its ioctls and the
-//! structures that they fill.
+//! The KVM accelerator: the VM, vCPU state and KVM's dirty log. Uses `unsafe` for the ioctls and their structures.
 //!
 //! ```text
-//!  vm      the VM: irqchip, PIT, memory slots, interrupt lines, ioeventfds, clock
-//!  cpu     one vCPU's complete state, in the order KVM wants it back
-//!  cpuid   what the guest is told about its processor
-//!  features how much of that it is told, and whether this host can do what an arriving one was
-//!  lapic   its local interrupts, as firmware leaves them
-//!  exits   KVM_RUN, and why it ended
-//!  kick    the signal that gets a thread out of KVM_RUN
-//!  pod     KVM's structures as bytes
-//!  hex     and those as text
+//!  vm       the VM: irqchip, PIT, memory slots, interrupt lines, ioeventfds, clock
+//!  cpu      one vCPU's complete state, restored in the order that KVM requires
+//!  cpuid    the CPUID leaves that the guest sees
+//!  features masks CPU features, and checks those of an incoming guest against this host
+//!  lapic    the local APIC, initialized as firmware would
+//!  exits    KVM_RUN and its exit reasons
+//!  kick     the signal that interrupts KVM_RUN
+//!  pod      KVM structures as bytes
+//!  hex      those bytes as text
 //! ```
 #![allow(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Where things lie in the guest's physical address space and among its ports and interrupts.
+//! The guest's physical address map, I/O ports and interrupt lines.
 
 /// The page size that dirty logging and migration count in.
 pub const PAGE_BYTES: u64 = 4096;

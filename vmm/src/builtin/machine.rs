@@ -1,4 +1,4 @@
-//! One machine's hardware put together: memory, vCPUs, devices, the gate; saved and restored as a whole.
+//! One VM's virtual hardware: memory, vCPUs, devices and the gate, saved and restored together.
 
 use std::io;
 use std::sync::Arc;

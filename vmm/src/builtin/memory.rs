@@ -1,4 +1,4 @@
-//! The guest's memory, with huge pages where the host gives them. `unsafe` for `madvise`.
+//! Allocates guest memory, with huge pages if available. Uses `unsafe` for `madvise`.
 #![allow(unsafe_code)]
 
 use std::fs::File;

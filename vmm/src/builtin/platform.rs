@@ -1,4 +1,4 @@
-//! From a machine file to a machine: disks opened, devices built and put where the guest looks for them.
+//! Builds a VM from its machine file: opens the disks, creates the devices and attaches them.
 
 use std::fs::File;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! A saved machine: vCPUs, interrupt and timer chips, clocks and devices, in one versioned document.
+//! The saved state of a VM: vCPUs, interrupt and timer chips, clocks and devices, in one versioned document.
 
 use serde::{Deserialize, Serialize};
 

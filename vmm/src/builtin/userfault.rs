@@ -1,8 +1,8 @@
-//! Pages that are waited for (userfaultfd(2), Documentation/admin-guide/mm/userfaultfd.rst). `unsafe` for its system calls.
+//! Handles missing guest pages with userfaultfd(2) (Documentation/admin-guide/mm/userfaultfd.rst). Uses `unsafe` for its system calls.
 //!
-//! Whoever touches a page that is missing, a vCPU in the guest too, stands until somebody puts it there. KVM's own look at guest memory
-//! is the kernel's, and to have that wait takes the right to trace any process, or to open `/dev/userfaultfd`: so the descriptor is made
-//! before the monitor gives up what it may.
+//! A thread or vCPU that touches a missing page blocks until the page is installed. KVM accesses guest memory from the kernel, and
+//! handling those faults requires the right to trace any process or to open `/dev/userfaultfd`. The descriptor is therefore created
+//! before the monitor drops its privileges.
 #![allow(unsafe_code)]
 
 use std::fs::File;

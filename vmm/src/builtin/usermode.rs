@@ -1,16 +1,16 @@
-//! Guests without KVM, for trials: a guest that asks nothing of its processor but what any program may runs as one, on
-//! threads of its monitor, its memory mapped where it expects it.
+//! Runs a guest without KVM, for testing: its unprivileged code executes on the monitor's threads, with its memory mapped at the
+//! addresses that it expects.
 //!
 //! ```text
 //!   run ─► ud2 ─► signal handler ─► the guest's registers ─► the guest's code, at full speed
-//!    ▲                                                         │ a port, a device's register, a halt, a kick
-//!    └──── exit ◄─ decode ◄─ the monitor's registers ◄─ signal handler      │ a write to a page that is watched
+//!    ▲                                                         │ a port, a device register, a halt, a kick
+//!    └──── exit ◄─ decode ◄─ the monitor's registers ◄─ signal handler      │ a write to a protected page
 //!                                                              ▲            ▼
-//!                                                              └── noted, allowed: goes on in the guest
+//!                                                              └── marked dirty and unprotected; the guest continues
 //! ```
-//! That is true of the self-checking guest, which runs at the lowest privilege on KVM too, and of kernels of a few
-//! instructions; not of Linux. Nothing keeps such a guest from the monitor's own memory: it is for code that is trusted,
-//! and for hosts whose cluster is tried out or tested. One machine in a process, since each wants the same addresses.
+//! This works for the self-checking guest, which is also unprivileged on KVM, and for tiny test kernels, but not for Linux. The guest
+//! can access the monitor's memory, so use it only for trusted code on test clusters. A process can run only one such VM, because
+//! each needs the same addresses.
 #![allow(unsafe_code)]
 
 mod decode;

@@ -1,22 +1,20 @@
-//! The vCPU threads: parked, let go, paused; and what each exit leads to.
+//! The vCPU threads: parks, starts and pauses them, and dispatches their exits.
 //!
 //! ```text
 //!            let_go                      pause (signal + immediate_exit)
 //!   parked ─────────► in KVM_RUN ⇄ exits ───────────────► last exit completed ──► parked
 //!     │                 ▲      │ deadline passed                ▲
-//!     │                 └── stands aside ───────────────────────┘
-//!     └─ jobs: save, restore, first registers
+//!     │                 └── waits ──────────────────────────────┘
+//!     └─ jobs: save, restore, initial registers
 //! ```
 //!
-//! Slowed down, it is kicked out of the guest in every [`BEAT`] and rests for part of it, as it does inside a device.
+//! A throttled vCPU is kicked out of the guest in every [`BEAT`] and sleeps for part of it, as it does inside a device.
 //!
-//! A vCPU looks at the lease's deadline itself before each entry, so that no late timer and no thread that gets its
-//! turn late lets it go on. What is left is one entry: between the look and KVM_RUN the thread may be preempted, or
-//! its process stopped, for any time, and then it enters with a deadline that has passed meanwhile. It stays in the guest
-//! until the gate's thread, whose timer has fired by then, gets its turn and kicks it, or until the guest's next exit; an
-//! entry that was under way when the process was stopped does not count, for KVM_RUN answers a stop with EINTR and is
-//! not restarted. So after a SIGCONT the guest may execute for as long as the host takes to wake one thread, and that
-//! only where the stop came in the few instructions between look and entry.
+//! A vCPU checks the lease deadline before each entry, so a late timer or gate thread cannot keep it running. One window remains:
+//! the thread may be preempted, or the process stopped, between the check and KVM_RUN, and then enters after the deadline. It runs
+//! until the gate's thread kicks it or until its next exit. An entry that was in progress when the process stopped is safe, because
+//! KVM_RUN returns EINTR and is not restarted. After a SIGCONT, the guest can therefore run only for as long as the host takes to
+//! wake one thread, and only if the stop fell within those few instructions.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, compiler_fence};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, mpsc as std_mpsc};

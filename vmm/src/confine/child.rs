@@ -1,11 +1,11 @@
-//! Confinement of a monitor's children, QEMU and swtpm. This program is started once more for each, gives up everything, and only
-//! then becomes the other one.
+//! Sandboxes a monitor's children, QEMU and swtpm. `vmm` runs itself again for each, drops all privileges, and then executes the
+//! child's program.
 //!
 //! ```text
-//!  PID namespace ─► empty network ─► root of libraries ─► the machine's uid, no capabilities ─► Landlock ─► seccomp ─► waits ─► execve
+//!  PID namespace ─► empty network ─► root with libraries ─► the VM's uid, no capabilities ─► Landlock ─► seccomp ─► waits ─► execve
 //! ```
-//! A child has the uid of its monitor, which could not stop it otherwise. It has no way back to it: in its own PID namespace the
-//! monitor has no number, and the calls that look into other processes are refused.
+//! A child has its monitor's uid, so that the monitor can signal it. The child cannot reach the monitor, which has no PID in its
+//! namespace, and system calls that inspect other processes are denied.
 
 use std::convert::Infallible;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! Landlock: of files, name resolution's alone may be read (Documentation/userspace-api/landlock.rst).
+//! Uses Landlock to deny all file access except reads for name resolution (Documentation/userspace-api/landlock.rst).
 
 use std::path::Path;
 

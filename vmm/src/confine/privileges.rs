@@ -1,4 +1,4 @@
-//! Who the process is: user, groups, capabilities, descriptors. `unsafe` for system calls that have no safe wrapper.
+//! Drops the process's user, groups, capabilities and inherited descriptors. Uses `unsafe` for system calls without a safe wrapper.
 #![allow(unsafe_code)]
 
 use std::io;

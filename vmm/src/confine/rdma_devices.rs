@@ -1,5 +1,5 @@
-//! Network cards for RDMA, the one thing that is opened after everything was given up: the kernel lets nobody use such a device who
-//! has changed user or rights since. So their files, and they alone, are left to the monitor.
+//! Finds the RDMA devices, the only files that are opened after confinement. The kernel rejects a device that was opened before the
+//! process changed its user or privileges, so their files stay accessible to the monitor.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! A root of its own with nothing in it but what name resolution reads, or what a program needs to be executed.
+//! Builds a private root that contains only the files for name resolution, or those needed to execute a program.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;

@@ -1,7 +1,6 @@
-//! seccomp: the system calls that are left to each kind of thread (Documentation/userspace-api/seccomp_filter.rst).
+//! The seccomp filters for each kind of thread (Documentation/userspace-api/seccomp_filter.rst).
 //!
-//! A call that is not listed fails with EPERM rather than ending the machine: a C library that asks for a new one
-//! after an update gets its answer, whoever broke out gets nothing.
+//! An unlisted call fails with EPERM instead of killing the VM, so an updated C library can fall back when it tries a new call.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;

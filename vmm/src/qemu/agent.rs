@@ -1,5 +1,5 @@
-//! A client of the agent in a guest (qemu-ga; docs/interop/qemu-ga-ref.rst of QEMU). Whoever owns the guest speaks here: what it
-//! says is bounded and parsed, and its silence holds up nothing for long.
+//! A client for the QEMU guest agent (docs/interop/qemu-ga-ref.rst in QEMU). The guest controls the replies, so they are bounded and
+//! validated, and every wait has a timeout.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,9 +1,9 @@
-//! From children that wait to a machine that waits for its permit.
+//! Turns the waiting child processes into a VM that is ready for its run permit.
 //!
 //! ```text
-//!  disks opened ─► firmware and NVRAM read ─► swtpm, QEMU let go ─► greeted ─► a snapshot's memory loaded ─► gate closed
+//!  open disks ─► read firmware and NVRAM ─► release swtpm and QEMU ─► QMP greeting ─► load a snapshot's memory ─► gate closed
 //! ```
-//! A machine that begins here is built after its claim, and reads its NVRAM. One that arrives reads nothing of its own: all comes in
+//! A VM that starts here is built after its claim, and reads its NVRAM. An incoming VM reads nothing, because everything arrives in
 //! QEMU's stream.
 
 use std::os::unix::fs::FileExt;

@@ -1,9 +1,9 @@
-//! A machine's QEMU, and its swtpm: started while this process has its rights, and let go when it has given them up.
+//! Starts a VM's QEMU and swtpm while this process is still privileged, and releases them after it has confined itself.
 //!
 //! ```text
-//!  started ─► confines itself ─► says how far ─► waits ···· firmware and NVRAM are read from the volumes ···► executes its program
+//!  started ─► confines itself ─► reports the result ─► waits ···· firmware and NVRAM are read ···► executes its program
 //! ```
-//! They inherit connections and files in memory, and open nothing else of the machine's.
+//! The children inherit sockets and in-memory files, and open none of the VM's files themselves.
 
 mod arguments;
 mod cpu_models;

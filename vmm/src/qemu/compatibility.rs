@@ -1,5 +1,5 @@
-//! What a QEMU has to be for another one's machine to go on in it: QEMU itself compares less than a guest notices. The log has
-//! compared what the two nodes said of themselves; here the two processes are.
+//! Checks that a destination QEMU can continue the source's guest, because QEMU's own checks miss differences that a guest can see.
+//! The cluster has already compared the two nodes' reports; this module compares the two processes.
 
 use std::sync::Arc;
 

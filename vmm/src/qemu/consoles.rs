@@ -1,5 +1,4 @@
-//! What passes between QEMU and people: its serial port, its screen, and what it has to complain of. Nothing of the guest's passes
-//! while it may have no effects.
+//! Forwards QEMU's serial port, screen and standard error. Guest input and output are held while the gate is closed.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Read};

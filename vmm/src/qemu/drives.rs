@@ -1,4 +1,4 @@
-//! A machine's drives while it runs: CDs that go in and out, and disks that grow. Each is an NBD export on a connection of its own.
+//! Changes CDs and grows disks while the VM runs. Each drive is an NBD export on its own connection.
 
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicU64, Ordering};

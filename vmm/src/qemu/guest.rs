@@ -1,4 +1,4 @@
-//! A QEMU as its gate has it: let go under a permit, and stopped whether it listens or not.
+//! Implements the gate's `Guest` trait for QEMU: resumes it under a permit, and pauses it even when it does not respond.
 
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;

@@ -1,5 +1,5 @@
-//! What is asked of a guest's agent, and of QEMU, while the machine runs. What is owed to the guest (a thaw, the time) is owed until
-//! its agent has answered, and goes along where the machine goes.
+//! Polls QEMU and the guest agent while the VM runs, and sends requests to the agent. A pending file system thaw or clock update is
+//! retried until the agent confirms it, and migrates with the VM.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

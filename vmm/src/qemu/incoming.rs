@@ -1,4 +1,4 @@
-//! A QEMU that takes another one's machine.
+//! Feeds an incoming migration stream to QEMU.
 
 use std::io::Write;
 use std::os::unix::net::UnixStream;

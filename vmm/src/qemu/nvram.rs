@@ -1,12 +1,11 @@
-//! What a PC remembers beside its disks: the variables of UEFI, and the state of its TPM. They change in memory, and are written to
-//! one file of the machine, under its token.
+//! Persists a VM's UEFI variables and TPM state. Both change in memory and are saved to one file under the VM's fencing token.
 //!
 //! ```text
 //!  0           1.5 MiB      3 MiB     3.5 MiB    4 MiB
 //!  │ variables │ variables  │ TPM     │ TPM      │        a record:  checksum │ number │ length │ content
 //! ```
-//! Each is written whole, over the older of its two records, and flushed. So whoever dies, one of them is as the firmware or the TPM
-//! had it at some moment. Written through, a first boot would wait for the storage server 16,000 times.
+//! Each part is written whole over the older of its two records, and flushed, so one record is always a consistent state after a
+//! crash. Writing every change through would cost a first boot 16,000 round trips to the storage server.
 
 mod flash;
 

@@ -1,8 +1,8 @@
-//! A QEMU that sends its machine. Its stream ends here, and goes on over the engine's own channel.
+//! Reads QEMU's outgoing migration stream and passes it to the migration engine.
 //!
-//! A source whose stream fails between its last pages and its end has QEMU let the guest run again, by itself (migration_iteration_finish in
-//! migration/migration.c). So this side of the stream never fails: when nobody listens any more it is read to its end all the same, and only
-//! before *quiet* is QEMU told to give up.
+//! If the stream fails between the last pages and its end, QEMU resumes the guest on its own (migration_iteration_finish in
+//! migration/migration.c). This end of the stream therefore never fails: it is read to the end even when the destination is gone,
+//! and QEMU's migration is cancelled only before *quiet*.
 
 use std::os::unix::net::UnixStream as StdStream;
 use std::sync::Arc;

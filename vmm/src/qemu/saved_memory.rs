@@ -1,9 +1,9 @@
-//! A machine's memory in a snapshot's file: the stream of a migration that goes nowhere, and comes from nowhere.
+//! Saves a VM's memory to a snapshot file and loads it again, as a QEMU migration stream.
 //!
 //! ```text
-//!  head, 64 KiB: checksum │ length of the stream │ length of the passport │ passport        the stream …
+//!  header, 64 KiB: checksum │ stream length │ compatibility record length │ compatibility record        the stream …
 //! ```
-//! Numbers have 64 bits, little-endian; the checksum (XXH3) is of passport and stream. The head is written last.
+//! Numbers are 64-bit little-endian. The checksum (XXH3) covers the record and the stream. The header is written last.
 
 use std::sync::Arc;
 use std::time::Duration;

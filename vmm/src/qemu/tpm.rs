@@ -1,11 +1,11 @@
-//! Stands between QEMU and swtpm, and so knows when the TPM's state is whole: when it has answered, and has not been asked again.
+//! Proxies QEMU's connection to swtpm, and saves the TPM state when it is consistent: after a reply and before the next command.
 //!
 //! ```text
 //!  QEMU ── control channel ──► here ──► swtpm        a descriptor on it is the data channel (swtpm_ioctls(3), CMD_SET_DATAFD),
-//!       ── data channel ─────►      ──►   └─ state ─► NVRAM            and swtpm is given another in its place
+//!       ── data channel ─────►      ──►   └─ state ─► NVRAM            and swtpm receives a substitute
 //! ```
-//! The guest hears an answer when what it changed is on the volume: a counter that it has seen does not go back with a failover.
-//! Where the volume takes longer than its driver would wait, that holds from its next flush on.
+//! The guest receives a reply only after the change is on the volume, so a counter that it has seen never goes back in a failover. If
+//! the volume is slower than the guest driver's timeout, the guarantee applies from the guest's next flush.
 
 use std::fs::File;
 use std::io::{self, IoSlice};

@@ -1,7 +1,7 @@
-//! What libibverbs and a program share in memory: the part of `infiniband/verbs.h` that is used here.
+//! The structures from `infiniband/verbs.h` that this crate uses.
 //!
-//! These layouts have not changed since version 1.1 of the library (2007), as every installed program relies on them.
-//! Of what the library allocates only the beginning is declared, up to the last field that is read.
+//! These layouts have not changed since version 1.1 of the library (2007), because every installed program relies on them.
+//! Structures that the library allocates are declared only up to the last field that is read.
 
 use std::ffi::{c_int, c_uint, c_void};
 

@@ -1,4 +1,4 @@
-//! The library of the system's that knows the devices, found when it is first asked for: a host without it runs this program too.
+//! Loads libibverbs on first use, so that the program also runs on hosts without it.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::fmt;

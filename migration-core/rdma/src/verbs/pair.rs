@@ -1,4 +1,4 @@
-//! A reliable-connected queue pair with the memory that it sends from and receives into.
+//! A reliable-connected queue pair with its send and receive buffers.
 
 mod connect;
 

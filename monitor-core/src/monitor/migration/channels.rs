@@ -1,7 +1,6 @@
-//! The monitor's part in its sealed memory channels: whom it lets in, and whom it talks to.
+//! Sets up TLS for the monitor's migration connections.
 //!
-//! The key is this process's own; the other side's certificate is known by the fingerprint that `clusterd`
-//! passes on from the other node.
+//! The monitor uses its own key, and recognizes the peer's certificate by the fingerprint that `clusterd` passes on from the other node.
 
 use std::sync::Arc;
 

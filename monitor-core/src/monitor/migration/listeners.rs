@@ -1,4 +1,4 @@
-//! Where a destination accepts its memory stream.
+//! The sockets on which a destination accepts migration connections.
 
 use std::io;
 use std::net::SocketAddr;

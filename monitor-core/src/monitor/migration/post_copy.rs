@@ -1,4 +1,4 @@
-//! A machine that runs while the rest of its memory is still with its source.
+//! Tracks post-copy on the destination, and freezes the VM while the source is unreachable.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The receiving side: the driver's memory as it arrives, the state loaded at the end.
+//! The destination side: receives memory into the driver and loads the device state.
 
 use std::sync::Arc;
 

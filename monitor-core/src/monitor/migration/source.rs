@@ -1,4 +1,4 @@
-//! The sending side: the driver's memory, the stop for the cutover, the promise, the saved state.
+//! The source side: provides the driver's memory, pauses the VM for the cutover, makes the *quiet* promise and saves the state.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

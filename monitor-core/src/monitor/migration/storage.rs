@@ -1,4 +1,4 @@
-//! Disks that come along with the machine: its own, as the copying sees them, and the copying itself.
+//! Connects the VM's disks to the engine's storage migration, and runs the copy.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! The task that owns a disk's I/O: it alone sends, counts answers, reconnects, commits and replays.
+//! The task that owns a disk's I/O: it sends requests, tracks replies, reconnects, commits and replays.
 //!
-//! Its loop is: send whatever may be sent, publish the state, wait for one event. All rules on
-//! *what may be sent* are in [`Engine::pump`] and what it calls, and in [`super::writes`].
+//! Its loop sends what it may, publishes the state and waits for one event. The rules for what may be sent are in
+//! [`Engine::pump`] and [`super::writes`].
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

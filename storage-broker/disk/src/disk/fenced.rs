@@ -1,4 +1,4 @@
-//! A disk on an NFS volume, as its monitor holds it: a handle on the task that owns the I/O.
+//! A disk on an NFS volume: a handle to the task that owns its I/O.
 
 use std::sync::Arc;
 use std::sync::Mutex;

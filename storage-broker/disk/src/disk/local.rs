@@ -1,9 +1,9 @@
-//! A disk of this host, a file in a directory or a whole device: `pread`, `pwrite` and `fdatasync` on blocking threads.
+//! A disk in a local directory or on a block device, accessed with `pread`, `pwrite` and `fdatasync` on blocking threads.
 //!
-//! A file goes through the page cache, a device past it: see [`crate::device`].
+//! A file uses the page cache, and a device bypasses it: see [`crate::device`].
 //!
-//! There is no server to ask, so there is no storage fence here: what keeps two nodes from one
-//! disk is the log, the lease's deadline and, for class `time`, the watchdog.
+//! No server enforces fencing here. Only the Raft log, the lease deadline and, for class `time`, the watchdog keep two nodes from
+//! writing to one disk.
 
 mod space;
 

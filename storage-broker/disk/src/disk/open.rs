@@ -1,4 +1,4 @@
-//! Finding a disk's file: by LOOKUP on an NFS volume, or beneath a directory without following a way out.
+//! Finds a disk's file: by LOOKUP on an NFS volume, or in a directory without following links that leave it.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! What a disk's handle and its engine share.
+//! The state that a disk's handle shares with its engine.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, MutexGuard};

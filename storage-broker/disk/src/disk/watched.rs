@@ -1,12 +1,12 @@
-//! A disk of which somebody can be told what is written on it while its guest goes on: what a copy of a disk in use needs.
+//! Tracks the blocks that a guest writes, so that a disk can be copied while it is in use.
 //!
 //! ```text
 //!  guest ── write ──► WatchedDisk ──► Disk
-//!                         └─ when it is done: its pieces are noted ──► Written ──► whoever copies: takes a piece out,
-//!                                                                               then reads it, then sends it
+//!                         └─ on completion: marks its blocks ──► Written ──► the copier unmarks a block,
+//!                                                                            then reads it, then sends it
 //! ```
-//! A piece is noted when its write has ended and taken out before it is read. So whatever a reader has missed is noted
-//! again, and a copy is whole when nothing is noted and nothing is on its way.
+//! A block is marked after its write completes and unmarked before it is read, so any write that the copier misses marks it again.
+//! The copy is complete when no block is marked or in flight.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};

@@ -1,8 +1,7 @@
-//! Which WRITEs are waiting, unanswered or not yet committed, and in which order they may be sent.
+//! Tracks queued, unanswered and uncommitted WRITEs, and decides the order in which they are sent.
 //!
-//! Pure bookkeeping. The rule that keeps the guest's data right: a WRITE is sent only when no
-//! earlier WRITE to any of the same bytes is unanswered. So overlapping WRITEs reach the file in
-//! the guest's order, the first time and at every replay, however a server reorders its work.
+//! This module does no I/O. A WRITE is sent only when no earlier overlapping WRITE is unanswered. Overlapping WRITEs therefore reach
+//! the file in the guest's order, also during a replay, however the server reorders its work.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Zeroes to be written where nothing else makes a range read so.
+//! Writes zeroes to a range when the storage has no faster way to clear it.
 
 use std::sync::LazyLock;
 

@@ -1,8 +1,7 @@
-//! From an NFS volume's address to its export's root: portmapper, MOUNT and the connection itself.
+//! Resolves an NFS volume's address to a connection and its root handle, through the portmapper and MOUNT.
 //!
-//! Portmapper and MOUNT are asked through `nfs3_client`, one call a connection. Dropping one of its
-//! calls half-way leaves half a record in the socket, so each runs in a task of its own that owns the
-//! socket: a timeout closes the connection, and a caller who goes away cancels nothing.
+//! Portmapper and MOUNT calls use `nfs3_client`, with one connection per call. Cancelling such a call would leave half a record in
+//! the socket, so each runs in its own task, which owns the socket and closes it on a timeout.
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Record marking (RFC 5531, section 11): cutting a byte stream into RPC messages, within bounds.
+//! Record marking (RFC 5531, section 11): splits a byte stream into RPC messages of bounded size.
 
 use bytes::{Buf, Bytes, BytesMut};
 

@@ -1,4 +1,4 @@
-//! The head of an RPC reply (RFC 5531, section 9): executed, refused, or neither.
+//! Decodes the header of an RPC reply (RFC 5531, section 9).
 
 use std::sync::Arc;
 

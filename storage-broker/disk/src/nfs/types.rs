@@ -1,4 +1,4 @@
-//! What goes into and comes out of the NFSv3 calls: handles, attributes, replies, errors.
+//! The arguments and results of NFSv3 calls: handles, attributes, replies and errors.
 
 use bytes::Bytes;
 use nfs3_types::nfs3::{self, Nfs3Option, nfsstat3, sattr3};

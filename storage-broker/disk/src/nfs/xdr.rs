@@ -1,7 +1,7 @@
-//! Reading XDR (RFC 4506) with a bound on everything whose length the server chooses.
+//! Decodes XDR (RFC 4506) with a limit on every length that the peer chooses.
 //!
-//! `nfs3_types` reserves as much memory as a length field says before it looks at the data; what
-//! has a variable length is therefore decoded here, and only fixed-size structures there.
+//! `nfs3_types` allocates as much memory as a length field claims before it reads the data. It is therefore used only for fixed-size
+//! structures, and variable-length data is decoded here.
 
 use bytes::{Buf, Bytes};
 use nfs3_types::xdr_codec::{Pack, Unpack};

@@ -1,4 +1,4 @@
-//! A disk whose old contents go into snapshots' files before they are written over.
+//! A disk that copies old contents to its snapshot files before overwriting them.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

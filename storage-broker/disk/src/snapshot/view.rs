@@ -1,4 +1,4 @@
-//! Reading a disk as it was at a snapshot, while others write it.
+//! Reads a disk as it was at a snapshot, while the disk is being written.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! Backups of the cluster's state on a volume: whole files in a folder that no disk can be in.
+//! Stores backups of the cluster state on a volume, in a directory that cannot contain disks.
 //!
-//! A backup is made under another name and renamed when it is on stable storage, so what has a backup's name is whole.
-//! Nothing here asks for a token: a backup is written once and no machine has it.
+//! A backup is written under a temporary name and renamed once it is on stable storage, so a file with a backup's name is complete.
+//! No fencing token is needed: a backup is written once and belongs to no VM.
 
 use std::io;
 use std::os::unix::fs::FileExt;

@@ -1,19 +1,19 @@
-//! Creating a disk on an NFS volume: it is made under another name, and gets its own when it is whole.
+//! Creates a disk on an NFS volume under a temporary name, and links it to its final name when it is complete.
 //!
 //! ```text
 //!  REMOVE `.baton-d.raw.new` ─► CREATE it, group = token ─► size ─► image, COMMIT ─► LINK to `d.raw` ─► REMOVE
 //! ```
 //!
-//! A machine's disk may be made by several nodes: one that died, one that stood still, and one that took over from
-//! both and whose guest writes by now. Each fills a file of its own, and the server gives the name to the first that
-//! is whole, so nobody waits for anybody. Nor does it matter when a call is executed that its sender gave up long ago:
+//! Several nodes may try to create one disk: one that died, one that stalled, and their successor, whose guest is already writing.
+//! Each fills its own file, and the server gives the name to the first complete one, so no node waits for another. A call that the
+//! server executes long after its sender gave up is also harmless:
 //!
-//! - *size, WRITE, COMMIT* name the maker's own file by its handle. LINK is sent when all of them were answered, so a file
-//!   that one is under way to never becomes a disk.
-//! - *LINK* replaces nothing: it names a whole disk, or is refused. Where the machine has been deleted meanwhile, a file
-//!   is left over, and the next machine with a disk of that name is refused until somebody removes it.
-//! - *CREATE, REMOVE* touch the other name only. At worst an unfinished file of another maker loses it; its LINK is then
-//!   refused, and it is made again.
+//! - *size, WRITE, COMMIT* address the creator's own file by its handle. LINK is sent only after all of them were answered, so a
+//!   file with calls in flight never becomes a disk.
+//! - *LINK* replaces nothing: it names a complete disk, or fails. If the VM was deleted meanwhile, a file is left over, and a new
+//!   disk of that name is refused until an administrator removes it.
+//! - *CREATE, REMOVE* affect only the temporary name. At worst another creator's unfinished file loses it; that creator's LINK then
+//!   fails, and it starts again.
 
 use std::collections::HashSet;
 use std::sync::Mutex;

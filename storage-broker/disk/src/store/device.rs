@@ -1,4 +1,4 @@
-//! A volume that is one whole block device. Nothing is ever written to it here, so there is little to do.
+//! A volume that consists of one block device. This module never writes to the device.
 
 use std::fs::File;
 

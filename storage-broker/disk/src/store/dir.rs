@@ -1,7 +1,6 @@
-//! A volume in a directory of this host. Beside each disk lies a small file that says its token.
+//! A volume in a local directory. A small file next to each disk records its fencing token.
 //!
-//! Nothing below the file system checks tokens here; the record makes the same requests end the
-//! same way, and shows an operator who may use a disk.
+//! The file system does not enforce tokens. The record makes requests idempotent, and shows an administrator who may use a disk.
 
 use std::io;
 use std::os::fd::AsRawFd;

@@ -1,4 +1,4 @@
-//! What can go wrong on a volume, each with what to try.
+//! The errors of volume operations, each with a suggested next step.
 
 use std::io;
 

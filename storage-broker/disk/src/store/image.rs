@@ -1,5 +1,4 @@
-//! What a new disk is filled from: an image of this host or a disk that nobody writes, block by block, leaving out what is all
-//! zeroes.
+//! Reads the initial contents of a new disk from a local image or an idle disk, skipping blocks of zeroes.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! A volume on an NFS server: its connection, its identity, its files.
+//! A volume on an NFS server: its connection, identity file and disk files.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};

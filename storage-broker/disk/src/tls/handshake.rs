@@ -1,4 +1,4 @@
-//! From a TCP connection to one under TLS, or a reason why not: the client's side.
+//! The client side of upgrading a TCP connection to TLS.
 
 use std::io;
 use std::sync::Arc;

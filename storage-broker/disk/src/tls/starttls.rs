@@ -1,4 +1,4 @@
-//! The question whether a server offers TLS, and its answer, byte by byte (RFC 9289, section 4.1).
+//! Encodes and decodes the probe that asks whether a server offers TLS (RFC 9289, section 4.1).
 
 use bytes::Bytes;
 

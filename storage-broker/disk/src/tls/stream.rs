@@ -1,4 +1,4 @@
-//! A connection to or from a client, plain or under TLS (once more where it goes through a relay), and its two halves.
+//! An RPC connection and its two halves: plain or TLS, with another TLS layer if it is relayed.
 
 use std::io;
 use std::pin::Pin;

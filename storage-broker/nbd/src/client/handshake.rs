@@ -1,4 +1,4 @@
-//! How a client opens an export (`doc/proto.md`, "Handshake", "Option types").
+//! The client side of the NBD handshake (`doc/proto.md`, "Handshake", "Option types").
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! What the server answers, and whom (`doc/proto.md`, "Simple reply message", "Structured reply chunk message").
+//! Decodes the server's replies and matches them to requests (`doc/proto.md`, "Simple reply message", "Structured reply chunk message").
 
 use std::collections::BTreeMap;
 use std::io;

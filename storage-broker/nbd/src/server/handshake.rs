@@ -1,4 +1,4 @@
-//! What a client chooses before its first request (`doc/proto.md`, "Handshake", "Option types").
+//! The server side of the NBD handshake (`doc/proto.md`, "Handshake", "Option types").
 
 use std::time::Duration;
 

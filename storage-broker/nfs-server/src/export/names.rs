@@ -1,4 +1,4 @@
-//! Names: found, listed, made, moved and removed, each durable when it is answered.
+//! Looks up, lists, creates, renames and removes directory entries. Each change is durable before the reply.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, Metadata, OpenOptions};

@@ -1,4 +1,4 @@
-//! What is known of the files under the root: which lies where, and what was there at the start.
+//! The index of the files under the root, and the scan that builds it at startup.
 
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};

@@ -1,4 +1,4 @@
-//! The journal's records as bytes: 64 each, little-endian, sealed by a checksum.
+//! The encoding of journal records: 64 bytes each, little-endian, with a checksum.
 //!
 //! ```text
 //!  kind │ mode │ inode │ born_ns │ generation │ uid │ gid │ changed_ns │ create_verifier │ checksum

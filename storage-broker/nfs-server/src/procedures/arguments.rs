@@ -1,4 +1,4 @@
-//! The arguments of NFSv3 procedures, off the wire.
+//! Decodes the arguments of NFSv3 procedures.
 
 use bytes::Bytes;
 use nfs3_types::nfs3::{self, NFS_PROGRAM, Nfs3Option};

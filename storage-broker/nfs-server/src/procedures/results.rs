@@ -1,4 +1,4 @@
-//! The results of NFSv3 procedures, onto the wire.
+//! Encodes the results of NFSv3 procedures.
 
 use std::sync::Arc;
 

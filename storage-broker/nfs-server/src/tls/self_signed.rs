@@ -1,13 +1,13 @@
-//! A certificate authority and a server certificate of the embedded server's own making.
+//! Generates a certificate authority and a server certificate for the embedded server.
 //!
 //! ```text
-//!  DIRECTORY/ca.pem       for clients: `clusterctl volume add --tls-ca`; written last, so it says that all are there
+//!  DIRECTORY/ca.pem       for clients: `clusterctl volume add --tls-ca`; written last, so it marks a complete set
 //!            server.pem   the server's certificate
-//!            server.key   its private key, for the server's user only
+//!            server.key   its private key, readable only by the server's user
 //! ```
 //!
-//! The authority's key is not kept: it signs one certificate, and nobody can sign another. Whoever wants other
-//! names, or the next ten years, moves the directory away and gives the new `ca.pem` to the volume.
+//! The authority's key is discarded after it signs one certificate. To change the names, or to renew after ten years, move the
+//! directory away and configure the volume with the new `ca.pem`.
 
 use std::io::{self, Write as _};
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! The first registers, for each way a guest begins.
+//! Sets the initial registers for each boot mode.
 
 use kvm_bindings::{KVM_MP_STATE_RUNNABLE, kvm_mp_state, kvm_regs, kvm_segment, kvm_sregs};
 use kvm_ioctls::VcpuFd;

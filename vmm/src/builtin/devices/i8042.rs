@@ -1,4 +1,4 @@
-//! The keyboard controller, of which only the reset line is there: how a PC kernel reboots.
+//! The keyboard controller's reset line, which PC kernels use to reboot.
 
 use std::sync::Arc;
 

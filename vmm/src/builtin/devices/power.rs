@@ -1,4 +1,4 @@
-//! How a guest says that it wants a reset, or that it has crashed, beside the keyboard controller's way.
+//! The reset control register and the pvpanic device, through which a guest requests a reset or reports a crash.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The self-checking guest's port: its reports, its waits, and the witness of what it was promised.
+//! The self-checking guest's port device: handles its reports and waits, and appends to the witness file.
 //!
 //! ```text
 //!  out COMMAND ─► report record in guest memory ─► GuestReport ─► status, clusterctl

@@ -1,4 +1,4 @@
-//! The guest's memory as the migration engine sees it: its pages, and KVM's log of those that were written.
+//! Gives the migration engine access to guest memory and its dirty log.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 

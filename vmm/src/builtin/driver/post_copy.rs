@@ -1,4 +1,4 @@
-//! A guest that runs before all of its memory has come.
+//! Installs the pages that arrive during post-copy, and reports the guest's page faults.
 
 use std::sync::Arc;
 use std::time::Duration;

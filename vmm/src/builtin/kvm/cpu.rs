@@ -1,5 +1,5 @@
-//! One vCPU's complete state, put back in the order KVM wants it: CPUID, mp_state, registers,
-//! segments, XSAVE, XCRs, debug registers, LAPIC, MSRs, pending events.
+//! Saves and restores one vCPU's state, in the order that KVM requires: CPUID, mp_state, registers, segments, XSAVE, XCRs, debug
+//! registers, LAPIC, MSRs, pending events.
 
 use kvm_bindings::{
     CpuId, KVM_MAX_CPUID_ENTRIES, KVM_MP_STATE_HALTED, KVM_MP_STATE_UNINITIALIZED, Msrs,

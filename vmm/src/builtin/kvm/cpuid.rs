@@ -1,4 +1,4 @@
-//! What the guest is told about its processor: what KVM supports, less what a saved state cannot carry.
+//! Builds the guest's CPUID leaves: what KVM supports, minus the features whose state cannot be saved.
 
 use cluster_model::cpu::CpuFeatures;
 use kvm_bindings::{

@@ -1,4 +1,4 @@
-//! What KVM refused.
+//! The error for a failed KVM call.
 
 /// KVM refused something, and what.
 #[derive(Clone, Debug, thiserror::Error)]

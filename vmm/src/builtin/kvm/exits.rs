@@ -1,4 +1,4 @@
-//! KVM_RUN, and what it says when the guest was left.
+//! Calls KVM_RUN and decodes the exit reason.
 
 use kvm_ioctls::{VcpuExit, VcpuFd};
 

@@ -1,8 +1,7 @@
-//! What a guest is told that its processor can do, beside what this host's can.
+//! Masks the guest's CPU features, and compares them with this host's.
 //!
-//! KVM_SET_CPUID2 takes whatever it is given: a guest that arrives with features of a newer processor would run here until it
-//! uses one of them, and crash. So they are compared first. Which bits are features, and what they are called, is
-//! [`cluster_model::cpu`]'s.
+//! KVM_SET_CPUID2 accepts any value, so a guest from a newer CPU would run here until it used a missing feature and crashed. The
+//! features are therefore compared first. [`cluster_model::cpu`] defines the feature bits and their names.
 
 use cluster_model::cpu::{CpuFeatures, Register, STATES, Word};
 use kvm_bindings::kvm_cpuid_entry2;

@@ -1,4 +1,4 @@
-//! KVM's structures as text in a saved machine.
+//! Encodes KVM structures as hexadecimal text for the saved state.
 
 use std::fmt;
 

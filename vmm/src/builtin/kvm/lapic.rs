@@ -1,4 +1,4 @@
-//! A vCPU's local interrupts, as firmware leaves them.
+//! Initializes a vCPU's local APIC as firmware would.
 
 use kvm_bindings::kvm_lapic_state;
 use kvm_ioctls::VcpuFd;

@@ -1,4 +1,4 @@
-//! KVM's structures as bytes, for the state that travels: plain data, checked for its length.
+//! Converts KVM structures to and from bytes for the saved state, checking their length.
 
 use std::mem::size_of;
 

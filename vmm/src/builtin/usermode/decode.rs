@@ -1,5 +1,4 @@
-//! What a guest wanted that its code trapped: the few instructions by which such guests reach devices and stop.
-//! Encodings: Intel SDM, volume 2.
+//! Decodes the few trapping instructions with which user-mode guests access devices or halt (Intel SDM, volume 2).
 
 use kvm_bindings::kvm_regs;
 

@@ -1,8 +1,7 @@
-//! In and out of the guest's code, by signals: the kernel puts a thread's registers where its handler can change them, and
-//! takes them up again from there (sigreturn).
+//! Enters and leaves guest code through signals: the handler swaps the thread's saved registers, and sigreturn loads them.
 //!
-//! Everything that the handler and the thread share are the thread's own cells. While the thread is outside the guest the
-//! handler touches none but the kick.
+//! The handler and the thread share only thread-local cells. While the thread is outside the guest, the handler touches only the
+//! kick flag.
 
 use std::arch::asm;
 use std::cell::Cell;

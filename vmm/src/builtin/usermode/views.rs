@@ -1,5 +1,4 @@
-//! The guest's memory at the guest's own addresses, and which of its pages the guest writes: a page that is watched may
-//! not be written, and the first write to it traps.
+//! Maps guest memory at the guest's addresses, and tracks dirty pages by write-protecting them until their first write.
 
 use std::io;
 use std::os::fd::AsRawFd;

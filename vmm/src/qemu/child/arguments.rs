@@ -1,6 +1,6 @@
-//! What QEMU is told on its command line: a pure function of the machine file and of the descriptors that it inherits.
+//! Builds QEMU's command line, as a pure function of the machine file and the inherited descriptors.
 //!
-//! Every device has an address of its own on the PCI bus, so a guest finds each where it was, whatever comes and goes beside it:
+//! Every device has a fixed PCI address, so adding or removing one never moves another:
 //!
 //! ```text
 //!  01 screen  02 random numbers  03 USB  04 balloon  05 agent  06 SCSI  07 vsock

@@ -1,4 +1,4 @@
-//! What this host has for machines on QEMU: programs, firmware, and what its QEMU says that it can be.
+//! Finds this host's QEMU, swtpm and firmware, and queries QEMU's capabilities.
 
 use std::cmp::Reverse;
 use std::os::fd::OwnedFd;

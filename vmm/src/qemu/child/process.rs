@@ -1,4 +1,4 @@
-//! The process of a QEMU, which the kernel stops whether it listens or not.
+//! A QEMU process, which can be suspended by a signal even when it does not respond.
 
 use std::fs::File;
 use std::io;

@@ -1,10 +1,10 @@
-//! A client of QEMU's monitor (docs/interop/qmp-spec.rst in its sources): one JSON object a line, answers by id, events between them.
+//! A QMP client (docs/interop/qmp-spec.rst in QEMU): one JSON object per line, replies matched by ID, and events in between.
 //!
-//! It waits on threads of its own and not on the runtime: the thread that stops a machine at its deadline asks it, too. What QEMU
-//! says is bounded and never trusted with more than its own guest.
+//! It uses its own threads instead of the async runtime, because the thread that enforces the lease deadline also calls it. QEMU's
+//! messages are bounded in size and are trusted no more than its guest.
 //!
-//! To give a command never waits. The socket holds hundreds of them, so it is full only when QEMU has long ceased to read, and then
-//! whoever asks has better things to do than to wait: to stop it by a signal.
+//! Sending a command never blocks. The socket holds hundreds of commands, so it is full only if QEMU stopped reading long ago, and
+//! the caller should then suspend QEMU by a signal instead of waiting.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, IoSlice, Read};

@@ -1,4 +1,4 @@
-//! What a guest's cloud-init finds at its first boot: a small disk with the label CIDATA ("NoCloud" in cloud-init's documentation).
+//! Builds the cloud-init seed: a small disk with the label CIDATA ("NoCloud" in cloud-init's documentation).
 
 use std::io::{self, Cursor, Write};
 

@@ -1,4 +1,4 @@
-//! The variables of UEFI as QEMU has them: a disk in memory, which never waits.
+//! Presents the UEFI variables to QEMU as an in-memory disk that never blocks.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! How a queue pair comes to its peer: the states that it goes through, and how long it is patient.
+//! Connects a queue pair to its peer: the state transitions, timeouts and retry counts.
 
 use std::ffi::c_int;
 use std::io;

@@ -1,4 +1,4 @@
-//! What may be sent now, and sending it.
+//! Selects the requests that may be sent now, and sends them.
 
 use futures::FutureExt;
 use tokio::time::Instant;

@@ -1,4 +1,4 @@
-//! A guest's READs, cut into pieces that the server takes and put together again.
+//! Splits a guest's reads to the server's transfer size, and reassembles the replies.
 
 use std::collections::{HashMap, VecDeque};
 

@@ -1,4 +1,4 @@
-//! What each answer of the server, and each missing one, means for the disk.
+//! Updates the disk's state for each reply or timeout.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant as Clock;

@@ -1,5 +1,5 @@
-//! Ranges that are to read as zeroes. NFSv3 has no call for that, so they are written, and cut into pieces only as fast as
-//! the server takes them: one request may be as large as the disk.
+//! Zeroes ranges of a disk. NFSv3 has no call for that, so zeroes are written. One request may cover the whole disk, so it is split
+//! only as fast as the server accepts the pieces.
 
 use std::sync::{Arc, Mutex};
 

@@ -1,4 +1,4 @@
-//! What the host's file system knows of a file's room: which of it is taken, and how it is given back.
+//! Queries and frees the allocated ranges of a local file.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! What is known of the self-checking guest: its last report, and what the monitor adds up itself.
+//! The self-checking guest's last report, and the totals that the monitor keeps.
 
 use crate::builtin::guest::abi::{ErrorCode, FLAG_FILLED, FLAG_SCANNED, Report};
 

@@ -1,4 +1,4 @@
-//! The device's saved state: the last report and the longest gap, so that the figures go on where the machine goes.
+//! The device's saved state: the last report and the longest gap, so that both survive a migration.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,13 +1,13 @@
-//! The witness file: what the guest was promised to be durable, written down where no node's death can take it.
+//! The witness file: records the guest's completed flushes in a place that survives any node's failure.
 //!
-//! One line an event, appended, by whichever monitor runs the guest:
+//! The monitor that runs the guest appends one line per event:
 //!
 //! ```text
-//! found 96 life 3        a guest booted, was told nothing, and found its disk whole up to block 96
-//! flushed 100 life 3     a flush completed: block 100 and all before it must be found by every later boot
+//! found 96 life 3        a guest booted and found its disk intact up to block 96
+//! flushed 100 life 3     a flush completed: every later boot must find block 100 and all before it
 //! ```
 //!
-//! A boot that finds less than the last number flushed before it is a loss.
+//! A boot that finds less than the last flushed number has lost data.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};

@@ -1,4 +1,4 @@
-//! The serial port's saved state: its registers and what the guest has not read. Console output stays behind.
+//! The serial port's saved state: its registers and unread input. Console output is not migrated.
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;

@@ -1,8 +1,7 @@
-//! Takes memory back that the guest does not use: a memory balloon (virtio 1.2, section 5.5) of which only free page reporting is there
-//! (section 5.5.6.7).
+//! A memory balloon (virtio 1.2, section 5.5) that implements only free page reporting (section 5.5.6.7).
 //!
-//! The guest names pages that are free for a while; the host gets them back, and they count as zero from then on: a migration
-//! names them instead of sending them. The guest may use them again at any time, without asking.
+//! The host reclaims the pages that the guest reports as free. They then read as zeroes, so a migration need not send their
+//! contents. The guest may reuse them at any time.
 
 use std::sync::Arc;
 

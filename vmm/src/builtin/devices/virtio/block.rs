@@ -1,13 +1,12 @@
-//! A block device on a disk of the storage broker (virtio 1.x, section 5.2).
+//! A virtio block device backed by a `storage-disk` disk (virtio 1.x, section 5.2).
 //!
 //! ```text
 //!  queue ── take ──► Command ──► disk (pends as long as it must) ──► complete ──► used ring
 //! ```
 //!
-//! One task serves the queue and keeps at most [`IN_FLIGHT_MAX`] requests on the disk. Requests run side by side and
-//! complete in any order, as the specification allows; a flush covers the writes that were completed before it.
-//! A disk that is held or has lost its server just does not answer: its requests stay in flight. What a full server
-//! refuses while the machine leaves is given back, travels with the device's state and is asked for again there.
+//! One task serves the queue, with at most [`IN_FLIGHT_MAX`] requests in flight. Requests complete in any order, as the specification
+//! allows, and a flush covers the writes that completed before it. Requests stay in flight while the disk is held or its server is
+//! unreachable. A write that a full server refuses during a migration is saved with the device state and retried on the destination.
 
 mod command;
 mod state;

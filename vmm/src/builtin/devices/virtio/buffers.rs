@@ -1,4 +1,4 @@
-//! The buffers of one request: guest memory in pieces, every piece checked before it is used.
+//! The guest memory buffers of one request, each validated before use.
 
 use virtio_queue::DescriptorChain;
 use vm_memory::bitmap::AtomicBitmap;

@@ -1,14 +1,13 @@
-//! A network interface on a tap (virtio 1.x, section 5.1): whole frames, no offloads.
+//! A virtio network interface on a tap device (virtio 1.x, section 5.1), without offloads.
 //!
 //! ```text
 //!  tap ── frame ──► receive task ──► queue 0 ──► guest
 //!  tap ◄── frame ── send task ◄───── queue 1 ◄── guest
 //! ```
 //!
-//! A frame that finds no buffer waits in the tap's own queue, and is lost when that is full, as on any network.
-//! The tap's link is up exactly while the device is not quiesced.
-//! Wherever the machine begins to run the device announces it from the tap (see [`announce`]), and asks the guest, who knows all its
-//! addresses, to do the same (section 5.1.6.5.4).
+//! A frame for which the guest has no buffer waits in the tap's queue, and is dropped if that is full. The tap's link is up exactly
+//! while the device is not quiesced. Whenever the VM starts or resumes, the device announces it on the tap (see [`announce`]) and
+//! asks the guest, which knows all its addresses, to do the same (section 5.1.6.5.4).
 
 pub mod announce;
 mod state;

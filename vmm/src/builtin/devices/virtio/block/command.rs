@@ -1,4 +1,4 @@
-//! What a request in the queue asks of the disk (virtio 1.x, section 5.2.6).
+//! Parses a request from the queue into a disk command (virtio 1.x, section 5.2.6).
 
 use bytes::Bytes;
 use vm_memory::GuestMemoryError;

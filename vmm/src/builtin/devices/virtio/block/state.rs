@@ -1,4 +1,4 @@
-//! The block device's saved state: its transport; the disk is opened anew where the machine goes.
+//! The block device's saved state, which is only its transport: the destination reopens the disk.
 
 use super::Block;
 use crate::builtin::devices::virtio::mmio::TransportState;

@@ -1,4 +1,4 @@
-//! The transport's state as it travels with the machine.
+//! The transport's saved state.
 
 use std::sync::atomic::Ordering;
 

@@ -1,8 +1,8 @@
-//! Frames that tell a network where a machine is now: RARP (RFC 903) and gratuitous ARP (RFC 5227), each padded to
-//! the 60 bytes of the smallest Ethernet frame, and unsolicited neighbour advertisements (RFC 4861, section 7.2.6).
+//! Builds the frames that announce a VM's new location: RARP (RFC 903) and gratuitous ARP (RFC 5227), padded to the minimum
+//! Ethernet frame of 60 bytes, and unsolicited neighbor advertisements (RFC 4861, section 7.2.6).
 //!
-//! Sent into the tap, they look as if the guest had sent them, so every bridge on the way learns the new place of its
-//! MAC address at once. A RARP needs no IP address; the others also refresh the caches of the guest's peers.
+//! The frames appear to come from the guest, so every bridge learns the new port of its MAC address at once. RARP needs no IP
+//! address; the others also refresh the caches of the guest's peers.
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
