@@ -29,7 +29,7 @@ impl Capabilities {
     /// Pages that go again may come as what has changed in them (`Changes` frames).
     pub const CHANGES: Capabilities = Capabilities(1 << 2);
 
-    /// Memory may be left with the source, to be fetched after the cutover (`RemainingPages` frames).
+    /// Memory may be left with the source, to be fetched after the cutover (`Left` frames).
     pub const POST_COPY: Capabilities = Capabilities(1 << 3);
 
     /// A hypervisor may send its machine's memory itself (`Stream` frames).

@@ -80,8 +80,8 @@ pub use stats::{
 // Former names, kept for compatibility.
 #[doc(hidden)]
 pub use self::{
-    BandwidthCap as Cap, PostCopyPages as LatePages, PostCopyStatus as Rest,
-    TransferTimes as Passage,
+    machine::PostCopyPages as LatePages, machine::TransferTimes as Passage,
+    options::BandwidthCap as Cap, stats::PostCopyStatus as Rest,
 };
 
 /// The oldest and the newest version of the stream that this engine speaks.

@@ -44,7 +44,7 @@ use verify::{PinnedDestination, PinnedSource};
 
 // Former name, kept for compatibility.
 #[doc(hidden)]
-pub use self::IdentityError as DrawError;
+pub use self::identity::IdentityError as DrawError;
 
 /// What is spoken inside, so that a TLS port of something else is never taken for this one.
 pub const ALPN: &[u8] = b"baton-memory/1";

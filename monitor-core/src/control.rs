@@ -179,7 +179,7 @@ impl monitor_server::Monitor for Control {
         if let Some(timeout_s) = request.freeze_timeout_s {
             monitor.set_freeze_timeout(Duration::from_secs(timeout_s.into()));
         }
-        let parse = |snapshot: wire::ActiveSnapshot| ActiveSnapshot {
+        let parse = |snapshot: wire::KeptSnapshot| ActiveSnapshot {
             id: SnapshotId(snapshot.id),
             keeps: match snapshot.changes_only {
                 true => Keeps::Changes,

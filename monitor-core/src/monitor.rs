@@ -48,15 +48,16 @@ use crate::clock;
 use crate::config::MonitorConfig;
 use crate::console::Console;
 use crate::gate::PauseReason;
-use crate::hypervisor::{DiskState, Hypervisor};
+use crate::hypervisor::{Disk, DiskState, Hypervisor};
 use crate::permit::RunPermit;
 use crate::phase::{Event, NotNow, Phase};
 
 // Former names, kept for compatibility.
 #[doc(hidden)]
 pub use self::{
-    ActionError as WishError, ActiveSnapshot as KeptSnapshot, CallRejected as NotForUs,
-    EventChannels as Happenings, SnapshotError as KeepError,
+    actions::ActionError as WishError, events::EventChannels as Happenings,
+    lease::CallRejected as NotForUs, snapshots::ActiveSnapshot as KeptSnapshot,
+    snapshots::SnapshotError as KeepError,
 };
 
 /// One machine's monitor.

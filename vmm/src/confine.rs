@@ -30,7 +30,7 @@ pub use syscalls::ThreadKind;
 
 // Former name, kept for compatibility.
 #[doc(hidden)]
-pub use self::RdmaDevices as Cards;
+pub use self::rdma_devices::RdmaDevices as Cards;
 
 /// The measure that filters system calls.
 const SECCOMP: &str = "seccomp";

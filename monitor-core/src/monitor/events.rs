@@ -10,11 +10,11 @@ use tokio::sync::mpsc;
 
 use super::{Monitor, State, blocking};
 use crate::gate::Lapsed;
-use crate::hypervisor::{DiskState, MachineEvent};
+use crate::hypervisor::{Disk, DiskState, MachineEvent};
 use crate::phase::{Event, GuestEnd, Phase};
 
 /// Events of the guest, the disks and the deadline not looked at yet; a sender beyond it has said enough.
-const HAPPENINGS_MAX: usize = 64;
+const EVENTS_MAX: usize = 64;
 
 /// Reboots within [`REBOOTS_WITHIN`] that an installation may need; a guest that does more of them never comes up, and
 /// counts as crashed.
@@ -40,8 +40,8 @@ pub struct EventChannels {
 
 impl Default for EventChannels {
     fn default() -> EventChannels {
-        let (happened, events) = mpsc::channel(HAPPENINGS_MAX);
-        let (guest_says, guest) = mpsc::channel(HAPPENINGS_MAX);
+        let (happened, events) = mpsc::channel(EVENTS_MAX);
+        let (guest_says, guest) = mpsc::channel(EVENTS_MAX);
         EventChannels {
             happened,
             events,

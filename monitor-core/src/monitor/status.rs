@@ -265,9 +265,9 @@ fn receiving(status: &ReceiveStatus) -> wire::MigrationProgress {
             ..Default::default()
         }),
         rest: match status.rest {
-            PostCopyStatus::Whole => wire::PostCopyStatus::Whole,
-            PostCopyStatus::Follows => wire::PostCopyStatus::Follows,
-            PostCopyStatus::CutOff => wire::PostCopyStatus::CutOff,
+            PostCopyStatus::Whole => wire::Rest::Whole,
+            PostCopyStatus::Follows => wire::Rest::Follows,
+            PostCopyStatus::CutOff => wire::Rest::CutOff,
         }
         .into(),
         missing_bytes: status.missing_bytes,

@@ -32,8 +32,8 @@ pub use self::writer::{Observer, SnapshotWriter};
 // Former names, kept for compatibility.
 #[doc(hidden)]
 pub use self::{
-    CowDisk as KeepingDisk, SnapshotLayer as Through, SnapshotWriter as Kept,
-    WritePause as StandStill,
+    cow_disk::CowDisk as KeepingDisk, cow_disk::WritePause as StandStill,
+    view::SnapshotLayer as Through, writer::SnapshotWriter as Kept,
 };
 
 /// Entries that are read at a time, and how many bytes of the disk they stand for: 32 MiB.

@@ -32,7 +32,7 @@ pub use image::ImageError;
 
 // Former names, kept for compatibility.
 #[doc(hidden)]
-pub use self::{ConnectionPair as Sides, DiskToDelete as Doomed, StoredBackup as Kept};
+pub use self::{ConnectionPair as Sides, DiskToDelete as Doomed, backups::StoredBackup as Kept};
 
 /// Volumes kept connected at most; a node has a handful.
 const VOLUMES_MAX: usize = 256;

@@ -44,7 +44,7 @@ pub fn features(kvm: &Kvm) -> Result<CpuFeatures, kvm_ioctls::Error> {
 
 fn offered(kvm: &Kvm, index: u32, count: u32) -> Result<Vec<kvm_cpuid_entry2>, kvm_ioctls::Error> {
     let supported = kvm.get_supported_cpuid(KVM_MAX_CPUID_ENTRIES)?;
-    let tsc_deadline = kvm.check_extension(kvm_ioctls::BandwidthCap::TscDeadlineTimer);
+    let tsc_deadline = kvm.check_extension(kvm_ioctls::Cap::TscDeadlineTimer);
     Ok(leaves(supported.as_slice(), tsc_deadline, index, count))
 }
 
