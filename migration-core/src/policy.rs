@@ -1,7 +1,6 @@
-//! When to stop copying: a pure function of the rounds so far.
+//! Decides when to stop copying, as a pure function of the rounds so far.
 //!
-//! After each round the driver asks [`judge`]. The blackout that would follow if the machine were
-//! stopped now is predicted as
+//! After each round the sender calls [`judge`], which predicts the downtime of an immediate cutover as
 //!
 //! ```text
 //! pause + drain + device state + commit + resume   (given: measured by the caller)
@@ -9,18 +8,16 @@
 //!   + remaining bytes / recent throughput
 //! ```
 //!
-//! The downtime limit is a ceiling, not a goal: "stop as soon as the prediction is under the limit"
-//! makes an idle guest wait for the whole limit. Rounds go on while they pay, that is while
-//! the next one is expected to take away a quarter of what remains and costs little; then the
-//! machine is stopped at a local minimum of what remains. A guest that cannot be brought under the
-//! ceiling stands on a ladder, and goes up one step after the other as far as the caller allows:
+//! The downtime limit is a ceiling, not a target: stopping as soon as the prediction is below the limit would pause an idle guest for
+//! the whole limit. Rounds continue while the next one is cheap and is expected to remove a quarter of the remaining data, so the VM
+//! is paused at a local minimum. If the prediction stays above the limit, the policy escalates as far as the caller allows:
 //!
-//! | step | when | what |
+//! | step | condition | effect |
 //! |---|---|---|
-//! | [`slow_down`] | what remains hardly shrinks: seen after the second round, or after 10 s | its processors rest, a larger part of the time each round |
-//! | post-copy | the same, in its place | it goes over at once, and fetches the rest as it needs it |
-//! | stop and copy | slowed as far as may be for half a minute, or to the last round allowed, and the ceiling stays out of reach | stopped for as long as the rest takes |
-//! | give up | that would take too long | it goes on here, at full speed, with the figures that say why |
+//! | [`slow_down`] | the remaining data hardly shrinks, checked after the second round or after 10 s | the vCPUs are throttled more in each round |
+//! | post-copy | the same, as an alternative | immediate cutover; the destination fetches the remaining pages on demand |
+//! | stop and copy | the limit is out of reach after 30 s at maximum throttling, or in the last allowed round | the VM is paused until the rest is sent |
+//! | give up | stop and copy would take too long | the VM continues unthrottled on the source, and the error gives the figures |
 
 use crate::pages::PAGE_SIZE;
 use crate::stats::RoundStats;
@@ -187,19 +184,19 @@ impl fmt::Display for StopReason {
             StopReason::BoundReached { rounds } => {
                 write!(
                     f,
-                    "the bound was reached after {rounds} rounds, within the downtime"
+                    "reached the limit of {rounds} rounds, within the allowed downtime"
                 )
             }
             StopReason::StopAndCopy {
                 predicted_blackout_us,
             } => write!(
                 f,
-                "stop-and-copy: it does not converge, a blackout of {} ms is expected",
+                "stop-and-copy: the migration does not converge; expected downtime is {} ms",
                 predicted_blackout_us / 1000
             ),
             StopReason::PostCopy { remaining_bytes } => write!(
                 f,
-                "post-copy: it does not converge, and {} MiB follow",
+                "post-copy: the migration does not converge; {} MiB will follow the cutover",
                 remaining_bytes >> 20
             ),
         }
@@ -231,8 +228,8 @@ impl fmt::Display for GiveUp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "after {} rounds the blackout would be {} ms and {} ms are allowed; the guest dirties {} MiB/s, \
-             {} MiB/s get across, {} MiB remained{}; allow more downtime or bandwidth{}",
+            "after {} rounds the downtime would be {} ms, and the limit is {} ms; the guest dirties {} MiB/s, {} MiB/s are \
+         transferred, {} MiB remained{}; allow more downtime or bandwidth{}",
             self.rounds,
             self.predicted_blackout_us / 1000,
             self.downtime_max_ms,
@@ -241,7 +238,7 @@ impl fmt::Display for GiveUp {
             self.remaining_bytes >> 20,
             match self.slowed_percent {
                 0 => String::new(),
-                percent => format!(", though it was slowed down by {percent} %"),
+                percent => format!(", although the guest was throttled by {percent} %"),
             },
             self.remedy
         )
@@ -326,7 +323,7 @@ pub fn judge(policy: &Policy, progress: &Progress<'_>) -> Verdict {
             slowed_percent: slowed(progress.rounds),
             remedy: match (policy.slow_max_percent, policy.stop_max_ms) {
                 _ if policy.post_copy == PostCopy::Impossible => {
-                    ". Post-copy was allowed, and the destination's host lets no monitor wait for pages: it needs /dev/userfaultfd"
+                    ". Post-copy was allowed, but the destination host does not support it: it needs /dev/userfaultfd"
                 }
                 (0, _) => ", or `hot_guest=slow`",
                 (_, 0) => ", or `hot_guest=stop`",

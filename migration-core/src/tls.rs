@@ -1,30 +1,29 @@
-//! TLS 1.3 over the engine's connections: each side proves the one key that the other was told of.
+//! TLS 1.3 for migration connections, with each side's certificate pinned by the other.
 //!
-//! A monitor runs a guest, and who breaks out of the guest has what the monitor has: so it holds no identity
-//! of its node. It draws a key when it starts, keeps it in memory alone, and those who arrange a migration tell
-//! each side the fingerprint of the other's certificate over connections of their own. There is no authority,
-//! no name and no date to check: a certificate is the announced one, byte for byte, or it is refused.
+//! A guest that escapes gains whatever its monitor has, so a monitor never holds the node's identity. It generates a key at startup
+//! and keeps it only in memory. The daemons exchange the certificates' fingerprints over their own connections. There is no
+//! authority, name or expiry to check: a certificate either matches the announced one exactly or is rejected.
 //!
 //! ```text
 //!  source                                        destination
-//!  Identity::draw   ── fingerprint, arranged ──►  ExpectedSource::announce
-//!  TlsConnector     ◄── fingerprint, arranged ──  Identity::draw
-//!  ClientHello      ─────────────────────────►    nobody announced: closed
-//!                   ◄─────────────────────────    certificate, signature: the announced ones, or the source leaves
-//!  certificate, signature  ──────────────────►    the announced ones, or refused; proved: none but it from now on
-//!  Hello(ticket)    ─────────────────────────►    the door, which knows nothing of all this
+//!  Identity::draw   ── fingerprint (clusterd) ──► ExpectedSource::announce
+//!  TlsConnector     ◄── fingerprint (clusterd) ── Identity::draw
+//!  ClientHello      ─────────────────────────►    closed if no source is announced
+//!                   ◄─────────────────────────    certificate, signature: the source disconnects unless they match
+//!  certificate, signature  ──────────────────►    rejected unless they match; from then on no other source is accepted
+//!  Hello(ticket)    ─────────────────────────►    admission, which is independent of TLS
 //! ```
 //!
-//! No resumption and no early data: both would let in somebody who did not sign this handshake.
+//! Resumption and early data are disabled, because both would admit a peer that did not sign this handshake.
 //!
-//! The kernel could seal records itself (`CONFIG_TLS`) and spare a copy; where it is not built, and for the
-//! sake of one way of doing it everywhere, records are sealed here. [`kernel_seals`] says what a host offers.
+//! Kernel TLS (`CONFIG_TLS`) would save a copy, but not every kernel has it, so records are always encrypted here.
+//! [`kernel_seals`] reports whether a host supports it.
 
 mod identity;
 pub mod rdma;
 mod verify;
 
-pub use identity::{DrawError, Fingerprint, Identity};
+pub use identity::{Fingerprint, Identity, IdentityError};
 
 use crate::net::{Acceptor, BoxStream, Connector};
 use async_trait::async_trait;
@@ -43,6 +42,10 @@ use tokio::time::timeout;
 use tokio_rustls::TlsStream;
 use verify::{PinnedDestination, PinnedSource};
 
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::identity::IdentityError as DrawError;
+
 /// What is spoken inside, so that a TLS port of something else is never taken for this one.
 pub const ALPN: &[u8] = b"baton-memory/1";
 
@@ -60,7 +63,7 @@ const ALERT_WASTE_BYTES: u64 = 64 << 10;
 
 /// The stack refuses to be set up as it must be; a fault of the build, not of the peer.
 #[derive(Debug, thiserror::Error)]
-#[error("TLS 1.3 cannot be set up: {0}")]
+#[error("cannot set up TLS 1.3: {0}")]
 pub struct SetupError(#[from] rustls::Error);
 
 /// The algorithms, the fastest here first; the destination takes the source's order.
@@ -270,7 +273,7 @@ async fn secure(
         Ok(secured) => secured,
         Err((error, stream)) => {
             let _ = timeout(ALERT_MAX, let_read(stream)).await;
-            return Err(unproved("who connected", error));
+            return Err(unproved("the client", error));
         }
     };
     let session = secured.get_ref().1;
@@ -280,7 +283,7 @@ async fn secure(
         .map(Fingerprint::of);
     // Asked again: another source may have been announced during this handshake.
     if !shown.is_some_and(|shown| expected.prove(&shown)) {
-        return Err(refusal("another source was announced meanwhile"));
+        return Err(refusal("another source was announced during the handshake"));
     }
     go_on(secured.into(), devices, rdma::End::Destination).await
 }
@@ -298,7 +301,7 @@ fn refusal(why: &str) -> io::Error {
 }
 
 fn unproved(who: &str, error: io::Error) -> io::Error {
-    let why = format!("{who} did not prove to be the announced monitor: {error}");
+    let why = format!("{who} did not authenticate as the announced monitor: {error}");
     io::Error::new(error.kind(), why)
 }
 
@@ -311,9 +314,7 @@ async fn go_on(
     match (tls.get_ref().1.alpn_protocol(), devices) {
         (Some(ALPN), _) => Ok(Box::new(tls)),
         (Some(rdma::ALPN), Some(devices)) => rdma::detour(tls, devices, end).await,
-        _ => Err(refusal(
-            "the peer does not speak the memory stream's protocol",
-        )),
+        _ => Err(refusal("the peer does not support the migration protocol")),
     }
 }
 
@@ -336,7 +337,7 @@ enum Expectation {
 
 /// Another source has proved its key already.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a source with the certificate {present} is connected; {announced} would be a second one")]
+#[error("a source with certificate {present} is already connected; cannot also accept {announced}")]
 pub struct AlreadyProved {
     /// The one that is connected, or was.
     pub present: Fingerprint,

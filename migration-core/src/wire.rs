@@ -1,4 +1,4 @@
-//! Frames over a stream, with an end to patience.
+//! Reads and writes frames on a stream, with timeouts.
 
 use crate::error::{FrameError, ReceiveError, SendError};
 use crate::frame::{Frame, HEADER_BYTES, Header, Kind};
@@ -118,7 +118,7 @@ impl FrameReader {
             Kind::Error => Err(Ok(crate::frame::decode_error(&buffer))),
             other => Err(Err(FrameError::Unexpected {
                 kind: other.label(),
-                what: "the handshake is not done",
+                what: "the handshake is incomplete",
             }
             .into())),
         }

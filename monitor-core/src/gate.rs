@@ -1,8 +1,8 @@
-//! The gate: the one place where the guest is let go and where it is stopped, with its lease deadline.
+//! The gate: the only place that starts and stops the guest, and the holder of its lease deadline.
 //!
-//! [`Gate::run`] takes a [`RunPermit`] by value; nothing else lets vCPUs go. A thread of its own
-//! watches the deadline on CLOCK_BOOTTIME and closes the gate without being told and without help
-//! of the async runtime: vCPUs stopped, disks held. A driver whose vCPUs can look at the deadline themselves is told it too.
+//! [`Gate::run`] takes a [`RunPermit`] by value, and nothing else can start vCPUs. A dedicated thread watches the deadline on
+//! CLOCK_BOOTTIME and closes the gate without the async runtime: it stops the vCPUs and holds the disks. Drivers whose vCPUs can
+//! check the deadline themselves also receive it.
 //!
 //! ```text
 //!            run (permit)                   stop_vcpus
@@ -11,9 +11,9 @@
 //!     └──────────────────────┴────────────────────────────────┘
 //! ```
 //!
-//! A gate that drains still writes to its disks, so its deadline counts as an open gate's does: where nothing but time
-//! protects a disk (a `dir:` volume behind a watchdog), another node may own it from the lease's end on. What a deadline,
-//! an extension and a permit mean to each other is [`Fuse`]'s to say.
+//! A draining gate still writes to its disks, so the deadline applies as it does to an open gate: if only time protects a disk
+//! (a `dir:` volume with a watchdog), another node may own it as soon as the lease ends. [`Fuse`] defines how deadlines, extensions
+//! and permits interact.
 
 use std::fmt;
 use std::io;
@@ -30,6 +30,10 @@ use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFl
 use crate::clock;
 use crate::guest::{Disk, Guest, PauseTimedOut};
 use crate::permit::RunPermit;
+
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::PauseReason as Standstill;
 
 /// How long vCPUs may take to stop: hundreds of times what is usual, and less than the smallest margin between a freeze
 /// and a loss, so that a monitor that cannot stop its guest says so before another node may run it.
@@ -50,9 +54,9 @@ pub enum OnLapse {
     RunUntilFenced,
 }
 
-/// Why a guest stands still behind a gate that is open. To leases and migrations it runs.
+/// Why a guest is paused although its gate is open. Leases and migrations treat it as running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standstill {
+pub enum PauseReason {
     /// Somebody has paused it.
     Paused = 1,
     /// Its memory is being saved.
@@ -65,7 +69,7 @@ pub struct Gate {
     disks: Vec<Arc<dyn Disk>>,
     on_lapse: OnLapse,
     fuse: Mutex<Fuse>,
-    /// A bit for each [`Standstill`]; changed with the fuse locked.
+    /// A bit for each [`PauseReason`]; changed with the fuse locked.
     standstills: AtomicU8,
     timer: Arc<TimerFd>,
 }
@@ -148,7 +152,7 @@ impl Gate {
             return Ok(self.guest.let_go(permit));
         }
         if let Err(error) = self.guest.stand(permit, PAUSE_TIMEOUT) {
-            tracing::warn!(%error, "a guest that was stopped does not stand still");
+            tracing::warn!(%error, "cannot keep the guest paused");
         }
         Ok(clock::monotonic_ns())
     }
@@ -160,14 +164,14 @@ impl Gate {
 
     /// Whether a user has paused the guest.
     pub fn is_paused(&self) -> bool {
-        self.standstills.load(Ordering::SeqCst) & Standstill::Paused as u8 != 0
+        self.standstills.load(Ordering::SeqCst) & PauseReason::Paused as u8 != 0
     }
 
     /// Has the guest stand still for that reason, or no longer. It goes on under the permit of an open gate, or with the next.
     ///
     /// # Errors
     /// When a vCPU does not stop in time.
-    pub fn set_standstill(&self, why: Standstill, holds: bool) -> Result<(), PauseTimedOut> {
+    pub fn set_standstill(&self, why: PauseReason, holds: bool) -> Result<(), PauseTimedOut> {
         let fuse = self.lock();
         let stood = self.stands_still();
         match holds {
@@ -296,7 +300,7 @@ impl Gate {
         );
         if let Err(error) = armed {
             // Cannot happen with a valid time; without a timer there is no lease.
-            tracing::error!(%error, "the lease timer cannot be set: this monitor ends");
+            tracing::error!(%error, "cannot set the lease timer; exiting");
             std::process::abort();
         }
     }
@@ -326,7 +330,7 @@ fn watch(gate: &Weak<Gate>, timer: &TimerFd, lapsed: impl Fn(Lapsed)) {
         match timer.wait() {
             Ok(()) | Err(nix::errno::Errno::EINTR) => {}
             Err(error) => {
-                tracing::error!(%error, "the lease timer failed: this monitor ends");
+                tracing::error!(%error, "the lease timer failed; exiting");
                 std::process::abort();
             }
         }

@@ -1,9 +1,9 @@
-//! What a driver gives its monitor: a guest that is let go and stopped, and the machine around it.
+//! The interface that a driver implements for its monitor.
 //!
 //! ```text
-//!  Gate ───────► Guest::let_go (with a permit) · pause · set_deadline     one call at a time, under the gate's lock
-//!  Monitor ────► Hypervisor::drain · save · restore · source · sink · announce · what the status shows
-//!  the machine ► Happenings: lapsed, shut down, reset, failed             what happens to it by itself
+//!  Gate ──────► Guest::let_go (with a permit) · pause · set_deadline     one call at a time, under the gate's lock
+//!  Monitor ───► Hypervisor::drain · save · restore · source · sink · announce · status queries
+//!  the VM ────► EventChannels: lease expiry, shutdown, reset, failure
 //! ```
 
 use std::fmt;
@@ -13,11 +13,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use cluster_model::ids::Token;
 use migration_core::tls::rdma::Devices;
-use migration_core::{HostError, MemorySink, MemorySource, Passage};
+use migration_core::{HostError, MemorySink, MemorySource, TransferTimes};
 use nbd::Export;
 use proto::machine_file::{MachineWishes, Measure};
 use serde::{Deserialize, Serialize};
-use storage_disk::disk::Ways;
+use storage_disk::disk::StorageRoutes;
 use tokio::io::DuplexStream;
 
 use crate::console::Console;
@@ -26,6 +26,10 @@ use crate::gate::Gate;
 pub use crate::guest::{
     Disk, DiskState, DrainError, Guest, PauseTimedOut, RekeyError, WatchedDisk,
 };
+
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::HypervisorReport as Tidings;
 
 /// One machine, built, that does not run until its gate is given a permit.
 #[async_trait]
@@ -51,7 +55,7 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         disk: usize,
         path: &str,
         token: Token,
-        ways: Option<&Ways>,
+        ways: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError>;
 
     /// Tells the guest that one of its disks is larger than it was.
@@ -63,7 +67,7 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     }
 
     /// From now on the servers of what it reads beside its disks are reached so.
-    fn take_ways(&self, _ways: &Ways) {}
+    fn take_ways(&self, _ways: &StorageRoutes) {}
 
     /// Has its CD drives and its balloon be as they are wanted, where it has any.
     ///
@@ -78,7 +82,7 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// When it cannot be asked.
     async fn press_power_button(&self) -> Result<(), HostError> {
-        Err("it has no power button".into())
+        Err("the VM has no power button".into())
     }
 
     /// Has the guest write out its file systems and keep them still, where it can be asked; within seconds, or not at all.
@@ -99,7 +103,7 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// When the file is of no use.
     async fn save_memory(&self, _file: &dyn Disk) -> Result<(), HostError> {
-        Err("this monitor saves no memory".into())
+        Err("this monitor cannot save memory".into())
     }
 
     /// Shows its screen to one more viewer, which speaks RFB (RFC 6143).
@@ -107,12 +111,12 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// When it has none, or none now.
     async fn show_screen(&self, _viewer: DuplexStream) -> Result<(), HostError> {
-        Err("a machine without a firmware has no screen; try: clusterctl vm console".into())
+        Err("a VM without firmware has no screen; try: clusterctl vm console".into())
     }
 
     /// What was last heard from its hypervisor and from the agent in its guest.
-    fn tidings(&self) -> Tidings {
-        Tidings::default()
+    fn tidings(&self) -> HypervisorReport {
+        HypervisorReport::default()
     }
 
     /// Its disks, where programs have them and there is no guest.
@@ -145,7 +149,7 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// When it is not this machine's, or damaged. The machine is of no use then.
-    fn restore(&self, state: &[u8], passage: &Passage) -> Result<(), HostError>;
+    fn restore(&self, state: &[u8], passage: &TransferTimes) -> Result<(), HostError>;
 
     /// Waits until the machine can be let go again after an attempt to send it: a hypervisor that sends it by itself may still be about that.
     async fn settled(&self) {}
@@ -199,13 +203,13 @@ pub enum MachineEvent {
     Failed(String),
 }
 
-/// A reason in [`Tidings::move_blocked`] that lasts only as long as the VM is paused.
+/// A reason in [`HypervisorReport::move_blocked`] that lasts only as long as the VM is paused.
 pub const SENT_WHILE_PAUSED: &str =
-    "QEMU has sent it once since it was paused, and does not again: resume it first";
+    "QEMU cannot migrate a VM twice while it is paused: resume it first";
 
-/// What a hypervisor and the agent in its guest say.
+/// The latest information from the hypervisor and the guest agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tidings {
+pub struct HypervisorReport {
     /// The guest's IP addresses; `None`: no agent answers.
     pub addresses: Option<Vec<std::net::IpAddr>>,
     /// Why the machine would not be sent.

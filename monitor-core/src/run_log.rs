@@ -1,17 +1,17 @@
-//! When a guest executed, for tests that look for a second copy of it and for freezes that come late.
+//! Records when a guest executed, so that tests can detect a second running copy or a late freeze.
 //!
-//! With [`VARIABLE`] set a monitor keeps one file beside its control socket. Its driver maps it ([`Words`]): an entry into the
-//! guest or an exit from it costs a reading of the clock and a few stores, and what kills the monitor takes nothing of it away.
+//! If [`VARIABLE`] is set, the monitor keeps a file next to its control socket. The driver maps it ([`Words`]), so a guest entry or
+//! exit costs one clock read and a few stores, and the data survives the monitor's death.
 //!
 //! ```text
-//!  header   magic · version · machine · vCPUs
-//!  vCPU 0   spells begun · a ring of spells: began · entered · left · deadline · flags
+//!  header   magic · version · VM · vCPUs
+//!  vCPU 0   interval count · a ring of intervals: began · entered · left · deadline · flags
 //!  vCPU 1   …
 //! ```
 //!
-//! A *spell* is execution without a gap above [`MERGED`]. Merging hides nothing: a copy that executed between two
-//! entries of one monitor ran beside it all the same. Times are CLOCK_MONOTONIC, which all hosts on one machine share;
-//! the deadline alone is CLOCK_BOOTTIME as the monitor reads it.
+//! An *interval* is execution without a gap longer than [`MERGED`]. Merging hides nothing: a copy that executed between two entries
+//! of another monitor still overlapped with it. Times are CLOCK_MONOTONIC, which all test nodes on one host share. Only the
+//! deadline is CLOCK_BOOTTIME, as the monitor reads it.
 
 use std::cell::Cell;
 use std::fs::{File, OpenOptions};
@@ -22,6 +22,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::ids::VmId;
+
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::RunInterval as Spell;
 
 /// The variable that asks for it; any value will do.
 pub const VARIABLE: &str = "BATON_RUN_LOG";
@@ -85,7 +89,7 @@ pub struct VcpuRunLog {
 
 /// The file cannot be kept.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot keep the log of runs {}: {source}", path.display())]
+#[error("cannot write the run log {}: {source}", path.display())]
 pub struct RunLogError {
     path: PathBuf,
     source: io::Error,
@@ -197,9 +201,9 @@ impl VcpuRunLog {
     }
 }
 
-/// Execution without a longer gap.
+/// A period of execution without a gap longer than [`MERGED`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Spell {
+pub struct RunInterval {
     /// Counts the spells of its vCPU, from 0.
     pub number: u64,
     /// When it began.
@@ -216,7 +220,7 @@ pub struct Spell {
     pub at_deadline: bool,
 }
 
-impl Spell {
+impl RunInterval {
     /// Whether the guest was being executed when the file was read, or the monitor killed.
     pub fn is_inside(&self) -> bool {
         self.entered_ns > self.left_ns
@@ -229,7 +233,7 @@ pub struct Runs {
     /// Which machine's.
     pub vm: u64,
     /// For each vCPU the spells that are still there, in their order.
-    pub vcpus: Vec<Vec<Spell>>,
+    pub vcpus: Vec<Vec<RunInterval>>,
 }
 
 /// Reads a file, which its monitor may be writing.
@@ -243,7 +247,7 @@ pub fn read(path: &Path) -> io::Result<Runs> {
         return Err(io::ErrorKind::UnexpectedEof.into());
     };
     if (magic, version) != (MAGIC, VERSION) {
-        let why = format!("{} is not a log of runs", path.display());
+        let why = format!("{} is not a run log", path.display());
         return Err(io::Error::new(io::ErrorKind::InvalidData, why));
     }
     let vcpus = (0..vcpus as u32).map(|vcpu| spells(&file, vcpu));
@@ -253,7 +257,7 @@ pub fn read(path: &Path) -> io::Result<Runs> {
     })
 }
 
-fn spells(file: &File, vcpu: u32) -> io::Result<Vec<Spell>> {
+fn spells(file: &File, vcpu: u32) -> io::Result<Vec<RunInterval>> {
     let base = base(vcpu);
     let count = |file| Ok::<u64, io::Error>(words(file, base, 1)?[0]);
     let begun = count(file)?;
@@ -263,7 +267,7 @@ fn spells(file: &File, vcpu: u32) -> io::Result<Vec<Spell>> {
     let spell = |number: u64| {
         let at = (number % SPELLS * SPELL_WORDS) as usize;
         let word = |word: u64| ring[at + word as usize];
-        Spell {
+        RunInterval {
             number,
             began_ns: word(BEGAN),
             entered_ns: word(ENTERED),
@@ -324,7 +328,7 @@ mod tests {
         let runs = read(&path).unwrap();
         assert_eq!((runs.vm, runs.vcpus.len()), (7, 2));
         assert!(runs.vcpus[0].is_empty());
-        let spell = |number, began: u64, entered: u64, left: u64| Spell {
+        let spell = |number, began: u64, entered: u64, left: u64| RunInterval {
             number,
             began_ns: began * MS,
             entered_ns: entered * MS,

@@ -1,7 +1,7 @@
-//! Disks as they were at a snapshot: read a stretch at a time, or put back. Also merges the files of deleted snapshots.
+//! Reads a disk as it was at a snapshot, reverts it, and merges the files of deleted snapshots.
 //!
-//! Each call opens what it needs and is done within seconds, so a disk may change its owner between two of them. Which files a
-//! snapshot is read through is for the caller to say, and to look at again when it has the answer.
+//! Each call opens its files and finishes within seconds, so a disk may change owners between calls. The caller supplies the
+//! snapshot's files, and must check that they are still current when it has the reply.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,9 @@ use cluster_model::ids::SnapshotId;
 use futures::{StreamExt, TryStreamExt};
 use proto::broker as wire;
 use storage_disk::dialer::Dialer;
-use storage_disk::snapshot::{BLOCK_BYTES, KeepingDisk, Kept, Merge, SnapshotView, Through};
+use storage_disk::snapshot::{
+    BLOCK_BYTES, CowDisk, Merge, SnapshotLayer, SnapshotView, SnapshotWriter,
+};
 use storage_disk::store::Store;
 use tonic::{Code, Status};
 
@@ -37,28 +39,28 @@ const FILES_MAX: usize = 256;
 async fn through(
     opener: &Opener<'_>,
     files: &[wire::SnapshotFile],
-) -> Result<Vec<Through>, Status> {
+) -> Result<Vec<SnapshotLayer>, Status> {
     if files.len() > FILES_MAX {
         return Err(Status::invalid_argument("too many files"));
     }
     futures::future::try_join_all(files.iter().map(|file| open(opener, file))).await
 }
 
-async fn open(opener: &Opener<'_>, file: &wire::SnapshotFile) -> Result<Through, Status> {
+async fn open(opener: &Opener<'_>, file: &wire::SnapshotFile) -> Result<SnapshotLayer, Status> {
     let opened = opener.open(&file.path, None).await;
     // A merge may have removed it since the caller read the log; the caller then tries again without it.
     let opened = opened.map_err(|status| match status.code() {
         Code::NotFound => Status::unavailable(status.message()),
         _ => status,
     });
-    Ok(Through {
+    Ok(SnapshotLayer {
         file: opened?,
         disk_bytes: file.disk_bytes,
     })
 }
 
 async fn in_time<T>(work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let late = |_| Status::unavailable("the storage does not answer");
+    let late = |_| Status::unavailable("the storage is not responding");
     tokio::time::timeout(WORK_FOR + PATIENCE, work)
         .await
         .map_err(late)?
@@ -76,7 +78,7 @@ pub(crate) async fn read(
         let disk = opener.open(&request.path, None).await?;
         let disk_bytes = request.disk_bytes;
         if disk_bytes > disk.size_bytes() {
-            return Err(Status::invalid_argument("the disk is smaller than that"));
+            return Err(Status::invalid_argument("the range exceeds the disk size"));
         }
         let through = self::through(&opener, &request.through).await?;
         let view = SnapshotView::new(through, disk.clone(), disk_bytes);
@@ -195,11 +197,16 @@ pub(crate) async fn revert(
                 false => Keeps::Contents,
             };
             let opened = opener.open(&file.path, Some(under)).await?;
-            kept.push(Kept::new(SnapshotId(file.id), keeps, opened, now_bytes));
+            kept.push(SnapshotWriter::new(
+                SnapshotId(file.id),
+                keeps,
+                opened,
+                now_bytes,
+            ));
         }
         let through = self::through(&opener, &request.through).await?;
         let view = SnapshotView::new(through, disk.clone(), request.disk_bytes);
-        let keeping = KeepingDisk::new(disk, kept);
+        let keeping = CowDisk::new(disk, kept);
         let until = Instant::now() + WORK_FOR;
         let mut next = Some(request.offset);
         while let Some(offset) = next
@@ -233,7 +240,7 @@ pub(crate) async fn merge(
         || !is_aligned
     {
         return Err(Status::invalid_argument(
-            "a merge goes into an older file of the same disk, from a block boundary",
+            "a merge must target an older file of the same disk and start at a block boundary",
         ));
     }
     let volume = volume(request.volume)?;

@@ -1,16 +1,16 @@
-//! Why there is no machine, or no monitor of it.
+//! The error for a VM or monitor that cannot be built.
 
-use migration_core::tls::DrawError;
+use migration_core::tls::IdentityError;
 use storage_disk::disk::OpenError;
 
-use crate::boot::BootError;
-use crate::child::StartError;
-use crate::devices::selfcheck::witness::WitnessError;
-use crate::devices::virtio::net::tap::TapError;
-use crate::kvm::error::KvmError;
-use crate::machine::AssembleError;
+use crate::builtin::boot::BootError;
+use crate::builtin::devices::selfcheck::witness::WitnessError;
+use crate::builtin::kvm::error::KvmError;
+use crate::builtin::machine::AssembleError;
+use crate::qemu::child::StartError;
 use crate::run_log::RunLogError;
 use crate::spec::SpecError;
+use crate::tap::TapError;
 
 /// Why a machine could not be built from its file.
 #[derive(Debug, thiserror::Error)]
@@ -20,7 +20,8 @@ pub enum BuildError {
     Disk(#[from] OpenError),
     /// A disk is not the one that the log has.
     #[error(
-        "disk {index} has {found} bytes and should have {expected}: it was resized after the state that the cluster was recovered from, or another file is in its place; below level 3, adopt a larger size with `clusterctl cluster upgrade finalize`"
+        "disk {index} has {found} bytes, expected {expected}: it was resized after the state that the cluster was \
+         recovered from, or the file was replaced; below level 3, adopt a larger size with `clusterctl cluster upgrade finalize`"
     )]
     DiskSize {
         /// Which.
@@ -31,13 +32,13 @@ pub enum BuildError {
         expected: u64,
     },
     /// It is told of a disk that it has not.
-    #[error("disk {number} is to come along, and the machine has none of that number")]
+    #[error("cannot migrate disk {number}: the VM has no such disk")]
     NoSuchDisk {
         /// Which.
         number: usize,
     },
     /// There are no descriptors left.
-    #[error("a disk that comes along cannot be opened twice: {0}")]
+    #[error("cannot open a second handle for a disk that is being migrated: {0}")]
     DiskHandle(#[source] std::io::Error),
     /// The hardware.
     #[error(transparent)]
@@ -68,5 +69,5 @@ pub enum BuildError {
     RunLog(#[from] RunLogError),
     /// It would have nobody to be on its memory channels.
     #[error(transparent)]
-    Identity(#[from] DrawError),
+    Identity(#[from] IdentityError),
 }

@@ -1,20 +1,19 @@
-//! Confinement: what a monitor gives up before its guest's first instruction, so that a guest that breaks out of
-//! it finds nothing.
+//! Sandboxes the monitor before the guest's first instruction, so that a guest that escapes gains as little as possible.
 //!
 //! ```text
 //!  handles opened (KVM, taps, files) ─► no core dumps ─► empty root ─► own uid, no capabilities ─► Landlock ─► seccomp
 //!                                                                                                      │
-//!                                       runtime, disks, devices, guest: every thread begins here ◄─────┘
+//!                                       runtime, disks, devices, guest: every thread starts here ◄─────┘
 //! ```
 //!
-//! All of it happens on the only thread there is, so that every later thread inherits it; threads that run vCPUs
-//! or watch the lease take a narrower seccomp filter on top. What takes no privilege is done in any case; what
-//! the host refuses is told as a [`Measure`] that does not hold.
+//! These steps run while the process has only one thread, so all later threads inherit them. The vCPU and lease threads add a
+//! stricter seccomp filter. Steps that need no privilege always run, and one that the host refuses is reported as a [`Measure`]
+//! that is not applied.
 
-mod cards;
 pub mod child;
 mod files;
 mod privileges;
+mod rdma_devices;
 mod root;
 mod syscalls;
 
@@ -25,9 +24,13 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::spec::{Measure, ValidatedSpec};
 
-pub use cards::Cards;
+pub use rdma_devices::RdmaDevices;
 pub(crate) use syscalls::TUNSETCARRIER;
 pub use syscalls::ThreadKind;
+
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::rdma_devices::RdmaDevices as Cards;
 
 /// The measure that filters system calls.
 const SECCOMP: &str = "seccomp";
@@ -44,7 +47,7 @@ const LOCKED_MAX: u64 = 96 << 20;
 pub enum ConfineError {
     /// It was to become a user of its own, and is not.
     #[error(
-        "cannot become the user {uid}: {source}; clusterd's --monitor-uids says which users machines get"
+        "cannot switch to user {uid}: {source}; clusterd's --monitor-uids configures the users for VMs"
     )]
     User {
         /// Which.
@@ -53,7 +56,7 @@ pub enum ConfineError {
         source: std::io::Error,
     },
     /// It still has what it gave up.
-    #[error("cannot give up its capabilities: {0}")]
+    #[error("cannot drop capabilities: {0}")]
     Capabilities(std::io::Error),
 }
 
@@ -71,7 +74,7 @@ pub fn close_inherited() {
 pub fn enter(
     spec: &ValidatedSpec,
     folder: &Path,
-    cards: &Cards,
+    cards: &RdmaDevices,
     child: Option<u32>,
 ) -> Result<Vec<Measure>, ConfineError> {
     let asked = &spec.file().confinement;
@@ -81,18 +84,18 @@ pub fn enter(
     if !cards.is_empty()
         && let Err(error) = setrlimit(Resource::RLIMIT_MEMLOCK, LOCKED_MAX, LOCKED_MAX)
     {
-        tracing::debug!(%error, "memory for network cards is bounded as the host has it");
+        tracing::debug!(%error, "cannot raise the locked-memory limit for RDMA");
     }
     measures.push(if privileged {
         measure("mounts", root::empty(folder, cards.files()), |()| {
-            "an empty root of its own; IPC and host name of its own".into()
+            "private empty root; private IPC and host name namespaces".into()
         })
     } else {
         not_root("mounts")
     });
     measures.push(become_user(asked.uid)?);
     privileges::drop_all().map_err(ConfineError::Capabilities)?;
-    measures.push(holds("capabilities", "none, and none to be had"));
+    measures.push(holds("capabilities", "none, and none can be gained"));
     measures.push(measure(
         "landlock",
         files::restrict(privileged, child.is_some(), cards.files()),
@@ -103,12 +106,12 @@ pub fn enter(
     measures.push(match &filtered {
         Ok(()) => holds(
             "network",
-            "the host's, for storage and memory channels: TCP alone, no local sockets",
+            "host network for storage and migration: TCP only, no Unix sockets",
         ),
         Err(_) => Measure {
             name: "network".into(),
             applied: false,
-            detail: "the host's, as any process has it".into(),
+            detail: "host network, unrestricted".into(),
         },
     });
 
@@ -122,10 +125,10 @@ fn become_user(uid: Option<u32>) -> Result<Measure, ConfineError> {
     Ok(match uid {
         Some(uid) => {
             privileges::become_user(uid).map_err(|source| ConfineError::User { uid, source })?;
-            holds("uid", format!("runs as {uid}, alone"))
+            holds("uid", format!("runs as dedicated user {uid}"))
         }
         None if nix::unistd::geteuid().is_root() => {
-            Measure::missing("uid", "no user of its own was given to it")
+            Measure::missing("uid", "no dedicated user is configured")
         }
         None => not_root("uid"),
     })
@@ -138,9 +141,9 @@ static WIDE_THREAD: OnceLock<String> = OnceLock::new();
 /// Where that fails, [`as_they_hold`] tells.
 pub fn narrow(kind: ThreadKind) {
     if let Err(error) = syscalls::enter_thread(kind) {
-        tracing::warn!(?kind, %error, "a thread keeps the rights of its process");
+        tracing::warn!(?kind, %error, "cannot install a thread's seccomp filter");
         WIDE_THREAD
-            .get_or_init(|| format!("a {kind:?} thread has no filter but the process's: {error}"));
+            .get_or_init(|| format!("a {kind:?} thread has only the process-wide filter: {error}"));
     }
 }
 
@@ -184,7 +187,7 @@ fn bound_resources() {
         setrlimit(Resource::RLIMIT_NOFILE, most, most)
     });
     if let Err(error) = bounded {
-        tracing::debug!(%error, "the number of descriptors is not bounded");
+        tracing::debug!(%error, "cannot limit the number of file descriptors");
     }
 }
 

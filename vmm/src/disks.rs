@@ -1,4 +1,4 @@
-//! Opens what the machine file says of disks.
+//! Opens the disks and snapshot files that the machine file lists.
 
 use std::sync::Arc;
 
@@ -6,12 +6,12 @@ use cluster_model::ids::Token;
 use migration_core::HostError;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::watched::WatchedDisk;
-use storage_disk::disk::{Disk, DiskSpec, LocalDisk, LocalFile, Ways, open_disk};
-use storage_disk::snapshot::Kept;
+use storage_disk::disk::{Disk, DiskSpec, LocalDisk, LocalFile, StorageRoutes, open_disk};
+use storage_disk::snapshot::SnapshotWriter;
 use storage_disk::volume::VolumeUrl;
 
 use crate::build_error::BuildError;
-use crate::handed::Handed;
+use crate::passed_files::PassedFiles;
 use crate::spec::{MachineImage, ValidatedSpec};
 
 /// Opens files beside the disks: those of snapshots that are taken while the machine runs, and images.
@@ -19,12 +19,12 @@ use crate::spec::{MachineImage, ValidatedSpec};
 pub struct OtherFiles {
     spec: ValidatedSpec,
     /// Files that came after it had given up opening any.
-    handed: Handed,
+    handed: PassedFiles,
 }
 
 impl OtherFiles {
     /// Of the machine of that file.
-    pub fn new(spec: ValidatedSpec, handed: Handed) -> OtherFiles {
+    pub fn new(spec: ValidatedSpec, handed: PassedFiles) -> OtherFiles {
         OtherFiles { spec, handed }
     }
 
@@ -37,9 +37,9 @@ impl OtherFiles {
         disk: usize,
         path: &str,
         token: Token,
-        ways: Option<&Ways>,
+        ways: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError> {
-        let known = self.spec.disks().get(disk).ok_or("there is no such disk")?;
+        let known = self.spec.disks().get(disk).ok_or("no such disk")?;
         let mut open = known.snapshot(path.parse()?, token);
         open.arrives = false;
         if let Some(ways) = ways {
@@ -61,7 +61,7 @@ impl OtherFiles {
             return Ok(open_disk(open, &dialer(&self.spec)).await?);
         }
         let file = self.handed.take(open.path.as_str());
-        let file = file.ok_or("it was not handed over before")?;
+        let file = file.ok_or("clusterd has not passed the file to the monitor")?;
         Ok(Arc::new(LocalDisk::from_file(file, open)))
     }
 }
@@ -153,7 +153,12 @@ pub async fn open_disks(
                 Some(file) => Arc::new(LocalDisk::from_file(file, &snapshot.disk)),
                 None => open_disk(&snapshot.disk, &dialer).await?,
             };
-            kept.push(Kept::new(snapshot.id, snapshot.keeps, file, found));
+            kept.push(SnapshotWriter::new(
+                snapshot.id,
+                snapshot.keeps,
+                file,
+                found,
+            ));
         }
         disks.push(Arc::new(WatchedDisk::new(disk, kept)));
     }

@@ -1,4 +1,4 @@
-//! `vmm`: runs one virtual machine, as its machine file says and as its control socket allows.
+//! `vmm`: runs one VM, configured by its machine file and controlled through its control socket.
 
 #![forbid(unsafe_code)]
 
@@ -11,16 +11,16 @@ use std::sync::Arc;
 use anyhow::{Context, ensure};
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
-use vmm::accelerator::Accelerator;
-use vmm::child::{installed, probe};
-use vmm::confine::{self, Cards};
+use vmm::builtin;
+use vmm::builtin::accelerator::Accelerator;
+use vmm::confine::{self, RdmaDevices};
 use vmm::control::Control;
-use vmm::driver;
 use vmm::exports;
-use vmm::handed;
 use vmm::handles::{Handles, folder_of};
 use vmm::monitor::Monitor;
+use vmm::passed_files;
 use vmm::qemu;
+use vmm::qemu::child::{installed, probe};
 use vmm::reserved_ports;
 use vmm::spec::{Measure, ValidatedSpec};
 use vmm::telemetry;
@@ -29,20 +29,20 @@ use vmm::telemetry;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Runs one virtual machine on KVM.
+/// Run one VM for `clusterd`, with the built-in VMM or QEMU.
 #[derive(Debug, Parser)]
 #[command(version, arg_required_else_help = true)]
 struct Cli {
-    /// Print what this host's processor can do, as guests can be told of it, and end.
+    /// Print the CPU features that this host can offer to guests, and exit.
     #[arg(long, exclusive = true)]
     cpu_features: bool,
     /// Print the optional migration features that work on this host, as JSON, and exit.
     #[arg(long, exclusive = true)]
     migration_support: bool,
-    /// Print what that QEMU can be on this host with that accelerator (kvm or tcg), as JSON, and end.
+    /// Print the capabilities of a QEMU binary with an accelerator (kvm or tcg), as JSON, and exit.
     #[arg(long, exclusive = true, num_args = 2, value_names = ["PROGRAM", "ACCELERATOR"])]
     qemu_facts: Vec<String>,
-    /// Start that QEMU with the hardware of each guest profile, print the failures as JSON, and exit.
+    /// Start a QEMU binary with the hardware of each guest profile, print the failures as JSON, and exit.
     #[arg(long, exclusive = true, num_args = 2, value_names = ["PROGRAM", "ACCELERATOR"])]
     qemu_probe: Vec<String>,
     #[command(flatten)]
@@ -51,13 +51,13 @@ struct Cli {
 
 #[derive(Debug, clap::Args)]
 struct Arguments {
-    /// The machine file (JSON).
+    /// Path of the machine file, which configures the VM (JSON).
     #[arg(long)]
     config: PathBuf,
-    /// The Unix socket to be told things on.
+    /// Path of the Unix control socket to listen on.
     #[arg(long)]
     control: PathBuf,
-    /// Wait for the machine to arrive, as the machine file's `incoming` says.
+    /// Wait for an incoming migration, as configured by `incoming` in the machine file.
     #[arg(long)]
     incoming: bool,
 }
@@ -81,7 +81,7 @@ fn main() -> ExitCode {
         (None, _) if cli.migration_support => {
             return print(serde_json::to_string(
                 &cluster_model::state::MigrationSupport {
-                    post_copy: vmm::userfault::UserFaults::open().is_ok(),
+                    post_copy: vmm::builtin::userfault::UserFaults::open().is_ok(),
                     rdma: migration_core::tls::rdma::look().is_ok(),
                 },
             ));
@@ -137,8 +137,8 @@ fn print(answer: Result<impl Display, impl Display>) -> ExitCode {
     }
 }
 
-/// What there is before the first thread is started: everything opened, and every other right given up.
-struct Begun {
+/// The resources that were opened before the process confined itself and started its first thread.
+struct Prepared {
     spec: ValidatedSpec,
     socket: UnixListener,
     /// Where files are handed over.
@@ -151,18 +151,22 @@ struct Begun {
     user: u32,
 }
 
-fn begin(arguments: &Arguments) -> anyhow::Result<Begun> {
+fn begin(arguments: &Arguments) -> anyhow::Result<Prepared> {
     let spec = ValidatedSpec::read(&arguments.config)?;
     ensure!(
         arguments.incoming == spec.is_incoming(),
-        "--incoming goes with an `incoming` in the machine file, and only with it"
+        "--incoming must be given exactly when the machine file has `incoming`"
     );
     let user = nix::unistd::geteuid().as_raw();
     let control = &arguments.control;
     let socket = proto::unix::bind(control)
         .with_context(|| format!("cannot listen on {}", control.display()))?;
-    let files = proto::unix::bind(&handed::socket(control))
-        .with_context(|| format!("cannot listen beside {}", control.display()))?;
+    let files = proto::unix::bind(&passed_files::socket(control)).with_context(|| {
+        format!(
+            "cannot create the file-passing socket next to {}",
+            control.display()
+        )
+    })?;
     let ports = spec
         .file()
         .confinement
@@ -172,12 +176,12 @@ fn begin(arguments: &Arguments) -> anyhow::Result<Begun> {
         .transpose()
         .context("cannot create the socket for storage connections")?;
     let mut handles = Handles::open(&spec, control)?;
-    let cards = Cards::look();
+    let cards = RdmaDevices::look();
     let folder = folder_of(control);
     let child = handles.qemu.as_ref().map(|qemu| qemu.process.id());
     let measures = confine::enter(&spec, folder, &cards, child)?;
     handles.rdma = cards.open();
-    Ok(Begun {
+    Ok(Prepared {
         spec,
         socket,
         files,
@@ -188,10 +192,14 @@ fn begin(arguments: &Arguments) -> anyhow::Result<Begun> {
     })
 }
 
-async fn run(begun: Begun) -> anyhow::Result<()> {
+async fn run(begun: Prepared) -> anyhow::Result<()> {
     let telemetry = telemetry::start("vmm", begun.spec.file());
     for measure in begun.measures.iter().filter(|measure| !measure.applied) {
-        tracing::warn!(measure = measure.name, why = measure.detail, "not confined");
+        tracing::warn!(
+            measure = measure.name,
+            why = measure.detail,
+            "a confinement measure is not applied"
+        );
     }
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
@@ -203,13 +211,13 @@ async fn run(begun: Begun) -> anyhow::Result<()> {
         reserved_ports::install(ports)?;
     }
     let callers = proto::unix::only_from(socket, users);
-    let Begun {
+    let Prepared {
         spec, mut handles, ..
     } = begun;
     let monitor = match handles.qemu.take() {
         Some(qemu) => qemu::start(&spec, qemu, handles, begun.measures).await?,
         None if spec.file().exported => exports::start(&spec, handles, begun.measures).await?,
-        None => driver::start(&spec, handles, begun.measures).await?,
+        None => builtin::start(&spec, handles, begun.measures).await?,
     };
     monitor.receive().await?;
     let server = tonic::transport::Server::builder()
@@ -240,9 +248,9 @@ async fn run(begun: Begun) -> anyhow::Result<()> {
 
 /// SIGTERM: the machine is stopped as it would be by request.
 async fn terminated(monitor: &Arc<Monitor>) {
-    tracing::info!("told to terminate: stopping the machine");
+    tracing::info!("received a termination signal; stopping the VM");
     if let Err(error) = monitor.stop(None, false).await {
-        tracing::warn!(%error, "the machine was not stopped in order");
+        tracing::warn!(%error, "the VM did not stop cleanly");
     }
     monitor.ended().cancel();
 }

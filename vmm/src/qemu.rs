@@ -1,27 +1,29 @@
-//! The driver for QEMU: machines that boot from their disks as a PC does. This process is QEMU's supervisor. Whatever QEMU does has its
-//! effects through it alone, so that a hypervisor that is not ours runs under the same permit, deadline and fence.
+//! The QEMU driver, for VMs that boot from disk through firmware. This process supervises QEMU and mediates all of its effects, so
+//! QEMU runs under the same permit, lease deadline and fencing as the built-in VMM.
 //!
 //! ```text
-//!  Gate ─► stop, cont (QMP); SIGSTOP when it does not listen ─► qemu-system-x86_64
-//!      └─► Asking ◄── NBD on inherited sockets ──────────────────────┤  what it asks for waits while it may not run
-//!      └─► the taps' links, down while it may not run ───────────────┤
-//!      └─► serial port, screen, agent: held while it may not run ────┤
-//!  NVRAM ◄── UEFI's variables; the state of swtpm, its other child ──┘  no path, no network, dies with this process
+//!  Gate ─► stop, cont (QMP); SIGSTOP if it does not respond ─► qemu-system-x86_64
+//!      └─► RequestGate ◄── NBD on inherited sockets ─────────────────┤  requests wait while the gate is closed
+//!      └─► tap links, down while the gate is closed ─────────────────┤
+//!      └─► serial port, screen, agent: held while it is closed ──────┤
+//!  NVRAM ◄── UEFI variables; the state of swtpm, the other child ────┘  no paths, no network, dies with this process
 //! ```
-//! Its memory moves in a stream of QEMU's own ([`sent`], [`received`]), which ends here on both sides: `migrate` and `migrate-incoming` have
-//! one end of a socket pair, and the engine's channel lies in between, or a snapshot's file ([`saved`]).
+//! Memory migrates in QEMU's own stream ([`outgoing`], [`incoming`]). `migrate` and `migrate-incoming` each get one end of a socket
+//! pair, and this process connects the other end to the migration engine or to a snapshot file ([`saved_memory`]).
 
 mod agent;
 mod build;
-mod care;
+pub mod child;
+mod compatibility;
+mod consoles;
 mod drives;
 mod guest;
-mod passport;
-mod received;
-mod saved;
-mod sent;
+mod guest_services;
+mod incoming;
+pub mod nvram;
+mod outgoing;
+mod saved_memory;
 mod tpm;
-mod wires;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,28 +31,29 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_model::ids::Token;
-use migration_core::{HostError, MemorySink, MemorySource, Passage, Region};
+use migration_core::{HostError, MemorySink, MemorySource, Region, TransferTimes};
 use monitor_core::hypervisor::{
-    Disk, DrainError, GuestReport, HostUsage, Hypervisor, MachineEvent, Tidings, WatchedDisk,
+    Disk, DrainError, GuestReport, HostUsage, Hypervisor, HypervisorReport, MachineEvent,
+    WatchedDisk,
 };
 use proto::machine_file::MachineWishes;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use storage_disk::disk::{DiskError, Ways};
+use storage_disk::disk::{DiskError, StorageRoutes};
 use tokio::io::DuplexStream;
 use tokio::sync::Semaphore;
 
 pub use self::build::start;
-use self::care::Care;
+use self::compatibility::Compatibility;
 use self::drives::Drives;
 use self::guest::QemuGuest;
-use self::passport::Passport;
+use self::guest_services::GuestServices;
+use self::nvram::Nvram;
 use crate::console::Console;
 use crate::disks::OtherFiles;
-use crate::driver::usage;
 use crate::gate::Gate;
-use crate::nvram::Nvram;
 use crate::spec::Measure;
+use crate::usage::usage;
 use crate::{clock, confine};
 
 /// How often a shutdown request is repeated: a guest that is still booting misses it.
@@ -65,8 +68,8 @@ const VIEWERS_MAX: usize = 8;
 struct QemuDriver {
     guest: Arc<QemuGuest>,
     gate: Arc<Gate>,
-    passport: Arc<Passport>,
-    care: Arc<Care>,
+    compatibility: Arc<Compatibility>,
+    services: Arc<GuestServices>,
     disks: Vec<Arc<WatchedDisk>>,
     drives: Drives,
     files: OtherFiles,
@@ -81,9 +84,9 @@ struct QemuDriver {
     measures: Vec<Measure>,
 }
 
-/// What goes along with a machine beside QEMU's own stream.
+/// The state that migrates in addition to QEMU's own stream.
 #[derive(Debug, Serialize, Deserialize)]
-struct Along {
+struct ExtraState {
     asked: Option<MachineEvent>,
     file_systems_frozen: bool,
     clock_is_behind: bool,
@@ -108,7 +111,7 @@ impl Hypervisor for QemuDriver {
         disk: usize,
         path: &str,
         token: Token,
-        ways: Option<&Ways>,
+        ways: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError> {
         self.files.open(disk, path, token, ways).await
     }
@@ -117,7 +120,7 @@ impl Hypervisor for QemuDriver {
         self.drives.has_grown(disk).await
     }
 
-    fn take_ways(&self, ways: &Ways) {
+    fn take_ways(&self, ways: &StorageRoutes) {
         self.drives.take_ways(ways);
     }
 
@@ -131,44 +134,45 @@ impl Hypervisor for QemuDriver {
             .call("balloon", json!({ "value": left_mib << 20 }))
             .await?;
         let loaded = self.drives.load(&wanted.cdroms, &self.files).await;
-        loaded.map_err(|error| format!("its CD was not changed: {error}").into())
+        loaded.map_err(|error| format!("cannot change the CD: {error}").into())
     }
 
     async fn press_power_button(&self) -> Result<(), HostError> {
-        self.care.press_power_button().await
+        self.services.press_power_button().await
     }
 
     async fn quiesce(&self, timeout: Duration) -> bool {
-        self.care.freeze(timeout).await
+        self.services.freeze(timeout).await
     }
 
     fn thaw_file_systems(&self) {
-        self.care.thaw();
+        self.services.thaw();
     }
 
     async fn save_memory(&self, file: &dyn Disk) -> Result<(), HostError> {
-        let stream = sent::Sending::new(self.guest.clone(), self.passport.clone());
-        saved::save(&stream, file).await
+        let stream = outgoing::OutgoingStream::new(self.guest.clone(), self.compatibility.clone());
+        saved_memory::save(&stream, file).await
     }
 
     async fn show_screen(&self, viewer: DuplexStream) -> Result<(), HostError> {
         let seat = self.viewers.clone().try_acquire_owned();
-        let seat = seat.map_err(|_| format!("{VIEWERS_MAX} viewers have its screen; close one"))?;
+        let seat =
+            seat.map_err(|_| format!("the screen already has {VIEWERS_MAX} viewers; close one"))?;
         let name = format!("viewer{}", clock::monotonic_ns());
-        let server = wires::on_runtime(self.guest.connect(&name).await?)?;
+        let server = consoles::on_runtime(self.guest.connect(&name).await?)?;
         // Who comes here has shown a token to `clusterd`.
         let client = json!({ "protocol": "vnc", "fdname": name, "skipauth": true });
         self.guest.call("add_client", client).await?;
         let may = self.guest.asking.watch();
         tokio::spawn(async move {
-            wires::screen(server, viewer, may).await;
+            consoles::screen(server, viewer, may).await;
             drop(seat);
         });
         Ok(())
     }
 
-    fn tidings(&self) -> Tidings {
-        self.care.tidings.borrow().clone()
+    fn tidings(&self) -> HypervisorReport {
+        self.services.tidings.borrow().clone()
     }
 
     fn console(&self) -> &Arc<Console> {
@@ -201,21 +205,21 @@ impl Hypervisor for QemuDriver {
     /// All else is in QEMU's own stream.
     fn save(&self) -> Result<Vec<u8>, HostError> {
         let guest = &self.guest;
-        Ok(serde_json::to_vec(&Along {
+        Ok(serde_json::to_vec(&ExtraState {
             asked: guest.wants.fate.borrow().asked.clone(),
-            file_systems_frozen: self.care.frozen.load(Ordering::SeqCst),
+            file_systems_frozen: self.services.frozen.load(Ordering::SeqCst),
             clock_is_behind: guest.clock_is_behind.load(Ordering::SeqCst) || guest.has_stood_long(),
         })?)
     }
 
-    fn restore(&self, state: &[u8], _: &Passage) -> Result<(), HostError> {
-        let along: Along = serde_json::from_slice(state)?;
+    fn restore(&self, state: &[u8], _: &TransferTimes) -> Result<(), HostError> {
+        let along: ExtraState = serde_json::from_slice(state)?;
         self.guest.has_received()?;
         self.guest
             .wants
             .fate
             .send_modify(|fate| fate.asked = along.asked);
-        self.care
+        self.services
             .frozen
             .store(along.file_systems_frozen, Ordering::SeqCst);
         self.guest
@@ -230,11 +234,11 @@ impl Hypervisor for QemuDriver {
             return;
         }
         if let Err(error) = self.guest.process.thaw() {
-            tracing::warn!(%error, "QEMU does not go on");
+            tracing::warn!(%error, "cannot resume the QEMU process");
         }
         let over = sends.wait_for(|sends| !sends);
         if tokio::time::timeout(SETTLED_MAX, over).await.is_err() {
-            tracing::warn!("QEMU still sends a machine that stays");
+            tracing::warn!("QEMU is still sending the VM after the migration ended");
         }
     }
 
@@ -253,16 +257,16 @@ impl Hypervisor for QemuDriver {
     }
 
     fn source(&self) -> Arc<dyn MemorySource> {
-        let sending = sent::Sending::new(self.guest.clone(), self.passport.clone());
-        Arc::new(sent::Sent::new(sending, self.regions.clone()))
+        let sending = outgoing::OutgoingStream::new(self.guest.clone(), self.compatibility.clone());
+        Arc::new(outgoing::OutgoingMemory::new(sending, self.regions.clone()))
     }
 
     fn sink(&self) -> Arc<dyn MemorySink> {
-        let (regions, passport) = (self.regions.clone(), self.passport.clone());
-        Arc::new(received::Received::new(
+        let (regions, compatibility) = (self.regions.clone(), self.compatibility.clone());
+        Arc::new(incoming::IncomingMemory::new(
             self.guest.clone(),
             regions,
-            passport,
+            compatibility,
         ))
     }
 
@@ -275,10 +279,7 @@ impl Hypervisor for QemuDriver {
         }
         let once = json!({ "initial": 1, "max": 1, "rounds": 1, "step": 1 });
         if let Err(error) = self.guest.call("announce-self", once).await {
-            tracing::warn!(
-                error = &*error,
-                "the network was not told where the machine is now"
-            );
+            tracing::warn!(error = &*error, "cannot announce the VM on the network");
         }
     }
 

@@ -1,4 +1,4 @@
-//! The machine file ([`proto::machine_file`]) of a KVM machine, read and checked once at the door.
+//! Reads and validates the machine file ([`proto::machine_file`]).
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use cluster_model::limits::{self, Measures};
 use cluster_model::snapshots::SNAPSHOTS_MAX;
 use cluster_model::state::OnIsolation;
 use migration_core::Ticket;
-use monitor_core::told::{self, Told};
+use monitor_core::config::{self, MonitorConfig};
 use proto::machine_file::ReadMachineFileError;
 pub use proto::machine_file::{
     Confinement, Incoming, MachineDisk, MachineFile, MachineImage, MachineNic, Measure,
@@ -18,9 +18,9 @@ use storage_disk::relay::Relay;
 use storage_disk::tls::ClientTls;
 use storage_disk::volume::{DiskPath, VolumeUrl};
 
-use crate::boot;
-use crate::guest;
-use crate::layout::VIRTIO_SLOTS_MAX;
+use crate::builtin::boot;
+use crate::builtin::guest;
+use crate::builtin::layout::VIRTIO_SLOTS_MAX;
 
 /// The largest machine file that is read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -65,7 +65,7 @@ pub enum SpecError {
         source: ReadMachineFileError,
     },
     /// A value is out of its range.
-    #[error("the machine file's `{field}` is not usable: {problem}")]
+    #[error("invalid `{field}` in the machine file: {problem}")]
     Field {
         /// Which.
         field: String,
@@ -131,7 +131,10 @@ impl ValidatedSpec {
     /// See [`SpecError`].
     pub fn new(file: MachineFile) -> Result<ValidatedSpec, SpecError> {
         if file.token == Token::NONE || file.token.0 >= Token::LIMIT {
-            return Err(field("token", format!("{} was never granted", file.token)));
+            return Err(field(
+                "token",
+                format!("{} is not a valid fencing token", file.token),
+            ));
         }
         limits::check(&Measures {
             memory_mib: file.memory_mib,
@@ -160,7 +163,7 @@ impl ValidatedSpec {
                 limits::parse_mac(&nic.mac).ok_or_else(|| {
                     field(
                         format!("nics[{index}].mac"),
-                        "write six bytes as aa:bb:cc:dd:ee:ff, not a group's address",
+                        "expected a unicast address in the form aa:bb:cc:dd:ee:ff",
                     )
                 })
             })
@@ -217,16 +220,22 @@ impl ValidatedSpec {
         &self.macs
     }
 
-    /// What its monitor is told to be.
-    pub fn told(&self) -> Told {
+    /// The former name of [`ValidatedSpec::monitor_config`].
+    #[doc(hidden)]
+    pub fn told(&self) -> MonitorConfig {
+        self.monitor_config()
+    }
+
+    /// Returns the hypervisor-independent part of the configuration.
+    pub fn monitor_config(&self) -> MonitorConfig {
         let incoming = self.file.incoming.as_ref().zip(self.ticket);
-        Told {
+        MonitorConfig {
             vm: self.file.vm_id,
             vm_name: self.file.vm_name.clone(),
             token: self.file.token,
             on_reboot: self.file.on_reboot,
             wishes: self.file.wishes.wishes,
-            incoming: incoming.map(|(incoming, ticket)| told::Incoming {
+            incoming: incoming.map(|(incoming, ticket)| config::Incoming {
                 migration: incoming.migration_id,
                 ticket,
                 listen: incoming.listen.clone(),
@@ -258,7 +267,7 @@ fn check_disk(file: &MachineFile, index: usize, disk: &MachineDisk) -> Result<Di
         return Err(field(
             "on_isolation",
             format!(
-                "run-until-fenced needs storage that fences; disk {index} has class {}",
+                "run-until-fenced needs storage that enforces fencing; disk {index} has class {}",
                 disk.fence_class
             ),
         ));
@@ -267,7 +276,7 @@ fn check_disk(file: &MachineFile, index: usize, disk: &MachineDisk) -> Result<Di
         return Err(field(
             "node_uid",
             format!(
-                "{} owns the disk files: a server favours the owner over the token",
+                "{} owns the disk files, so the server would not fence it",
                 file.node_uid
             ),
         ));
@@ -300,7 +309,7 @@ fn check_snapshots(
     if recorded.snapshots.len() > SNAPSHOTS_MAX {
         return Err(field(
             format!("disks[{index}].snapshots"),
-            format!("{SNAPSHOTS_MAX} at most"),
+            format!("at most {SNAPSHOTS_MAX} are allowed"),
         ));
     }
     let snapshots = recorded.snapshots.iter().map(|snapshot| {
@@ -324,7 +333,7 @@ fn check_tap(index: usize, tap: &str) -> Result<(), SpecError> {
     if tap.is_empty() || tap.len() > NAME_BYTES_MAX || !tap.bytes().all(plain) {
         return Err(field(
             format!("nics[{index}].tap"),
-            "write the name of a tap device, 15 bytes at most",
+            "expected a tap device name of at most 15 bytes",
         ));
     }
     Ok(())
@@ -334,7 +343,7 @@ fn check_incoming(incoming: &Incoming) -> Result<Ticket, SpecError> {
     if incoming.listen.is_empty() || incoming.listen.len() > LISTEN_MAX {
         return Err(field(
             "incoming.listen",
-            format!("give 1 to {LISTEN_MAX} addresses"),
+            format!("expected 1 to {LISTEN_MAX} addresses"),
         ));
     }
     parse_hex(&incoming.ticket)
@@ -342,7 +351,7 @@ fn check_incoming(incoming: &Incoming) -> Result<Ticket, SpecError> {
         .ok_or_else(|| {
             field(
                 "incoming.ticket",
-                format!("write {TICKET_BYTES} bytes in hexadecimal"),
+                format!("expected {TICKET_BYTES} bytes in hexadecimal"),
             )
         })
 }

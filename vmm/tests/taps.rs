@@ -5,8 +5,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, unshare};
-use vmm::devices::virtio::net::announce::{MacAddress, rarp};
-use vmm::devices::virtio::net::tap::{PluggedTap, Tap, TapError};
+use vmm::builtin::devices::virtio::net::announce::{MacAddress, rarp};
+use vmm::tap::{PluggedTap, Tap, TapError};
 
 /// Runs `test` on a thread of its own that has a fresh network namespace; says so when the host does not allow it.
 fn in_namespace(name: &'static str, test: impl FnOnce() + Send + 'static) {
@@ -146,7 +146,7 @@ fn a_tap_that_would_not_be_in_its_vlan_is_refused() {
             ("tap-x", 30, "ip link set br0 type bridge vlan_filtering 1"),
             ("tap-x", 0, "1 to 4094"),
             ("tap-x", 4095, "1 to 4094"),
-            ("old", 30, "another bridge"),
+            ("old", 30, "a bridge other than"),
         ] {
             let refused = PluggedTap::open(tap, "br0", Some(vlan)).unwrap_err();
             assert!(refused.to_string().contains(words), "{refused}");

@@ -104,7 +104,7 @@ const CONFINED: [Confined; 5] = [
         marks: &["RunPermit::new("],
         places: &[
             "cluster-model/src/flow.rs", // a node's, out of claim, confirm and the applied entry
-            "monitor-core/src/monitor.rs", // a monitor's, out of what its node sent
+            "monitor-core/src/monitor/run.rs", // a monitor's, out of what its node sent
         ],
     },
     Confined {
@@ -116,12 +116,12 @@ const CONFINED: [Confined; 5] = [
             "clusterd/src/host/watchdog/device.rs",          // watchdog ioctls
             "migration-core/rdma/src/verbs.rs",              // libibverbs, and all below it
             "vmm/src/confine/privileges.rs",                 // capabilities, descriptors
-            "vmm/src/devices/virtio/net/tap.rs",             // a tap's ioctls
-            "vmm/src/devices/virtio/ready.rs",               // descriptors that the runtime watches
-            "vmm/src/kvm.rs",                                // KVM's ioctls, and all below it
-            "vmm/src/memory.rs",                             // `madvise` on the guest's memory
-            "vmm/src/userfault.rs",                          // userfaultfd's system calls
-            "vmm/src/usermode.rs", // a guest's code on threads of this process, and all below it
+            "vmm/src/tap.rs",                                // a tap's ioctls
+            "vmm/src/async_fd.rs",                           // descriptors that the runtime watches
+            "vmm/src/builtin/kvm.rs",                        // KVM's ioctls, and all below it
+            "vmm/src/builtin/memory.rs",                     // `madvise` on the guest's memory
+            "vmm/src/builtin/userfault.rs",                  // userfaultfd's system calls
+            "vmm/src/builtin/usermode.rs", // a guest's code on threads of this process, and all below it
         ],
     },
     Confined {
@@ -159,7 +159,7 @@ const CONFINED: [Confined; 5] = [
             "proto/src/unix.rs",             // sockets for the same host
             "storage-broker/disk/src/nfs/scripted_server.rs", // for tests
             "storage-broker/nfs-server/src/lib.rs", // NFS
-            "storage-broker/src/export/door.rs", // NBD
+            "storage-broker/src/export/listener.rs", // NBD
             "storage-broker/src/relay.rs",   // nodes on their way to storage servers
         ],
     },

@@ -1,7 +1,7 @@
-//! Bytes over a queue pair, as a stream that ends as TCP's does.
+//! A byte stream over a queue pair, with TCP's end-of-stream behavior.
 //!
-//! The connection on which both sides agreed stays beside it and says one thing more: how many messages there were, and then its
-//! end. So a peer that dies is noticed at once, as its host closes that connection, and an end is told from a cut.
+//! The original connection stays open and carries one more message, the final message count, before it closes. A peer's death is
+//! therefore noticed at once, and a clean end can be distinguished from a truncated stream.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -147,7 +147,7 @@ struct End<S> {
 }
 
 fn cut() -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionReset, "the peer is gone")
+    io::Error::new(io::ErrorKind::ConnectionReset, "the peer has disconnected")
 }
 
 fn wrong(why: &str) -> io::Error {
@@ -231,7 +231,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> End<S> {
 
     fn hear(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.heard.len() + bytes.len() > TOTAL_BYTES {
-            return Err(wrong("the peer goes on beside the path that it agreed to"));
+            return Err(wrong("the peer sent data over TCP after switching to RDMA"));
         }
         self.heard.extend_from_slice(bytes);
         Ok(())

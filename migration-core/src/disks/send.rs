@@ -1,4 +1,4 @@
-//! The source of the disks: reads what has to go, and sends it.
+//! The source side of a storage migration: reads dirty blocks and sends them.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{CopyStage, CopyStatus, DiskSource, Finish, slow, sum, tell};
+use super::{CopyStage, CopyStatus, DiskSource, Finish, sum, tell, throttle};
 use crate::clock::monotonic_ns;
 use crate::error::{FrameError, HostError, SendError};
 use crate::frame::{
@@ -21,7 +21,7 @@ use crate::frame::{
 };
 use crate::net::Connector;
 use crate::options::{Credentials, SendOptions};
-use crate::pace::Pace;
+use crate::rate_limit::RateLimiter;
 use crate::wire::{FrameReader, FrameWriter, WireError, split};
 
 /// Reads under way at once: storage over a network answers each after a while.
@@ -71,7 +71,7 @@ pub async fn copy_disks(
         confirmed: 0,
         copied_bytes: 0,
         rate: Rate::new(),
-        pace: Pace::new(options.cap.clone(), monotonic_ns()),
+        pace: RateLimiter::new(options.cap.clone(), monotonic_ns()),
         disks,
         options,
         status,
@@ -97,7 +97,7 @@ struct Copy {
     confirmed: u64,
     copied_bytes: u64,
     rate: Rate,
-    pace: Pace,
+    pace: RateLimiter,
 }
 
 impl Drop for Copy {
@@ -138,7 +138,7 @@ impl Copy {
             {
                 return Err(error);
             }
-            tracing::warn!(%error, "the connection that disks come along on broke: trying again");
+            tracing::warn!(%error, "the storage migration connection broke; reconnecting");
             // Nothing is gained by waiting while nothing goes.
             self.let_write();
             tell(&self.status, |status| status.links_lost += 1);
@@ -175,7 +175,7 @@ impl Copy {
             reader.set_dead_after(self.options.dead_after);
             Ok((reader, writer))
         };
-        let what = "connecting for the disks";
+        let what = "connecting for the storage migration";
         let limit_ms = limit.as_millis() as u64;
         let late = SendError::TimedOut { what, limit_ms };
         timeout(limit, connect).await.unwrap_or(Err(late))
@@ -237,7 +237,7 @@ impl Copy {
                     self.unconfirmed.retain(|(by, _)| *by > confirmed);
                 }
                 Some((piece, data)) = reads.next(), if !idle => {
-                    let what = "read a disk that comes along";
+                    let what = "read a disk for the storage migration";
                     let data = data.map_err(|source| SendError::Host { what, source })?;
                     self.reading.pop_front();
                     self.unconfirmed.push_back((asked + 1, piece));
@@ -288,9 +288,9 @@ impl Copy {
             return;
         }
         // Every piece has gone once; what is left has been written since.
-        let little = slow::little(self.rate.bytes_s) / self.disks.len() as u64;
+        let little = throttle::little(self.rate.bytes_s) / self.disks.len() as u64;
         let left = self.disks[disk].left_bytes();
-        let limit = slow::limit(self.limits[disk], left, length, little);
+        let limit = throttle::limit(self.limits[disk], left, length, little);
         self.limits[disk] = Some(limit);
         self.disks[disk].hold_back(Some(limit));
     }
@@ -299,7 +299,7 @@ impl Copy {
     fn judge(&mut self) {
         let status = *self.status.borrow();
         let all_gone = self.copied_bytes >= status.total_bytes;
-        let little = slow::little(self.rate.bytes_s);
+        let little = throttle::little(self.rate.bytes_s);
         if status.stage == CopyStage::Copying && all_gone && self.left_bytes() <= little {
             self.publish();
             tell(&self.status, |status| status.stage = CopyStage::Mirrored);
@@ -415,7 +415,7 @@ impl Line {
             },
             () = self.dead.cancelled() => Err(self.last_word().await),
             () = sleep(STALL_MAX) => Err(SendError::TimedOut {
-                what: "the next piece of a disk",
+                what: "waiting for the disk copy to make progress",
                 limit_ms: STALL_MAX.as_millis() as u64,
             }),
         }
@@ -466,7 +466,7 @@ async fn next_answer(
         Kind::Error => Ok(Some(Err(SendError::Destination(decode_error(payload))))),
         other => Err(WireError::Frame(FrameError::Unexpected {
             kind: other.label(),
-            what: "disks come along here",
+            what: "this connection carries only disk data",
         })),
     }
 }

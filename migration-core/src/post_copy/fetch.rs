@@ -1,13 +1,15 @@
-//! The destination after its cutover: it asks for what is missing, first for what somebody waits for.
+//! The destination side of post-copy: requests the missing pages, faulting ones first.
 
 use crate::error::{FrameError, HostError, ReceiveError};
-use crate::frame::{Frame, Header, Kind, Left, PageRun, decode_error, decode_pages, decode_zero};
-use crate::machine::LatePages;
+use crate::frame::{
+    Frame, Header, Kind, PageRun, RemainingPages, decode_error, decode_pages, decode_zero,
+};
+use crate::machine::PostCopyPages;
 use crate::net::Acceptor;
 use crate::options::{Credentials, ReceiveOptions};
 use crate::pages::{PAGE_SIZE, Region, count_set};
-use crate::receive::door::{self, Admitted};
-use crate::stats::{ReceiveStatus, Rest};
+use crate::receive::admission::{self, Admitted};
+use crate::stats::{PostCopyStatus, ReceiveStatus};
 use crate::wire::{FrameReader, FrameWriter};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,7 +44,7 @@ impl Fetching {
     pub async fn whole(&mut self) -> Result<(), ReceiveError> {
         let whole = (&mut self.0).await;
         whole.unwrap_or_else(|panic| {
-            let what = "fetch the rest of the memory";
+            let what = "fetch the remaining memory";
             let source = panic.into();
             Err(ReceiveError::Host { what, source })
         })
@@ -128,7 +130,7 @@ pub struct Fetch {
     pub acceptor: Arc<dyn Acceptor>,
     pub credentials: Credentials,
     pub options: ReceiveOptions,
-    pub late: Arc<dyn LatePages>,
+    pub late: Arc<dyn PostCopyPages>,
     pub regions: Vec<Region>,
     pub status: watch::Sender<ReceiveStatus>,
 }
@@ -145,11 +147,11 @@ impl Fetch {
             Ok::<_, HostError>(bitmaps)
         });
         let missing = Arc::new(Missing::new(self.regions.clone(), bitmaps.await??));
-        self.publish(&missing, Rest::Follows);
+        self.publish(&missing, PostCopyStatus::Follows);
         Ok(Fetching(tokio::spawn(self.run(missing))))
     }
 
-    fn publish(&self, missing: &Missing, rest: Rest) {
+    fn publish(&self, missing: &Missing, rest: PostCopyStatus) {
         let missing_bytes = missing.count() * PAGE_SIZE as u64;
         self.status.send_if_modified(|status| {
             let changed = status.rest != rest || status.missing_bytes != missing_bytes;
@@ -177,7 +179,7 @@ impl Fetch {
         let mut lost_at = Some(Instant::now());
         let mut tick = tokio::time::interval(PUBLISH_EVERY);
         let host = |source| ReceiveError::Host {
-            what: "fetch the rest of the memory",
+            what: "fetch the remaining memory",
             source,
         };
         while missing.count() != 0 {
@@ -187,7 +189,7 @@ impl Fetch {
                     let visitor: Admitted = match visitor {
                         Ok(visitor) => visitor,
                         Err(error) => {
-                            tracing::warn!(%error, "the source is waited for anew");
+                            tracing::warn!(%error, "waiting for the source to reconnect");
                             visitors = self.open_door(&mut tasks);
                             continue;
                         }
@@ -209,7 +211,7 @@ impl Fetch {
                     if let ReceiveError::Host { .. } = error {
                         return Err(error);
                     }
-                    tracing::warn!(%error, "the rest of the memory does not come");
+                    tracing::warn!(%error, "cannot fetch the remaining memory");
                     connected.shutdown().await;
                     // What was still to be heard of them is of no interest.
                     life = None;
@@ -219,7 +221,7 @@ impl Fetch {
                 () = missing.changed.notified() => {}
                 _ = tick.tick() => {
                     let lost = lost_at.is_some_and(|since| since.elapsed() >= LOST_AFTER);
-                    self.publish(&missing, if lost { Rest::CutOff } else { Rest::Follows });
+                    self.publish(&missing, if lost { PostCopyStatus::CutOff } else { PostCopyStatus::Follows });
                 }
             }
         }
@@ -229,7 +231,7 @@ impl Fetch {
         ended
             .unwrap_or_else(|panic| Err(panic.into()))
             .map_err(host)?;
-        self.publish(&missing, Rest::Whole);
+        self.publish(&missing, PostCopyStatus::Whole);
         // Told to the source by the task that talks to it.
         let told = async { while connected.join_next().await.is_some() {} };
         let _ = timeout(GOODBYE_MAX, told).await;
@@ -239,7 +241,7 @@ impl Fetch {
     fn open_door(&self, tasks: &mut JoinSet<()>) -> mpsc::Receiver<Result<Admitted, ReceiveError>> {
         let (admitted, visitors) = mpsc::channel(1);
         let (acceptor, options) = (Arc::clone(&self.acceptor), self.options.clone());
-        tasks.spawn(door::keep(
+        tasks.spawn(admission::keep(
             acceptor,
             self.credentials,
             options,
@@ -313,7 +315,7 @@ async fn until_whole(missing: &Missing) {
 }
 
 /// Looks for a moment who waits for what.
-fn note_touched(late: &dyn LatePages, missing: &Missing) -> Result<(), HostError> {
+fn note_touched(late: &dyn PostCopyPages, missing: &Missing) -> Result<(), HostError> {
     for (region, page) in late.touched(TOUCHED_WAIT)? {
         if missing.has(region, page) {
             missing.touched().insert((region, page));
@@ -334,7 +336,7 @@ async fn ask(
 ) -> Result<(), ReceiveError> {
     let broke = |source| ReceiveError::Connection { channel: 0, source };
     let bitmaps = missing.bitmaps();
-    let list = Left::pieces(&bitmaps).map(|left| left.encode());
+    let list = RemainingPages::pieces(&bitmaps).map(|left| left.encode());
     for mut frame in list.chain([Frame::new(Kind::Ready, &[])]) {
         writer.write(&mut frame).await.map_err(broke)?;
     }
@@ -353,7 +355,7 @@ async fn ask(
         for (region, page) in waited_for {
             if asked.insert((region, page)) {
                 said = true;
-                let mut left = Left::page(region, page).encode();
+                let mut left = RemainingPages::page(region, page).encode();
                 writer.write(&mut left).await.map_err(broke)?;
             }
         }
@@ -368,7 +370,7 @@ async fn ask(
 async fn take(
     channel: u16,
     mut reader: FrameReader,
-    late: Arc<dyn LatePages>,
+    late: Arc<dyn PostCopyPages>,
     missing: Arc<Missing>,
 ) -> Result<(), ReceiveError> {
     let mut buffer = Vec::new();
@@ -381,7 +383,7 @@ async fn take(
             (put(channel, &header, payload, &*late, &here), buffer)
         });
         let host = |source| ReceiveError::Host {
-            what: "put memory into its place",
+            what: "write fetched pages to guest memory",
             source,
         };
         let (put, back) = putting.await.map_err(|panic| host(panic.into()))?;
@@ -395,12 +397,12 @@ fn put(
     channel: u16,
     header: &Header,
     payload: &[u8],
-    late: &dyn LatePages,
+    late: &dyn PostCopyPages,
     missing: &Missing,
 ) -> Result<(), ReceiveError> {
     let bad = |source| ReceiveError::Protocol { channel, source };
     let host = |source| ReceiveError::Host {
-        what: "put memory into its place",
+        what: "write fetched pages to guest memory",
         source,
     };
     header.verify(payload).map_err(bad)?;
@@ -431,7 +433,7 @@ fn put(
         Kind::Error => Err(ReceiveError::Source(decode_error(payload))),
         other => Err(bad(FrameError::Unexpected {
             kind: other.label(),
-            what: "the rest of the memory is being fetched",
+            what: "post-copy is in progress",
         })),
     }
 }

@@ -1,15 +1,15 @@
-//! The source after its cutover: it gives away what it still has.
+//! The source side of post-copy: serves the pages that the destination still lacks.
 
 use crate::clock::monotonic_ns;
 use crate::error::{FrameError, HostError, SendError};
 use crate::frame::{
-    BATCH_PAGES_MAX, BatchBuilder, Frame, Kind, Left, decode_error, encode_zero, push_run,
+    BATCH_PAGES_MAX, BatchBuilder, Frame, Kind, RemainingPages, decode_error, encode_zero, push_run,
 };
 use crate::machine::MemorySource;
 use crate::net::Connector;
 use crate::options::{CHANNELS_MAX, Credentials, SendOptions};
-use crate::pace::Pace;
 use crate::pages::{Region, is_zero, runs};
+use crate::rate_limit::RateLimiter;
 use crate::send::open;
 use crate::wire::{FrameReader, FrameWriter};
 use std::pin::pin;
@@ -62,7 +62,7 @@ pub struct Served<S: ?Sized> {
 /// Serves the rest of a stopped machine's memory, over as many lives of the connections as it takes.
 pub fn serve<S: MemorySource + ?Sized>(served: Served<S>) -> Serving {
     let server = Server {
-        pace: Mutex::new(Pace::new(served.options.cap.clone(), monotonic_ns())),
+        pace: Mutex::new(RateLimiter::new(served.options.cap.clone(), monotonic_ns())),
         due: Mutex::default(),
         served,
     };
@@ -71,7 +71,7 @@ pub fn serve<S: MemorySource + ?Sized>(served: Served<S>) -> Serving {
         for life in 0.. {
             match server.life(life).await {
                 Ok(()) => return,
-                Err(error) => tracing::warn!(%error, "the rest of the memory is not served"),
+                Err(error) => tracing::warn!(%error, "cannot serve the remaining memory"),
             }
             sleep(PAUSE).await;
         }
@@ -79,7 +79,7 @@ pub fn serve<S: MemorySource + ?Sized>(served: Served<S>) -> Serving {
 }
 
 struct Server<S: ?Sized> {
-    pace: Mutex<Pace>,
+    pace: Mutex<RateLimiter>,
     due: Mutex<Due>,
     served: Served<S>,
 }
@@ -146,7 +146,7 @@ impl Due {
 
 /// What the destination says on channel 0.
 enum Said {
-    Lacks(Left),
+    Lacks(RemainingPages),
     Whole,
 }
 
@@ -159,7 +159,7 @@ impl<S: MemorySource + ?Sized> Server<S> {
     async fn life(self: &Arc<Self>, life: u32) -> Result<(), SendError> {
         let mut options = self.served.options.clone();
         options.channels = options.channels.clamp(1, CHANNELS_MAX - 1) + 1;
-        let what = "setting up to serve the rest of the memory";
+        let what = "post-copy setup";
         let bound = options.setup_timeout;
         let limit_ms = bound.as_millis() as u64;
         let setting_up = async {
@@ -219,7 +219,7 @@ impl<S: MemorySource + ?Sized> Server<S> {
         }
         match ended {
             Ok(Err(error)) => Err(error),
-            _ => Err(SendError::Refused("a connection has ended".into())),
+            _ => Err(SendError::Refused("a connection was closed".into())),
         }
     }
 
@@ -235,7 +235,8 @@ impl<S: MemorySource + ?Sized> Server<S> {
             return match header.kind {
                 Kind::Heartbeat => continue,
                 Kind::Left => {
-                    let left = Left::decode(payload, &self.served.regions).map_err(protocol)?;
+                    let left =
+                        RemainingPages::decode(payload, &self.served.regions).map_err(protocol)?;
                     Ok(Some(Said::Lacks(left)))
                 }
                 Kind::Ready if list => Ok(None),
@@ -243,7 +244,7 @@ impl<S: MemorySource + ?Sized> Server<S> {
                 Kind::Error => Err(SendError::Destination(decode_error(payload))),
                 other => Err(protocol(FrameError::Unexpected {
                     kind: other.label(),
-                    what: "the rest of the memory is being served",
+                    what: "post-copy is in progress",
                 })),
             };
         }
@@ -267,7 +268,7 @@ impl<S: MemorySource + ?Sized> Server<S> {
             }
             answered
         };
-        let silent = SendError::Refused("channel 0 has ended".into());
+        let silent = SendError::Refused("channel 0 was closed".into());
         timeout(WORD_WAIT, word).await.unwrap_or(Err(silent))
     }
 
@@ -284,7 +285,7 @@ impl<S: MemorySource + ?Sized> Server<S> {
                     let beat = Frame::new(Kind::Heartbeat, &[]);
                     self.write(0, &mut writer, vec![beat]).await?;
                 }
-                Ok(None) => return Err(SendError::Refused("channel 0 has ended".into())),
+                Ok(None) => return Err(SendError::Refused("channel 0 was closed".into())),
                 Ok(Some(said)) => match said? {
                     None => {}
                     Some(Said::Whole) => return Ok(()),

@@ -1,11 +1,11 @@
-//! A migration as the monitor sees it: what it was asked, how it stands, and how it ends.
+//! Starts, tracks and cancels the monitor's migrations, as source or destination.
 
-mod along;
 mod channels;
 mod listeners;
-mod rest;
+mod post_copy;
 mod sink;
 mod source;
+mod storage;
 #[cfg(test)]
 mod tests;
 
@@ -17,8 +17,9 @@ use std::time::Duration;
 use cluster_model::ids::MigrationId;
 use migration_core::tls::{ExpectedSource, Fingerprint, SetupError};
 use migration_core::{
-    Cap, CopyStatus, Credentials, DiskSink, DiskStreams, MemorySink, ReceiveOptions, ReceiveStage,
-    ReceiveStatus, Rest, SendError, SendOptions, SendStage, SendStatus, Ticket, take_disks,
+    BandwidthCap, CopyStatus, Credentials, DiskSink, DiskStreams, MemorySink, PostCopyStatus,
+    ReceiveOptions, ReceiveStage, ReceiveStatus, SendError, SendOptions, SendStage, SendStatus,
+    Ticket, take_disks,
 };
 use proto::failpoint;
 use tokio::runtime::Handle;
@@ -27,12 +28,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::Monitor;
-use crate::apart;
+use crate::dedicated_runtime;
 use crate::phase::{Event, Phase};
-pub(crate) use along::MovedSnapshotFile;
-use along::{Along, Coming, Leaving};
 pub use channels::ExpectError;
 pub(crate) use channels::FINGERPRINT_BYTES;
+pub(crate) use storage::MovedSnapshotFile;
+use storage::{IncomingDisk, OutgoingDisk, StorageCopy};
 
 /// How long a cancelled attempt may take to end; its goodbye is bounded well below.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -64,13 +65,13 @@ pub struct SendRequest {
 #[derive(Debug, thiserror::Error)]
 pub enum SendRefused {
     /// The request itself.
-    #[error("cannot send the machine: {0}")]
+    #[error("cannot send the VM: {0}")]
     Malformed(String),
     /// Another migration is under way.
-    #[error("cannot send the machine: migration {0} is under way")]
+    #[error("cannot send the VM: migration {0} is in progress")]
     Busy(MigrationId),
     /// It does not run.
-    #[error("cannot send the machine while it is {0}")]
+    #[error("cannot send the VM while it is {0}")]
     NotRunning(Phase),
 }
 
@@ -78,10 +79,10 @@ pub enum SendRefused {
 #[derive(Debug, thiserror::Error)]
 pub enum CancelError {
     /// There is no such migration here.
-    #[error("this monitor does not send migration {0}")]
+    #[error("this monitor is not the source of migration {0}")]
     Unknown(MigrationId),
     /// The attempt does not end.
-    #[error("the attempt did not end within {CANCEL_TIMEOUT:?}; ask again")]
+    #[error("the migration did not stop within {CANCEL_TIMEOUT:?}; try again")]
     TimedOut,
 }
 
@@ -89,7 +90,7 @@ pub enum CancelError {
 #[derive(Debug, thiserror::Error)]
 pub enum IncomingError {
     /// An address cannot be listened on.
-    #[error("cannot accept a memory stream on {address}: {source}")]
+    #[error("cannot listen for the migration on {address}: {source}")]
     Listen {
         /// Where.
         address: SocketAddr,
@@ -97,10 +98,10 @@ pub enum IncomingError {
         source: io::Error,
     },
     /// Its channels cannot be sealed.
-    #[error("cannot accept a memory stream: {0}")]
+    #[error("cannot accept the migration: {0}")]
     Setup(#[from] SetupError),
     /// The host has no threads left for it.
-    #[error("cannot wait for a memory stream: {0}")]
+    #[error("cannot start threads for the migration: {0}")]
     Threads(#[source] io::Error),
 }
 
@@ -124,7 +125,7 @@ pub(super) enum Side {
         /// Cancelled when the attempt is over and the monitor has drawn its consequences.
         over: CancellationToken,
         failure: watch::Sender<String>,
-        cap: Cap,
+        cap: BandwidthCap,
         /// How far the disks are that go along.
         disks: watch::Receiver<CopyStatus>,
     },
@@ -144,7 +145,7 @@ pub(super) enum Stage {
     Receiving {
         stage: ReceiveStage,
         ran: bool,
-        rest: Rest,
+        rest: PostCopyStatus,
     },
 }
 
@@ -196,7 +197,7 @@ impl Monitor {
                 running_ns: 0,
             });
         }
-        tracing::info!(migration = %request.id, to = ?request.addresses, "sending the machine");
+        tracing::info!(migration = %request.id, to = ?request.addresses, "sending the VM");
         let span = tracing::info_span!("send the machine", migration = %request.id);
         crate::telemetry::lies_under(&span, &request.traceparent);
         let monitor = self.clone();
@@ -211,15 +212,15 @@ impl Monitor {
             let attempt = monitor.attempt(request, (status, copied), cancel);
             let ended = tokio::select! {
                 ended = attempt => ended,
-                () = abandon.cancelled() => Err("the log says abort".into()),
+                () = abandon.cancelled() => Err("the cluster aborted the migration".into()),
             };
             if let Err(reason) = ended {
-                tracing::warn!(reason, "the machine was not sent");
+                tracing::warn!(reason, "could not send the VM");
                 failure.send_replace(reason);
                 monitor.give_up_cutover().await;
             }
             over.cancel();
-            monitor.tell();
+            monitor.notify();
         };
         tokio::spawn(sending.instrument(span));
         Ok(())
@@ -244,19 +245,23 @@ impl Monitor {
     }
 
     /// The disks that go along, then their snapshots' files.
-    async fn open_leaving(&self, request: &SendRequest) -> Result<Vec<Leaving>, String> {
+    async fn open_leaving(&self, request: &SendRequest) -> Result<Vec<OutgoingDisk>, String> {
         let own = |number: usize| {
             let disk = self.machine.disks().get(number);
-            disk.ok_or("a disk that is to go along is none of the machine's")
+            disk.ok_or("a disk to be copied does not belong to the VM")
         };
         let mut leaving = Vec::new();
         for number in &request.disks {
-            leaving.push(Leaving::disk(own(*number as usize)?.clone()));
+            leaving.push(OutgoingDisk::disk(own(*number as usize)?.clone()));
         }
         for moved in &request.snapshot_files {
             let opened = self.open_file(moved.disk, &moved.path, moved.token).await;
             let file = opened.map_err(|error| error.to_string())?;
-            leaving.push(Leaving::snapshot(own(moved.disk)?, moved.snapshot, file));
+            leaving.push(OutgoingDisk::snapshot(
+                own(moved.disk)?,
+                moved.snapshot,
+                file,
+            ));
         }
         Ok(leaving)
     }
@@ -279,7 +284,7 @@ impl Monitor {
             .map_err(|error| error.to_string())?;
         let disks = self.open_leaving(&request).await?;
         let along = (!disks.is_empty()).then(|| {
-            Arc::new(Along::begin(
+            Arc::new(StorageCopy::begin(
                 disks,
                 connector.clone(),
                 credentials,
@@ -302,7 +307,7 @@ impl Monitor {
             Ok(sent) => {
                 let agreed = sent.status.agreed;
                 tracing::debug!(version = agreed.version, capabilities = %agreed.capabilities, "sent");
-                tracing::info!(status = ?sent.status.timings, "the destination has the machine");
+                tracing::info!(status = ?sent.status.timings, "the destination has received the VM");
                 self.lock().serving = sent.serving;
                 Ok(())
             }
@@ -337,7 +342,7 @@ impl Monitor {
     /// Ends an attempt that has not said quiet; one that has stays as it is.
     pub(super) async fn end_send(&self, reason: &str) {
         if let Err(error) = self.end_send_inner(reason, false).await {
-            tracing::warn!(%error, "a migration goes on");
+            tracing::warn!(%error, "cannot stop the migration");
         }
     }
 
@@ -366,11 +371,11 @@ impl Monitor {
             // The destination had it all, and the log said abort: that is how this ended, and who asks is told.
             if also_quiet && failure.borrow().is_empty() {
                 failure.send_replace(reason.to_owned());
-                self.tell();
+                self.notify();
             }
             return Ok(true);
         }
-        tracing::info!(reason, "ending the migration");
+        tracing::info!(reason, "stopping the migration");
         cancel.cancel();
         let ended = async {
             // The promise may be given at any moment until the attempt has ended.
@@ -413,7 +418,7 @@ impl Monitor {
                     self.step(Event::Permitted)
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "frozen after a cutover given up");
+                    tracing::warn!(%error, "the VM is frozen after an aborted cutover");
                     self.machine.gate().hold();
                     Ok(Phase::Frozen)
                 }
@@ -424,7 +429,7 @@ impl Monitor {
             }
         });
         if let Err(error) = stepped {
-            tracing::error!(%error, "a cutover given up in a phase that knows none");
+            tracing::error!(%error, "cannot record the aborted cutover in this phase");
         }
     }
 
@@ -433,13 +438,13 @@ impl Monitor {
     /// # Errors
     /// See [`IncomingError`].
     pub async fn receive(self: &Arc<Self>) -> Result<(), IncomingError> {
-        let Some(incoming) = &self.told.incoming else {
+        let Some(incoming) = &self.config.incoming else {
             return Ok(());
         };
         let disks = self.take_disks_along();
         let sink = Arc::new(sink::Sink::new(self.clone(), disks));
         let threads = match sink.late_pages() {
-            Some(_) => apart::threads("memory").map_err(IncomingError::Threads)?,
+            Some(_) => dedicated_runtime::threads("memory").map_err(IncomingError::Threads)?,
             None => Handle::current(),
         };
         let listen = incoming.listen.clone();
@@ -470,7 +475,7 @@ impl Monitor {
                 running_ns: 0,
             });
         }
-        self.tell();
+        self.notify();
         tokio::spawn(relay(
             Arc::downgrade(self),
             watch_status,
@@ -495,7 +500,7 @@ impl Monitor {
             match received.await {
                 Ok(received) => {
                     let bytes = received.status.received_bytes;
-                    tracing::info!(bytes, "the machine is here");
+                    tracing::info!(bytes, "received the VM");
                     if let Some(fetching) = received.fetching {
                         // It waits for locks that who waits for memory may hold.
                         others.spawn(monitor.clone().fetch_rest(fetching, rest));
@@ -503,9 +508,9 @@ impl Monitor {
                 }
                 // Once the state is loaded, what becomes of the source's connection changes nothing.
                 Err(reason) if monitor.lock().phase != Phase::Incoming => {
-                    tracing::info!(reason, "the source went away after its machine was here");
+                    tracing::info!(reason, "the source disconnected after the VM was received");
                 }
-                Err(reason) => monitor.fail(&format!("the machine did not arrive: {reason}")),
+                Err(reason) => monitor.fail(&format!("could not receive the VM: {reason}")),
             }
             if let Err(error) = failpoint::reach("sink.after_complete").await {
                 monitor.fail(&error.to_string());
@@ -522,13 +527,13 @@ impl Monitor {
         if copies.is_empty() {
             return None;
         }
-        let sink = |disk| Arc::new(Coming(disk)) as Arc<dyn DiskSink>;
+        let sink = |disk| Arc::new(IncomingDisk(disk)) as Arc<dyn DiskSink>;
         let sinks = copies.into_iter().map(sink).collect();
         let (streams, taken) = mpsc::channel(1);
         let monitor = self.clone();
         let taking = tokio::spawn(async move {
             if let Err(error) = take_disks(taken, sinks).await {
-                monitor.fail(&format!("its disks did not arrive: {error}"));
+                monitor.fail(&format!("could not receive the VM's disks: {error}"));
             }
         });
         self.lock().taking = Some(taking);
@@ -556,7 +561,7 @@ impl Migration {
     pub(super) fn misses_memory(&self) -> bool {
         match &self.side {
             Side::Sending { .. } => false,
-            Side::Receiving { status, .. } => status.borrow().rest != Rest::Whole,
+            Side::Receiving { status, .. } => status.borrow().rest != PostCopyStatus::Whole,
         }
     }
 
@@ -589,7 +594,7 @@ async fn relay<T: Send + Sync + 'static>(
         let Some(monitor) = monitor.upgrade() else {
             return;
         };
-        monitor.tell();
+        monitor.notify();
     }
 }
 
@@ -606,6 +611,6 @@ async fn final_sent(mut status: watch::Receiver<SendStatus>, over: CancellationT
         () = over.cancelled() => false,
     };
     if sent && let Err(error) = failpoint::reach("source.after_final").await {
-        tracing::warn!(%error, "nothing can fail after final");
+        tracing::warn!(%error, "ignoring a failure injected after the final frame");
     }
 }

@@ -13,9 +13,32 @@ use cluster_model::ids::Token;
 use cluster_model::state::Pc;
 use tokio::time::Instant;
 
-use super::{Monitor, StopError};
-use crate::gate::Standstill;
-use crate::phase::{Event, Phase};
+use super::{CallRejected, Monitor, blocking};
+use crate::gate::PauseReason;
+use crate::hypervisor::{DrainError, PauseTimedOut};
+use crate::phase::{Event, NotNow, Phase};
+
+/// How long a stop waits for the disks.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Why a stop did not complete.
+#[derive(Debug, thiserror::Error)]
+pub enum StopError {
+    /// An older token.
+    #[error(transparent)]
+    NotForUs(#[from] CallRejected),
+    /// The phase does not allow it.
+    #[error(transparent)]
+    NotNow(#[from] NotNow),
+    /// A vCPU does not stop.
+    #[error(transparent)]
+    Pause(#[from] PauseTimedOut),
+    /// The disks do not complete their I/O.
+    #[error(
+        "the vCPUs are stopped, but the disks cannot be flushed: {0}; force the stop to discard unflushed writes"
+    )]
+    Drain(#[from] DrainError),
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shutdown {
@@ -81,17 +104,17 @@ impl Monitor {
         if let Some(token) = token {
             self.check_call(token, None, false)?;
         }
-        self.end_send("the machine is being stopped").await;
+        self.end_send("the VM is being stopped").await;
         let asks = {
             let mut state = self.lock();
             state.phase.after(Event::ShutDown)?;
             state.stop_asked = true;
             state.phase.is_running() && !force
         };
-        self.tell();
+        self.notify();
         if asks {
             // A paused guest would not notice the request.
-            self.set_standstill(Standstill::Paused, false).await?;
+            self.set_standstill(PauseReason::Paused, false).await?;
         }
         Ok(asks)
     }
@@ -107,7 +130,7 @@ impl Monitor {
         };
         state.shutdown = Shutdown::Waiting { since, timeout_s };
         drop(state);
-        self.tell();
+        self.notify();
         before
     }
 
@@ -136,7 +159,7 @@ impl Monitor {
             }
         };
         self.lock().shutdown = outcome;
-        self.tell();
+        self.notify();
     }
 
     async fn power_off(&self, force: bool) -> Result<(), StopError> {
@@ -150,5 +173,39 @@ impl Monitor {
         self.shut_down(phase, force).await?;
         self.step(Event::ShutDown)?;
         Ok(())
+    }
+
+    /// Stops vCPUs; drains where the lease still lets the machine write.
+    pub(super) async fn shut_down(&self, phase: Phase, force: bool) -> Result<(), StopError> {
+        let gate = self.machine.gate().clone();
+        let drains = phase.is_running() && !force;
+        if !drains {
+            self.lock().undrained = true;
+            blocking(move || gate.close()).await?;
+            return Ok(());
+        }
+        blocking(move || gate.stop_vcpus()).await?;
+        let drained = self.machine.drain(STOP_TIMEOUT).await;
+        self.machine.gate().hold();
+        Ok(drained?)
+    }
+
+    /// Ends the process, unless the caller's token is older than any seen.
+    ///
+    /// # Errors
+    /// When it is.
+    pub fn quit(&self, token: Token, reason: &str) -> Result<(), CallRejected> {
+        self.check_call(token, None, false)?;
+        tracing::info!(%token, reason, "exiting on request");
+        self.ended.cancel();
+        Ok(())
+    }
+
+    /// Closes the gate for good, at the end of the process.
+    pub async fn end(&self) {
+        let gate = self.machine.gate().clone();
+        if let Err(error) = blocking(move || gate.close()).await {
+            tracing::error!(%error, "cannot pause the VM before exiting");
+        }
     }
 }

@@ -1,17 +1,16 @@
-//! A whole block device of this host: which one it is, and how a monitor has it for itself.
+//! Identifies a whole block device of this host, and opens it exclusively for a monitor.
 //!
-//! Nothing is ever written to a device but what a guest writes, so what tells it from others is what the kernel says of it
-//! (`/sys`), never a mark on it. It stands in the volume's address, and whoever uses the address compares: a path that is
-//! another device on this host is refused.
+//! Only the guest writes to a device, so it is identified by what the kernel reports (`/sys`) and never by a label on it. The
+//! identity is part of the volume's address and is checked at every use, so a path that leads to another device is rejected.
 //!
 //! ```text
-//!  starts    ─► exclusive (O_EXCL): not mounted, no swap, no part of LVM or RAID, no other machine's; and it stays so
-//!  arrives   ─► the same; where its source is a monitor of this very host, beside it
-//!  volume add ─► exclusive for a moment
+//!  VM start   ─► exclusive (O_EXCL): not mounted, not swap, not part of LVM or RAID, not used by another VM
+//!  migration  ─► the same, but shared with the source if that is a monitor on this host
+//!  volume add ─► briefly exclusive
 //! ```
 //!
-//! All I/O goes past the page cache (`O_DIRECT`): another host writes the device before a machine arrives here, and this
-//! kernel would go on answering with what it read earlier.
+//! All I/O bypasses the page cache (`O_DIRECT`): another host writes the device before a VM arrives, and this kernel would
+//! otherwise return stale data.
 
 use std::fs::{File, Metadata, OpenOptions, TryLockError};
 use std::io;
@@ -25,6 +24,10 @@ use nix::fcntl::OFlag;
 use nix::sys::stat::{major, minor};
 
 use crate::volume::{DeviceUrl, device_id};
+
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::DeviceInfo as Facts;
 
 /// What guests are told that a block has: they ask for whole ones.
 const BLOCK_BYTES: u64 = 512;
@@ -49,7 +52,7 @@ pub enum DeviceError {
         source: io::Error,
     },
     /// It is something else.
-    #[error("{} is {what}; give a whole block device, as /dev/disk/by-id/… names it", path.display())]
+    #[error("{} is {what}; specify a whole block device by its path in /dev/disk/by-id", path.display())]
     NotWhole {
         /// The path.
         path: PathBuf,
@@ -58,7 +61,7 @@ pub enum DeviceError {
     },
     /// The path is another device than the volume.
     #[error(
-        "{} is another device on this host: {found}, and the volume is {expected}; nothing of it was used", path.display()
+        "{} is a different device on this host: found {found}, but the volume is {expected}; the device was not used", path.display()
     )]
     Another {
         /// The path.
@@ -70,21 +73,22 @@ pub enum DeviceError {
     },
     /// This host uses it.
     #[error(
-        "the device {} is in use on this host: mounted, swap, part of LVM or RAID, or another machine's; free it first (see: lsblk)", path.display()
+        "the device {} is in use on this host (mounted, swap, part of LVM or RAID, or attached to another VM); release it first (see: lsblk)", path.display()
     )]
     InUse {
         /// The device.
         path: PathBuf,
     },
     /// It has no room for anything else.
-    #[error("the device {} is one disk and holds no files; use another volume", path.display())]
+    #[error("the device {} is a single disk and cannot hold files; use another volume", path.display())]
     NoFiles {
         /// The device.
         path: PathBuf,
     },
     /// Its blocks are larger than guests are told.
     #[error(
-        "the device {} has blocks of {block_bytes} bytes and guests write {BLOCK_BYTES}: format it for {BLOCK_BYTES} (nvme format, sg_format), or have the array export it so", path.display()
+        "the device {} has {block_bytes}-byte blocks, but guests need {BLOCK_BYTES}: reformat it with \
+         {BLOCK_BYTES}-byte blocks (nvme format, sg_format), or configure the array to export that size", path.display()
     )]
     Blocks {
         /// The device.
@@ -96,9 +100,9 @@ pub enum DeviceError {
 
 type Result<T> = std::result::Result<T, DeviceError>;
 
-/// What the kernel says of a device.
+/// The properties that the kernel reports for a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Facts {
+pub struct DeviceInfo {
     /// What tells it from others.
     pub id: String,
     /// Whether no other device in the world has this `id`.
@@ -114,18 +118,18 @@ pub struct Facts {
 ///
 /// # Errors
 /// See [`DeviceError`]; also where it is not the one of the address.
-pub fn look(url: &DeviceUrl) -> Result<Facts> {
+pub fn look(url: &DeviceUrl) -> Result<DeviceInfo> {
     let path = &url.path;
     let failed = |source| DeviceError::Io {
         path: path.clone(),
-        what: "look at",
+        what: "inspect",
         source,
     };
     let metadata = std::fs::metadata(path).map_err(failed)?;
     if !metadata.file_type().is_block_device() {
         return Err(DeviceError::NotWhole {
             path: path.clone(),
-            what: "no block device",
+            what: "not a block device",
         });
     }
     let facts = facts(path, &metadata)?;
@@ -139,7 +143,7 @@ pub fn look(url: &DeviceUrl) -> Result<Facts> {
     }
 }
 
-fn facts(path: &Path, metadata: &Metadata) -> Result<Facts> {
+fn facts(path: &Path, metadata: &Metadata) -> Result<DeviceInfo> {
     let number = metadata.rdev();
     let folder = PathBuf::from(format!(
         "/sys/dev/block/{}:{}",
@@ -161,8 +165,8 @@ fn facts(path: &Path, metadata: &Metadata) -> Result<Facts> {
     let Some(sectors) = count("size").filter(|sectors| *sectors > 0) else {
         return Err(DeviceError::Io {
             path: path.to_owned(),
-            what: "find the size of",
-            source: io::Error::other("the kernel says none"),
+            what: "get the size of",
+            source: io::Error::other("the kernel reports no size"),
         });
     };
     let block_bytes = count("queue/logical_block_size").unwrap_or(BLOCK_BYTES);
@@ -174,7 +178,7 @@ fn facts(path: &Path, metadata: &Metadata) -> Result<Facts> {
     }
     let size_bytes = sectors.saturating_mul(512);
     let (id, is_unique) = identity(word, size_bytes);
-    Ok(Facts {
+    Ok(DeviceInfo {
         id,
         is_unique,
         size_bytes,
@@ -203,7 +207,7 @@ fn identity(word: impl Fn(&str) -> Option<String>, size_bytes: u64) -> (String, 
 ///
 /// # Errors
 /// See [`DeviceError`].
-pub fn check_free(url: &DeviceUrl) -> Result<Facts> {
+pub fn check_free(url: &DeviceUrl) -> Result<DeviceInfo> {
     let facts = look(url)?;
     open_as(url, &facts, OFlag::O_EXCL).map(|_| facts)
 }
@@ -244,7 +248,7 @@ pub fn open(url: &DeviceUrl, arrives: bool) -> Result<(File, u64)> {
     }
 }
 
-fn open_as(url: &DeviceUrl, facts: &Facts, how: OFlag) -> Result<File> {
+fn open_as(url: &DeviceUrl, facts: &DeviceInfo, how: OFlag) -> Result<File> {
     let path = &url.path;
     let failed = |source: io::Error| match source.raw_os_error().map(Errno::from_raw) {
         Some(Errno::EBUSY) => DeviceError::InUse { path: path.clone() },
@@ -262,7 +266,9 @@ fn open_as(url: &DeviceUrl, facts: &Facts, how: OFlag) -> Result<File> {
         .map_err(failed)?;
     let opened = file.metadata().map_err(failed)?;
     if opened.rdev() != facts.number {
-        return Err(failed(io::Error::other("it was replaced by another")));
+        return Err(failed(io::Error::other(
+            "it was replaced by another device",
+        )));
     }
     Ok(file)
 }
@@ -337,7 +343,7 @@ mod tests {
             id: None,
         };
         for (path, word) in [
-            ("/dev/null", "no block device"),
+            ("/dev/null", "not a block device"),
             ("/dev/nowhere", "attached"),
         ] {
             let error = look(&url(path)).unwrap_err().to_string();

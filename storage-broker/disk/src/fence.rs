@@ -1,12 +1,12 @@
-//! The fence: moving files from token to token on the server, and how long to wait after it.
+//! Storage fencing: claims files for a new fencing token on the server, and determines the settle time.
 //!
 //! ```text
-//!  claim (once a file) ──acknowledged on all──► [settle, after a takeover] ──► verify + COMMIT ──► run
-//!        └── anything else ──► the token is burnt; ask the log for the next
+//!  claim (once per file) ──all acknowledged──► [settle, after a failover] ──► verify + COMMIT ──► run
+//!        └── any other result ──► the token is unusable; request a new one from the log
 //! ```
 //!
-//! A disk file belongs to the broker's uid, its group is the token's gid, its mode is 0060. So
-//! only who presents the token's gid may read or write it, and only the broker may move it on.
+//! A disk file is owned by the broker's uid, with the token's gid as its group and mode 0060. Only a client that presents that gid
+//! can read or write it, and only the broker can change the group.
 
 use std::future::Future;
 
@@ -75,7 +75,7 @@ pub async fn create_file(
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimError {
     /// The server did not do it.
-    #[error("the claim of {token} on `{path}` was refused: {why}")]
+    #[error("cannot claim `{path}` with fencing token {token}: {why}")]
     Refused {
         /// The token.
         token: Token,
@@ -87,7 +87,7 @@ pub enum ClaimError {
         for_good: bool,
     },
     /// The server may have done it, or may yet do it.
-    #[error("the claim of {token} on `{path}` has no certain answer: {why}")]
+    #[error("the result of claiming `{path}` with fencing token {token} is unknown: {why}")]
     Unknown {
         /// The token.
         token: Token,
@@ -161,9 +161,9 @@ async fn claim_one(file: &Claimed, token: Token) -> Result<(), ClaimError> {
 fn claim_advice(status: Status) -> &'static str {
     match status {
         Status::NFS3ERR_PERM | Status::NFS3ERR_ACCES => {
-            "the file must belong to the broker's uid, and the export must keep uids and groups as they are (no all_squash)"
+            "the file must belong to the broker's uid, and the export must not map uids or groups (no all_squash)"
         }
-        Status::NFS3ERR_STALE | Status::NFS3ERR_NOENT => "the file is gone",
+        Status::NFS3ERR_STALE | Status::NFS3ERR_NOENT => "the file no longer exists",
         Status::NFS3ERR_NOSPC | Status::NFS3ERR_DQUOT => "free space on the volume",
         Status::NFS3ERR_ROFS => "export the volume read-write",
         _ => "see the server's log",
@@ -175,7 +175,7 @@ fn claim_advice(status: Status) -> &'static str {
 pub enum VerifyError {
     /// The file is not under the token (any more).
     #[error(
-        "`{path}` is not under {token}: owner {uid}, group {gid:#x}, mode {mode:o}; claim it again under a fresh token"
+        "`{path}` does not have fencing token {token}: owner {uid}, group {gid:#x}, mode {mode:o}; claim it again with a new token"
     )]
     NotOurs {
         /// The file.
@@ -190,7 +190,7 @@ pub enum VerifyError {
         mode: u32,
     },
     /// The server did not answer as it should.
-    #[error("`{path}` could not be verified: {source}")]
+    #[error("cannot verify `{path}`: {source}")]
     Nfs {
         /// The file.
         path: String,

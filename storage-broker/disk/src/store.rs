@@ -1,7 +1,6 @@
-//! The metadata work on volumes: probing, adopting, creating, deleting, claiming and verifying.
+//! Metadata operations on volumes: probe, adopt, create, delete, claim and verify.
 //!
-//! Each operation may be asked again after a crash or a lost answer, and then ends the same. The
-//! connections and file handles kept between calls only save time: nothing is lost with them.
+//! Every operation is idempotent, so it can be repeated after a crash or a lost reply. Connections and file handles are only cached.
 
 mod backups;
 mod copy;
@@ -27,9 +26,13 @@ use crate::relay::Relay;
 use crate::tls::ClientTls;
 use crate::volume::{DiskPath, DiskPathError, RESERVED_PREFIX, VolumeUrl, VolumeUrlError};
 
-pub use backups::Kept;
+pub use backups::StoredBackup;
 pub use error::VolumeError;
 pub use image::ImageError;
+
+// Former names, kept for compatibility.
+#[doc(hidden)]
+pub use self::{ConnectionPair as Sides, DiskToDelete as Doomed, backups::StoredBackup as Kept};
 
 /// Volumes kept connected at most; a node has a handful.
 const VOLUMES_MAX: usize = 256;
@@ -114,19 +117,19 @@ pub struct Probe {
 #[derive(Debug)]
 pub enum Adopted {
     /// An export.
-    Nfs(Sides),
+    Nfs(ConnectionPair),
     /// A directory: there is no server that could enforce anything.
     Directory,
     /// A device, and whether what tells it from others is its alone.
     Device {
-        /// See [`crate::device::Facts`].
+        /// See [`crate::device::DeviceInfo`].
         is_unique: bool,
     },
 }
 
 /// Two connections to one export, as two nodes would have them.
 #[derive(Debug)]
-pub struct Sides {
+pub struct ConnectionPair {
     /// The side that changes whose a file is.
     pub owner_side: NfsClient,
     /// The side that writes.
@@ -137,7 +140,7 @@ pub struct Sides {
     volume: String,
 }
 
-impl Sides {
+impl ConnectionPair {
     /// The error for what the server said while the fence was tried.
     pub fn failed(&self, what: &str, source: NfsError) -> VolumeError {
         VolumeError::from_nfs(&self.volume, self.broker_uid, what, source)
@@ -160,9 +163,9 @@ pub struct DiskStat {
 /// Files of one volume that are listed at most.
 pub const LISTED_MAX: usize = 100_000;
 
-/// A disk that is to be deleted.
+/// A disk that was found and is about to be deleted.
 #[derive(Clone, Debug)]
-pub struct Doomed {
+pub struct DiskToDelete {
     /// Its name.
     pub path: DiskPath,
     /// Which of the files that have had the name; `None` where none was found.
@@ -344,7 +347,11 @@ impl Store {
 
     /// Deletes a disk that [`Store::stat`] has found, and what its maker left unfinished. A file that has the name by
     /// now and is another is left alone; so is one under a newer token, or under one older than `since`.
-    pub async fn delete_disk(&self, volume: &VolumeRef, disk: &Doomed) -> Result<(), VolumeError> {
+    pub async fn delete_disk(
+        &self,
+        volume: &VolumeRef,
+        disk: &DiskToDelete,
+    ) -> Result<(), VolumeError> {
         match self.open(volume) {
             Open::Nfs(open) => open.delete_disk(disk).await,
             Open::Dir(open) => open.delete_disk(disk).await,
@@ -469,11 +476,11 @@ fn judge_existing(
     if !ours {
         Err("it does not belong to this cluster's broker")
     } else if token.is_none_or(|token| token < wanted.since) {
-        Err("it is under a token that this machine never had")
+        Err("it has a fencing token that this VM never had")
     } else if token > Some(wanted.token) {
-        Err("it is under a newer token")
+        Err("it has a newer fencing token")
     } else if size_bytes != wanted.size_bytes {
-        Err("it has another size")
+        Err("it has a different size")
     } else {
         Ok(())
     }

@@ -1,20 +1,19 @@
-//! RPC-with-TLS (RFC 9289): connections to storage servers that nobody on the path can read or change.
+//! RPC-with-TLS (RFC 9289): encrypted and authenticated connections to storage servers.
 //!
 //! ```text
 //!  client                                         server
 //!    │  NULL, credential AUTH_TLS ───────────────►  │
-//!    │  ◄─────────── success, verifier "STARTTLS"   │   from here on not one byte in clear
+//!    │  ◄─────────── success, verifier "STARTTLS"   │   nothing is sent unencrypted after this
 //!    │  ClientHello (TLS 1.3, ALPN "sunrpc") ────►  │
-//!    │  ◄──────────────────────── its certificate   │   chain to the volume's authority; name = host of the address
+//!    │  ◄──────────────────────── its certificate   │   must chain to the volume's authority and match the address's host
 //!    │  ordinary calls, AUTH_SYS, under TLS  ────►  │
 //! ```
 //!
-//! What the server's answer to the first call says is not to be trusted: who stands in the path can
-//! strip it. So whether TLS is used never follows from the answer, only from the volume's record:
-//! with an authority in it every connection is under TLS or there is none.
+//! An attacker on the network path can strip the server's offer, so only the volume's record decides whether TLS is used. If it has
+//! a certificate authority, every connection uses TLS or fails.
 //!
-//! The server's name is verified, AUTH_SYS goes on inside. A client certificate is presented only by
-//! who was given one ([`ClientTls::with_certificate`]); nodes have none for this yet.
+//! The server's name is verified, and AUTH_SYS is still used inside the session. A client certificate is presented only if one is
+//! configured ([`ClientTls::with_certificate`]); nodes have none yet.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -60,7 +59,8 @@ pub struct ClientTls {
 pub enum ClientTlsError {
     /// Too long.
     #[error(
-        "the certificate authority has {bytes} bytes; at most {CA_BYTES_MAX} are taken: give only the certificates that sign the storage server's"
+        "the certificate authority file has {bytes} bytes, and the limit is {CA_BYTES_MAX}: include only the \
+         certificates that sign the storage server's certificate"
     )]
     TooLong {
         /// As given.
@@ -68,33 +68,33 @@ pub enum ClientTlsError {
     },
     /// Not PEM, not certificates.
     #[error(
-        "the certificate authority cannot be used: {problem}; give certificates in PEM (`-----BEGIN CERTIFICATE-----`)"
+        "invalid certificate authority: {problem}; provide certificates in PEM format (`-----BEGIN CERTIFICATE-----`)"
     )]
     Authority {
         /// What is wrong.
         problem: String,
     },
     /// The client's own certificate.
-    #[error("the client's certificate cannot be used: {problem}")]
+    #[error("invalid client certificate: {problem}")]
     Certificate {
         /// What is wrong.
         problem: String,
     },
     /// TLS is required and nobody vouches for the server.
     #[error(
-        "the volume requires TLS (`tls=require`) and no certificate authority is given that vouches for its server: `clusterctl volume add … --tls-ca FILE`"
+        "the volume requires TLS (`tls=require`), but no certificate authority was specified for its server: `clusterctl volume add … --tls-ca FILE`"
     )]
     NoAuthority,
     /// An authority where it would say nothing.
     #[error(
-        "a certificate authority is given for a volume {why}: leave it out, or change the address"
+        "a certificate authority was specified for a volume {why}: omit it, or change the address"
     )]
     Pointless {
         /// Why it says nothing.
         why: &'static str,
     },
     /// The host's name cannot be in a certificate.
-    #[error("`{host}` is neither an IP address nor a name that a certificate can have")]
+    #[error("`{host}` is neither an IP address nor a valid name for a certificate")]
     Host {
         /// As in the address.
         host: String,
@@ -123,7 +123,7 @@ impl ClientTls {
         let bad = |problem: String| ClientTlsError::Certificate { problem };
         let chain = certificates(certificate).map_err(bad)?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
-            .map_err(|error| bad(format!("its key: {error}")))?;
+            .map_err(|error| bad(format!("invalid private key: {error}")))?;
         let config = base(authority)?
             .with_client_auth_cert(chain, key)
             .map_err(|error| bad(error.to_string()))?;
@@ -159,7 +159,7 @@ impl ClientTls {
                     server_name(&url.host)?;
                     return ClientTls::trusting(authority).map(Some);
                 }
-                (Some(NfsTls::Off), false) => "whose address says `tls=off`",
+                (Some(NfsTls::Off), false) => "whose address has `tls=off`",
             },
             VolumeUrl::Dir(_) | VolumeUrl::Device(_) if authority.is_empty() => return Ok(None),
             VolumeUrl::Dir(_) => "that is a directory",
@@ -238,10 +238,10 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
         .collect::<Result<_, _>>()
         .map_err(|error| format!("{error}"))?;
     match certificates.len() {
-        0 => Err("it holds no certificate".into()),
+        0 => Err("it contains no certificate".into()),
         1..=CA_CERTIFICATES_MAX => Ok(certificates),
         _ => Err(format!(
-            "it holds more than {CA_CERTIFICATES_MAX} certificates"
+            "it contains more than {CA_CERTIFICATES_MAX} certificates"
         )),
     }
 }

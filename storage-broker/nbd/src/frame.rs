@@ -1,4 +1,4 @@
-//! Messages on their way out: a head, mostly with a payload, many of them in one write.
+//! Queues outgoing messages, each a header with an optional payload, and sends many in one write.
 
 use std::io;
 use std::time::Duration;
@@ -62,7 +62,7 @@ pub(crate) async fn within<T, E: From<io::Error>>(
     future: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
     let late = |_| {
-        let why = format!("the other side did not do its part within {timeout:?}");
+        let why = format!("the peer did not respond within {timeout:?}");
         io::Error::new(io::ErrorKind::TimedOut, why)
     };
     tokio::time::timeout(timeout, future).await.map_err(late)?

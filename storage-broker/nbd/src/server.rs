@@ -1,4 +1,4 @@
-//! The server's side of one connection.
+//! The server side of one NBD connection.
 //!
 //! ```text
 //!  greeting ─► options ─┬─ GO, EXPORT_NAME ─► transmission ─► DISC, or the stream ends
@@ -6,8 +6,8 @@
 //!                       └─ ABORT
 //! ```
 //!
-//! A disk that is held (`Disk::hold`) can be exported all the same: its size is told, and requests wait as long as it is
-//! held. So a client may connect before the disk's token is confirmed.
+//! A held disk (`Disk::hold`) can still be exported: its size is reported, and requests wait until it is released. A client may
+//! therefore connect before the disk's fencing token is confirmed.
 
 mod handshake;
 mod transmission;
@@ -41,10 +41,10 @@ pub enum ServeError {
     #[error("the connection to the NBD client was lost: {0}")]
     Stream(#[from] io::Error),
     /// The client does not keep to the protocol.
-    #[error("the NBD client broke the protocol: {0}")]
+    #[error("the NBD client violated the protocol: {0}")]
     Protocol(&'static str),
     /// The client asked for something that is not there, in the one way that has no answer but this.
-    #[error("the NBD client asked for an export that is not there: `{0}`")]
+    #[error("the NBD client requested an unknown export: `{0}`")]
     NoExport(String),
 }
 

@@ -1,17 +1,16 @@
-//! The durable record of every file's owner, group and mode: an append-only journal with one sync per batch.
+//! An append-only journal of every file's owner, group and mode, with one sync per batch.
 //!
 //! ```text
 //!  header (64 bytes) │ record (64 bytes) │ record │ …        one file, `<root>/.baton-nfs/attributes`
 //! ```
 //!
-//! A file is known by its inode and the time of its birth, so that a file put in its place behind
-//! the server's back is not taken for it. The last record of an inode holds. One thread writes:
-//! it takes all that is waiting, writes it at once, syncs once, and only then answers. At start,
-//! and when most of the journal is history, it is written anew (temporary file, sync, rename, sync
-//! of the directory). Room for the next records is reserved ahead, so that a full volume can still
-//! pass from owner to owner. A crash can tear only the last batch, of which nothing was acknowledged: a bad
-//! record after which another batch begins is damage of another kind, and the server refuses to
-//! start, because a lost record might be a lost fence.
+//! A file is identified by its inode and birth time, so a file that was replaced outside the server is not mistaken for it. The last
+//! record of an inode is the current one. One thread writes all waiting records, syncs once, and then replies. The journal is
+//! compacted at startup and when it is mostly obsolete (temporary file, sync, rename, directory sync). Space for new records is
+//! preallocated, so files on a full volume can still change owners.
+//!
+//! A crash can tear only the last batch, which was never acknowledged. A bad record before a later batch is real damage, and the
+//! server then refuses to start, because a lost record could undo a fence.
 
 use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
@@ -50,7 +49,7 @@ const NEW_FILE: &str = "attributes.new";
 pub enum JournalError {
     /// The file system refused.
     #[error(
-        "cannot keep owners and modes in {path}: {source}; is the directory writable, and is there room?"
+        "cannot store owners and modes in {path}: {source}; check that the directory is writable and has free space"
     )]
     Io {
         /// The journal.
@@ -68,7 +67,7 @@ pub enum JournalError {
     },
     /// Damage that a crash cannot explain.
     #[error(
-        "{path} is damaged at byte {offset}: who owns the files is no longer known; restore it from a backup, or remove it and give every file its owner anew"
+        "{path} is damaged at byte {offset}, so the files' owners are unknown; restore it from a backup, or remove it and set every file's owner again"
     )]
     Damaged {
         /// The journal.
@@ -157,7 +156,7 @@ impl Journal {
                 if is_full(&error)
                     && let Some(written) = contents.written =>
             {
-                tracing::warn!(%error, "no room to write the attribute journal anew; going on with the old one");
+                tracing::warn!(%error, "no space to compact the attribute journal; continuing with the old one");
                 resume(directory, written).map(|file| (file, written))
             }
             Err(error) => Err(error),
@@ -251,9 +250,9 @@ impl Writer {
             let result = self.write(&batch);
             if let Err(error) = &result {
                 if self.broken {
-                    tracing::error!(%error, "the attribute journal cannot be written; no owner, group or mode changes until the server is restarted");
+                    tracing::error!(%error, "cannot write the attribute journal; owners, groups and modes cannot change until the server is restarted");
                 } else {
-                    tracing::warn!(%error, "the attribute journal has no room; no owner, group or mode changes until there is");
+                    tracing::warn!(%error, "no space for the attribute journal; owners, groups and modes cannot change until space is freed");
                 }
             }
             for waiting in batch {
@@ -318,7 +317,7 @@ impl Writer {
                     self.reserved_to = 0;
                 }
                 Err(error) if is_full(&error) => {
-                    tracing::warn!(%error, "no room to write the attribute journal anew");
+                    tracing::warn!(%error, "no space to compact the attribute journal");
                 }
                 Err(error) => return Err(error),
             }
@@ -346,7 +345,7 @@ impl Writer {
         match fallocate(&self.file, mode, offset, length) {
             Ok(()) => self.reserved_to = end + RESERVE_BYTES,
             Err(error) => {
-                tracing::debug!(%error, "no room reserved for the attribute journal");
+                tracing::debug!(%error, "cannot reserve space for the attribute journal");
             }
         }
     }

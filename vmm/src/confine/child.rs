@@ -1,11 +1,11 @@
-//! Confinement of a monitor's children, QEMU and swtpm. This program is started once more for each, gives up everything, and only
-//! then becomes the other one.
+//! Sandboxes a monitor's children, QEMU and swtpm. `vmm` runs itself again for each, drops all privileges, and then executes the
+//! child's program.
 //!
 //! ```text
-//!  PID namespace ─► empty network ─► root of libraries ─► the machine's uid, no capabilities ─► Landlock ─► seccomp ─► waits ─► execve
+//!  PID namespace ─► empty network ─► root with libraries ─► the VM's uid, no capabilities ─► Landlock ─► seccomp ─► waits ─► execve
 //! ```
-//! A child has the uid of its monitor, which could not stop it otherwise. It has no way back to it: in its own PID namespace the
-//! monitor has no number, and the calls that look into other processes are refused.
+//! A child has its monitor's uid, so that the monitor can signal it. The child cannot reach the monitor, which has no PID in its
+//! namespace, and system calls that inspect other processes are denied.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -189,11 +189,8 @@ impl Launch {
         let mut measures = match nix::unistd::geteuid().is_root() {
             true => vec![
                 match std::process::id() {
-                    1 => holds(
-                        "processes",
-                        "a PID namespace of its own, within its monitor's",
-                    ),
-                    _ => Measure::missing("processes", "this host gives it no PID namespace"),
+                    1 => holds("processes", "a private PID namespace inside the monitor's"),
+                    _ => Measure::missing("processes", "this host does not allow a PID namespace"),
                 },
                 measure("network", unshare(CloneFlags::CLONE_NEWNET), |()| {
                     "none: a namespace without interfaces".into()
@@ -214,15 +211,14 @@ impl Launch {
         devices.extend(self.written.as_deref().filter(|_| has_root(&measures)));
         measures.push(become_user(self.uid).map_err(io::Error::other)?);
         privileges::drop_all()?;
-        measures.push(holds("capabilities", "none, and none to be had"));
+        measures.push(holds("capabilities", "none, and none can be gained"));
         measures.push(measure(
             "landlock",
             files::restrict_program(&readable, &devices),
-            |()| "reads its own files, writes none of the host's".into(),
+            |()| "can read its own files and cannot write host files".into(),
         ));
         measures.push(measure(SECCOMP, syscalls::enter_child(), |()| {
-            "no sockets but those that it is given, no other processes; its own filter on top"
-                .into()
+            "only inherited sockets, no other processes; its own filter also applies".into()
         }));
         Ok(measures)
     }

@@ -1,4 +1,4 @@
-//! Who the process is: user, groups, capabilities, descriptors. `unsafe` for system calls that have no safe wrapper.
+//! Drops the process's user, groups, capabilities and inherited descriptors. Uses `unsafe` for system calls without a safe wrapper.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -43,7 +43,7 @@ pub(super) fn become_user(uid: u32) -> io::Result<()> {
     setresgid(group, group, group)?;
     setresuid(user, user, user)?;
     if nix::unistd::setuid(Uid::from_raw(0)).is_ok() && uid != 0 {
-        return Err(io::Error::other("it could become root again"));
+        return Err(io::Error::other("the process was able to regain root"));
     }
     Ok(())
 }

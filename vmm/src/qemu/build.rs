@@ -1,9 +1,9 @@
-//! From children that wait to a machine that waits for its permit.
+//! Turns the waiting child processes into a VM that is ready for its run permit.
 //!
 //! ```text
-//!  disks opened ─► firmware and NVRAM read ─► swtpm, QEMU let go ─► greeted ─► a snapshot's memory loaded ─► gate closed
+//!  open disks ─► read firmware and NVRAM ─► release swtpm and QEMU ─► QMP greeting ─► load a snapshot's memory ─► gate closed
 //! ```
-//! A machine that begins here is built after its claim, and reads its NVRAM. One that arrives reads nothing of its own: all comes in
+//! A VM that starts here is built after its claim, and reads its NVRAM. An incoming VM reads nothing, because everything arrives in
 //! QEMU's stream.
 
 use std::os::unix::fs::FileExt;
@@ -15,24 +15,24 @@ use cluster_model::limits::FIRMWARE_BYTES_MAX;
 use cluster_model::state::{Bus, OnIsolation};
 use migration_core::{HostError, PAGE_SIZE, Region};
 use monitor_core::hypervisor::{Disk, Hypervisor};
-use monitor_core::monitor::{Happenings, Monitor};
+use monitor_core::monitor::{EventChannels, Monitor};
 
 use super::agent::Agent;
-use super::care::Care;
+use super::compatibility::Compatibility;
+use super::consoles::{self, StderrLog, on_runtime};
 use super::drives::{Drives, Medium, serve};
-use super::guest::{QemuGuest, Wants, blocking};
-use super::passport::Passport;
+use super::guest::{OutcomeReporter, QemuGuest, blocking};
+use super::guest_services::GuestServices;
 use super::tpm::Tpm;
-use super::wires::{self, Complaints, on_runtime};
-use super::{QemuDriver, VIEWERS_MAX, saved};
+use super::{QemuDriver, VIEWERS_MAX, saved_memory};
 use crate::build_error::BuildError;
-use crate::child::{Flash, StartError, Started, StartedTpm};
 use crate::console::Console;
+use crate::disk_server::{self, RequestGate};
 use crate::disks::{OtherFiles, open_copies, open_disks};
 use crate::gate::{Gate, OnLapse};
 use crate::handles::Handles;
-use crate::nvram::{Nvram, Part, VariableFlash};
-use crate::served::{self, Asking};
+use crate::qemu::child::{Flash, StartError, Started, StartedTpm};
+use crate::qemu::nvram::{Nvram, Part, VariableFlash};
 use crate::spec::{MachineImage, Measure, ValidatedSpec};
 
 /// Variables come in bursts of hundreds of writes: they are saved this long after the first.
@@ -48,10 +48,10 @@ pub async fn start(
     handles: Handles,
     measures: Vec<Measure>,
 ) -> Result<Arc<Monitor>, BuildError> {
-    let happenings = Happenings::default();
-    let driver = build(spec, qemu, handles, measures, &happenings).await;
+    let events = EventChannels::default();
+    let driver = build(spec, qemu, handles, measures, &events).await;
     let driver = Arc::new(driver.map_err(BuildError::Pc)?);
-    Ok(Monitor::start(spec.told(), driver, happenings)?)
+    Ok(Monitor::start(spec.monitor_config(), driver, events)?)
 }
 
 async fn build(
@@ -59,7 +59,7 @@ async fn build(
     mut qemu: Started,
     handles: Handles,
     mut measures: Vec<Measure>,
-    happenings: &Happenings,
+    events: &EventChannels,
 ) -> Result<QemuDriver, HostError> {
     let file = spec.file();
     let named = file.qemu.as_ref().ok_or(StartError::NotNamed)?;
@@ -75,7 +75,7 @@ async fn build(
         files: OtherFiles::new(spec.clone(), handles.handed),
         nvram: Arc::new(Nvram::new(nvram.map(|(disk, _)| disk.clone()))),
         asking: Arc::default(),
-        wants: Arc::new(Wants::new(happenings.guest())),
+        wants: Arc::new(OutcomeReporter::new(events.guest())),
     };
     measures.append(&mut qemu.waiting.measures);
     if let Some(mut tpm) = qemu.tpm.take() {
@@ -91,19 +91,19 @@ async fn build(
         wants,
         ..
     } = parts;
-    let exports = served::exports(&disks, &asking, Some(&nvram));
+    let exports = disk_server::exports(&disks, &asking, Some(&nvram));
     for (number, socket) in qemu.disks {
         serve(socket, exports[number].disk.clone(), false)?;
     }
     let console = Arc::<Console>::default();
-    tokio::spawn(wires::console(
+    tokio::spawn(consoles::console(
         on_runtime(qemu.serial)?,
         console.clone(),
         asking.watch(),
     ));
     tokio::spawn(save_behind(nvram.clone(), asking.clone()));
 
-    let complaints = Complaints::of("qemu", qemu.waiting.let_go()?)?;
+    let complaints = StderrLog::of("qemu", qemu.waiting.let_go()?)?;
     let guest = blocking(move || {
         let heard = complaints.clone();
         let greeted = QemuGuest::greet(
@@ -120,9 +120,9 @@ async fn build(
         OnIsolation::RunUntilFenced => OnLapse::RunUntilFenced,
     };
     let driver = QemuDriver {
-        gate: Gate::new(guest.clone(), held, on_lapse, happenings.lapsed())?,
-        passport: Arc::new(Passport::of(&guest, named, qemu.hardware).await?),
-        care: Care::begin(guest.clone(), Agent::new(on_runtime(qemu.agent)?)),
+        gate: Gate::new(guest.clone(), held, on_lapse, events.lapsed())?,
+        compatibility: Arc::new(Compatibility::of(&guest, named, qemu.hardware).await?),
+        services: GuestServices::begin(guest.clone(), Agent::new(on_runtime(qemu.agent)?)),
         drives: Drives::new(guest.clone(), exports, &media),
         copies: Mutex::new(copies),
         regions: vec![Region {
@@ -140,7 +140,7 @@ async fn build(
     };
     if let Some(memory) = &named.memory {
         resume(&driver, memory).await.map_err(|error| {
-            format!("the snapshot's memory cannot be loaded: {error}; revert with --disks-only")
+            format!("cannot load the snapshot's memory: {error}; revert with --disks-only")
         })?;
     }
     if !spec.is_incoming() {
@@ -150,21 +150,21 @@ async fn build(
 }
 
 async fn resume(driver: &QemuDriver, memory: &MachineImage) -> Result<(), HostError> {
-    saved::load(driver.sink(), &*driver.files.open_image(memory).await?).await?;
+    saved_memory::load(driver.sink(), &*driver.files.open_image(memory).await?).await?;
     let guest = driver.guest.clone();
     guest.clock_is_behind.store(true, Ordering::SeqCst);
     // It may have been saved before the thaw of an earlier snapshot had come.
-    driver.care.frozen.store(true, Ordering::SeqCst);
+    driver.services.frozen.store(true, Ordering::SeqCst);
     blocking(move || guest.has_received()).await
 }
 
-async fn save_behind(nvram: Arc<Nvram>, asking: Arc<Asking>) {
+async fn save_behind(nvram: Arc<Nvram>, asking: Arc<RequestGate>) {
     loop {
         nvram.changed().await;
         tokio::time::sleep(SAVED_AFTER).await;
         let _admitted = asking.admitted().await;
         if let Err(error) = nvram.save().await {
-            tracing::warn!(%error, "the NVRAM is saved with the guest's next flush");
+            tracing::warn!(%error, "cannot save the NVRAM now; it will be saved at the guest's next flush");
         }
     }
 }
@@ -174,8 +174,8 @@ struct Parts<'s> {
     spec: &'s ValidatedSpec,
     files: OtherFiles,
     nvram: Arc<Nvram>,
-    asking: Arc<Asking>,
-    wants: Arc<Wants>,
+    asking: Arc<RequestGate>,
+    wants: Arc<OutcomeReporter>,
 }
 
 impl Parts<'_> {
@@ -199,7 +199,7 @@ impl Parts<'_> {
         let bytes = flash.variables.len();
         if bytes > Part::Variables.bytes_max() {
             return Err(format!(
-                "its firmware has {bytes} bytes of variables, more than there is room for"
+                "the firmware has {bytes} bytes of variables, more than the NVRAM can hold"
             )
             .into());
         }
@@ -207,7 +207,8 @@ impl Parts<'_> {
             let saved = self.nvram.load(Part::Variables).await?;
             if !saved.is_empty() && saved.len() != bytes {
                 return Err(format!(
-                    "its UEFI variables have {} bytes, and this firmware's {bytes}: give it the firmware that it had, or a new NVRAM (clusterctl vm set NAME --new-nvram)",
+                    "the VM's UEFI variables have {} bytes, but this firmware uses {bytes}: restore the previous firmware, or \
+         create a new NVRAM (clusterctl vm set NAME --new-nvram)",
                     saved.len()
                 ).into());
             }
@@ -233,7 +234,7 @@ impl Parts<'_> {
                 .state
                 .write_all_at(&self.nvram.load(Part::Tpm).await?, 0)?;
         }
-        let complaints = Complaints::of("swtpm", started.waiting.let_go()?)?;
+        let complaints = StderrLog::of("swtpm", started.waiting.let_go()?)?;
         let tpm = Tpm {
             qemu: on_runtime(started.qemu)?,
             swtpm: on_runtime(started.swtpm)?,
@@ -248,7 +249,7 @@ impl Parts<'_> {
                     .await
                     .unwrap_or(None);
                 wants.break_down(format!(
-                    "its TPM (swtpm) has ended: {}",
+                    "the TPM (swtpm) has exited: {}",
                     said.unwrap_or(error.to_string())
                 ));
             }

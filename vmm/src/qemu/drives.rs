@@ -1,4 +1,4 @@
-//! A machine's drives while it runs: CDs that go in and out, and disks that grow. Each is an NBD export on a connection of its own.
+//! Changes CDs and grows disks while the VM runs. Each drive is an NBD export on its own connection.
 
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,10 +8,10 @@ use cluster_model::limits::CDROMS;
 use migration_core::HostError;
 use nbd::Export;
 use serde_json::json;
-use storage_disk::disk::{Disk, Ways};
+use storage_disk::disk::{Disk, StorageRoutes};
 
+use super::consoles::on_runtime;
 use super::guest::QemuGuest;
-use super::wires::on_runtime;
 use crate::disks::OtherFiles;
 use crate::spec::MachineImage;
 
@@ -29,7 +29,7 @@ pub(super) fn serve(
     }];
     tokio::spawn(async move {
         if let Err(error) = nbd::serve_child(socket, &export).await {
-            tracing::warn!(%error, "QEMU has lost a disk");
+            tracing::warn!(%error, "QEMU's connection to a disk was lost");
         }
     });
     Ok(())
@@ -81,7 +81,7 @@ impl Drives {
         }
     }
 
-    pub fn take_ways(&self, ways: &Ways) {
+    pub fn take_ways(&self, ways: &StorageRoutes) {
         for medium in lock(&self.media).iter().flatten() {
             medium.disk.take_ways(ways);
         }
@@ -153,7 +153,7 @@ impl Drives {
 
     /// Tells the guest of a disk's new size. NBD says a size once, as a connection begins: so the disk gets a new one.
     pub async fn has_grown(&self, number: usize) -> Result<(), HostError> {
-        let disk = &self.disks.get(number).ok_or("there is no such disk")?.disk;
+        let disk = &self.disks.get(number).ok_or("no such disk")?.disk;
         let (node, above) = (
             self.add(disk.clone(), false).await?,
             format!("disk{number}"),

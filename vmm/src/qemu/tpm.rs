@@ -1,11 +1,11 @@
-//! Stands between QEMU and swtpm, and so knows when the TPM's state is whole: when it has answered, and has not been asked again.
+//! Proxies QEMU's connection to swtpm, and saves the TPM state when it is consistent: after a reply and before the next command.
 //!
 //! ```text
 //!  QEMU ── control channel ──► here ──► swtpm        a descriptor on it is the data channel (swtpm_ioctls(3), CMD_SET_DATAFD),
-//!       ── data channel ─────►      ──►   └─ state ─► NVRAM            and swtpm is given another in its place
+//!       ── data channel ─────►      ──►   └─ state ─► NVRAM            and swtpm receives a substitute
 //! ```
-//! The guest hears an answer when what it changed is on the volume: a counter that it has seen does not go back with a failover.
-//! Where the volume takes longer than its driver would wait, that holds from its next flush on.
+//! The guest receives a reply only after the change is on the volume, so a counter that it has seen never goes back in a failover. If
+//! the volume is slower than the guest driver's timeout, the guarantee applies from the guest's next flush.
 
 use std::fs::File;
 use std::io::{self, IoSlice};
@@ -19,10 +19,10 @@ use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use super::wires::on_runtime;
-use crate::handed::receive;
-use crate::nvram::{Nvram, Part};
-use crate::served::Asking;
+use super::consoles::on_runtime;
+use crate::disk_server::RequestGate;
+use crate::passed_files::receive;
+use crate::qemu::nvram::{Nvram, Part};
 
 /// More than a command or an answer has; states that move come in several such pieces.
 const MESSAGE_BYTES: usize = 8 << 10;
@@ -35,7 +35,7 @@ pub(super) struct Tpm {
     pub swtpm: UnixStream,
     pub state: File,
     pub nvram: Arc<Nvram>,
-    pub asking: Arc<Asking>,
+    pub asking: Arc<RequestGate>,
 }
 
 fn some(read: io::Result<usize>) -> io::Result<usize> {
@@ -119,7 +119,7 @@ impl Tpm {
     fn note_state(&self) -> io::Result<bool> {
         let length = self.state.metadata()?.len();
         if length > Part::Tpm.bytes_max() as u64 {
-            return Err(io::Error::other("its state is larger than a TPM's can be"));
+            return Err(io::Error::other("the TPM state is too large"));
         }
         let mut state = vec![0; length as usize];
         self.state.read_exact_at(&mut state, 0)?;

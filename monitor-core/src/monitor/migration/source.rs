@@ -1,4 +1,4 @@
-//! The sending side: the driver's memory, the stop for the cutover, the promise, the saved state.
+//! The source side: provides the driver's memory, pauses the VM for the cutover, makes the *quiet* promise and saves the state.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use proto::failpoint;
 use tokio::sync::watch;
 
 use super::super::{Monitor, blocking, wants_rekey};
-use super::along::Along;
+use super::storage::StorageCopy;
 use crate::hypervisor::{Disk, DiskState, WatchedDisk};
 use crate::phase::{Event, NotNow, Phase};
 
@@ -54,11 +54,11 @@ pub(super) struct Source {
     /// Whether it has slowed the guest down, and nobody has let it go again.
     slowed: AtomicBool,
     /// Disks that go along, where some do.
-    along: Option<Arc<Along>>,
+    along: Option<Arc<StorageCopy>>,
 }
 
 impl Source {
-    pub(super) fn new(monitor: Arc<Monitor>, along: Option<Arc<Along>>) -> Source {
+    pub(super) fn new(monitor: Arc<Monitor>, along: Option<Arc<StorageCopy>>) -> Source {
         let memory = monitor.machine.source();
         let slowed = AtomicBool::new(false);
         Source {
@@ -166,7 +166,9 @@ impl MachineSource for Source {
         let _operation = monitor.operation.lock().await;
         // What was promised to the guest is written from here or nowhere, and as long as that is refused it stood still.
         if let Some(says) = refuses_promised(monitor.machine.disks()) {
-            return Err(format!("its guest waits for storage, and was not stopped: {says}").into());
+            return Err(
+                format!("the guest is waiting for storage, so it was not paused: {says}").into(),
+            );
         }
         monitor.step(Event::StopForCutover)?;
         let gate = monitor.machine.gate().clone();
@@ -176,7 +178,7 @@ impl MachineSource for Source {
                 Ok(stopped_ns)
             }
             // The caller gives the cutover up, and that leaves the machine frozen, as it should be.
-            Ok((None, _)) => Err("the lease ran out as the machine was to stop".into()),
+            Ok((None, _)) => Err("the lease expired while the VM was being paused".into()),
             Err(error) => Err(error.into()),
         }
     }
@@ -191,14 +193,14 @@ impl MachineSource for Source {
             rested = self.rest_disks() => rested?,
         }
         if !machine.gate().hold() {
-            return Err("the machine goes on".into());
+            return Err("the VM is still running".into());
         }
         if machine
             .disks()
             .iter()
             .any(|disk| wants_rekey(&disk.watch().borrow().state))
         {
-            return Err("a disk wants a re-key".into());
+            return Err("a disk needs a new fencing token".into());
         }
         failpoint::reach("source.before_quiet").await?;
         Ok(())
@@ -210,8 +212,8 @@ impl MachineSource for Source {
         state.said_quiet = true;
         state.cutover_permit = None;
         drop(state);
-        self.monitor.tell();
-        tracing::info!("quiet: runs again only on the log's word");
+        self.monitor.notify();
+        tracing::info!("quiesced; the VM resumes here only if the cluster aborts the migration");
         Ok(())
     }
 

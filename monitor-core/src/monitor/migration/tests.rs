@@ -9,7 +9,7 @@ use proto::monitor as wire;
 use super::super::tests::{LEASE_NS, deadline, permit, rebooted, running, running_until, until};
 use super::super::*;
 use super::source::Source;
-use crate::hypervisor::Disk;
+use crate::hypervisor::{Disk, MachineEvent};
 use crate::testing;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -72,7 +72,7 @@ async fn a_machine_whose_promised_writes_are_refused_is_not_stopped_for_a_move()
     };
     says(false);
     let refused = source.pause().await.unwrap_err();
-    assert!(refused.to_string().contains("was not stopped"), "{refused}");
+    assert!(refused.to_string().contains("was not paused"), "{refused}");
     assert_eq!(monitor.lock().phase, Phase::Running);
     // What nobody was told of travels with the machine.
     says(true);
@@ -184,7 +184,7 @@ async fn a_machine_goes_whole_from_one_monitor_to_another_and_runs_there_by_a_pe
             .for_each(|(at, byte)| *byte = pattern(at));
     }
     let (id, ticket) = (MigrationId(7), Ticket([9; 32]));
-    let (destination, arrived) = testing::monitor(testing::told(Some((id, ticket))));
+    let (destination, arrived) = testing::monitor(testing::config(Some((id, ticket))));
     destination.receive().await.unwrap();
     let status = destination.status();
     destination

@@ -1,4 +1,4 @@
-//! Finding a disk's file: by LOOKUP on an NFS volume, or beneath a directory without following a way out.
+//! Finds a disk's file: by LOOKUP on an NFS volume, or in a directory without following links that leave it.
 
 use std::fs::File;
 use std::io;
@@ -46,7 +46,7 @@ pub enum OpenError {
     },
     /// The server refused to look.
     #[error(
-        "cannot look at disk `{path}` on {volume}: {source}; the export's directories must be searchable (mode o+x)"
+        "cannot look up disk `{path}` on {volume}: {source}; the export's directories must be searchable (mode o+x)"
     )]
     Nfs {
         /// The volume.

@@ -1,12 +1,12 @@
-//! A disk of which somebody can be told what is written on it while its guest goes on: what a copy of a disk in use needs.
+//! Tracks the blocks that a guest writes, so that a disk can be copied while it is in use.
 //!
 //! ```text
 //!  guest ── write ──► WatchedDisk ──► Disk
-//!                         └─ when it is done: its pieces are noted ──► Written ──► whoever copies: takes a piece out,
-//!                                                                               then reads it, then sends it
+//!                         └─ on completion: marks its blocks ──► Written ──► the copier unmarks a block,
+//!                                                                            then reads it, then sends it
 //! ```
-//! A piece is noted when its write has ended and taken out before it is read. So whatever a reader has missed is noted
-//! again, and a copy is whole when nothing is noted and nothing is on its way.
+//! A block is marked after its write completes and unmarked before it is read, so any write that the copier misses marks it again.
+//! The copy is complete when no block is marked or in flight.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -19,9 +19,10 @@ use cluster_model::ids::Token;
 use tokio::sync::{Notify, watch};
 
 use super::{
-    Disk, DiskError, DiskStatistics, DiskStatus, DrainError, Drained, Extent, RekeyError, Ways,
+    Disk, DiskError, DiskStatistics, DiskStatus, DrainError, Drained, Extent, RekeyError,
+    StorageRoutes,
 };
-use crate::snapshot::{KeepingDisk, Kept};
+use crate::snapshot::{CowDisk, SnapshotWriter};
 
 /// What is noted at a time, bytes: small enough that a small write costs little to copy, large enough that the notes of a
 /// disk of 1 TiB take 2 MiB.
@@ -215,7 +216,7 @@ impl Drop for Noting<'_> {
 
 /// See the [module](self).
 pub struct WatchedDisk {
-    disk: KeepingDisk,
+    disk: CowDisk,
     is_watched: AtomicBool,
     written: Mutex<Option<Arc<Written>>>,
 }
@@ -228,9 +229,9 @@ impl fmt::Debug for WatchedDisk {
 
 impl WatchedDisk {
     /// That disk, with these snapshots of it, which nobody looks at yet.
-    pub fn new(disk: Arc<dyn Disk>, kept: Vec<Kept>) -> WatchedDisk {
+    pub fn new(disk: Arc<dyn Disk>, kept: Vec<SnapshotWriter>) -> WatchedDisk {
         WatchedDisk {
-            disk: KeepingDisk::new(disk, kept),
+            disk: CowDisk::new(disk, kept),
             is_watched: AtomicBool::new(false),
             written: Mutex::default(),
         }
@@ -258,7 +259,7 @@ impl WatchedDisk {
     }
 
     /// The disk, for whoever takes snapshots.
-    pub fn keeping(&self) -> &KeepingDisk {
+    pub fn keeping(&self) -> &CowDisk {
         &self.disk
     }
 
@@ -338,7 +339,7 @@ impl Disk for WatchedDisk {
         self.disk.flush().await
     }
 
-    fn take_ways(&self, ways: &Ways) {
+    fn take_ways(&self, ways: &StorageRoutes) {
         self.disk.take_ways(ways);
     }
 

@@ -1,8 +1,7 @@
-//! From an NFS volume's address to its export's root: portmapper, MOUNT and the connection itself.
+//! Resolves an NFS volume's address to a connection and its root handle, through the portmapper and MOUNT.
 //!
-//! Portmapper and MOUNT are asked through `nfs3_client`, one call a connection. Dropping one of its
-//! calls half-way leaves half a record in the socket, so each runs in a task of its own that owns the
-//! socket: a timeout closes the connection, and a caller who goes away cancels nothing.
+//! Portmapper and MOUNT calls use `nfs3_client`, with one connection per call. Cancelling such a call would leave half a record in
+//! the socket, so each runs in its own task, which owns the socket and closes it on a timeout.
 
 use std::io;
 use std::time::Duration;
@@ -54,7 +53,7 @@ pub enum MountError {
     },
     /// Something answers, but not as the service expected.
     #[error(
-        "{url}: {service} did not answer as it should: {problem}; check the ports in the volume's address"
+        "{url}: invalid reply from {service}: {problem}; check the ports in the volume's address"
     )]
     BadService {
         /// The volume.
@@ -66,7 +65,7 @@ pub enum MountError {
     },
     /// The portmapper does not know a service.
     #[error(
-        "{url}: the server's portmapper knows no {service}; start it, or give its port (`?mountport=`)"
+        "{url}: no {service} is registered with the server's portmapper; start it, or specify its port (`?mountport=`)"
     )]
     NotRegistered {
         /// The volume.
@@ -110,7 +109,7 @@ const NFS: &str = "the NFS service";
 fn mount_advice(status: mountstat3) -> &'static str {
     match status {
         mountstat3::MNT3ERR_NOENT | mountstat3::MNT3ERR_NOTDIR => {
-            "it has no such directory: check the export's path (`showmount -e` on the server lists them)"
+            "the directory does not exist: check the export's path (`showmount -e` on the server lists them)"
         }
         mountstat3::MNT3ERR_ACCES | mountstat3::MNT3ERR_PERM => {
             "check the path, and that the export's client list has this node's address on the storage network \
@@ -303,8 +302,8 @@ async fn undisturbed<T: Send + 'static>(
     let task = tokio::spawn(tokio::time::timeout(timeout, call));
     match task.await {
         Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(_)) => Err(format!("no answer within {timeout:?}")),
-        Err(error) => Err(format!("the call did not end: {error}")),
+        Ok(Err(_)) => Err(format!("no response within {timeout:?}")),
+        Err(error) => Err(format!("the call did not complete: {error}")),
     }
 }
 
@@ -330,8 +329,7 @@ impl CheckedReplies {
         let header = self.stream.read_u32().await?;
         let length = (header & 0x7fff_ffff) as usize;
         if length > REPLY_BYTES_MAX {
-            let text =
-                format!("a reply of {length} bytes where at most {REPLY_BYTES_MAX} are allowed");
+            let text = format!("a reply of {length} bytes exceeds the limit of {REPLY_BYTES_MAX}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         let mut record = vec![0; 4 + length];
@@ -458,7 +456,7 @@ mod tests {
     async fn a_service_that_does_not_answer_is_named_and_left() {
         let problem = problem_of(Vec::new()).await;
         assert!(problem.contains("MOUNT service"), "{problem}");
-        assert!(problem.contains("no answer within"), "{problem}");
+        assert!(problem.contains("no response within"), "{problem}");
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! What goes into and comes out of the NFSv3 calls: handles, attributes, replies, errors.
+//! The arguments and results of NFSv3 calls: handles, attributes, replies and errors.
 
 use bytes::Bytes;
 use nfs3_types::nfs3::{self, Nfs3Option, nfsstat3, sattr3};
@@ -42,7 +42,7 @@ pub enum NfsError {
         source: CallError,
     },
     /// The server's answer makes no sense; what it did is unknown.
-    #[error("{procedure}: the server's answer could not be understood: {source}")]
+    #[error("{procedure}: cannot decode the server's reply: {source}")]
     BadReply {
         /// Which procedure.
         procedure: &'static str,
@@ -156,9 +156,9 @@ pub struct ReadReply {
     pub eof: bool,
 }
 
-/// Room on the file system.
+/// The size and free space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct FreeSpace {
     /// Of the whole file system.
     pub size_bytes: u64,
     /// Available to this user.

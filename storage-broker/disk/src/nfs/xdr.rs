@@ -1,7 +1,7 @@
-//! Reading XDR (RFC 4506) with a bound on everything whose length the server chooses.
+//! Decodes XDR (RFC 4506) with a limit on every length that the peer chooses.
 //!
-//! `nfs3_types` reserves as much memory as a length field says before it looks at the data; what
-//! has a variable length is therefore decoded here, and only fixed-size structures there.
+//! `nfs3_types` allocates as much memory as a length field claims before it reads the data. It is therefore used only for fixed-size
+//! structures, and variable-length data is decoded here.
 
 use bytes::{Buf, Bytes};
 use nfs3_types::xdr_codec::{Pack, Unpack};
@@ -10,10 +10,10 @@ use nfs3_types::xdr_codec::{Pack, Unpack};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum XdrError {
     /// It ends too early.
-    #[error("it ends in the middle of a field")]
+    #[error("the message ends in the middle of a field")]
     Short,
     /// A length field exceeds its bound.
-    #[error("a field of {length} bytes where at most {bound} are allowed")]
+    #[error("a field of {length} bytes exceeds the limit of {bound}")]
     TooLong {
         /// As announced.
         length: u32,
@@ -21,10 +21,10 @@ pub enum XdrError {
         bound: u32,
     },
     /// A value outside its set.
-    #[error("a value that is not one of its set")]
+    #[error("invalid enum value")]
     BadValue,
     /// Something follows the end.
-    #[error("bytes after its end")]
+    #[error("trailing bytes after the message")]
     Trailing,
 }
 

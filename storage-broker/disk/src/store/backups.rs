@@ -1,7 +1,7 @@
-//! Backups of the cluster's state on a volume: whole files in a folder that no disk can be in.
+//! Stores backups of the cluster state on a volume, in a directory that cannot contain disks.
 //!
-//! A backup is made under another name and renamed when it is on stable storage, so what has a backup's name is whole.
-//! Nothing here asks for a token: a backup is written once and no machine has it.
+//! A backup is written under a temporary name and renamed once it is on stable storage, so a file with a backup's name is complete.
+//! No fencing token is needed: a backup is written once and belongs to no VM.
 
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -23,9 +23,9 @@ const UNFINISHED: &str = ".new";
 /// Read at once.
 const READ_BYTES: u32 = 1 << 18;
 
-/// A backup on a volume.
+/// A backup of the cluster state on a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct StoredBackup {
     /// Its file's name.
     pub name: String,
     /// Bytes.
@@ -39,7 +39,7 @@ impl Store {
     ///
     /// # Errors
     /// See [`VolumeError`], as for all of these.
-    pub async fn backups(&self, volume: &VolumeRef) -> Result<Vec<Kept>> {
+    pub async fn backups(&self, volume: &VolumeRef) -> Result<Vec<StoredBackup>> {
         let mut kept = match self.open(volume) {
             Open::Nfs(open) => open.backups().await?,
             Open::Dir(open) => open.backups().await?,
@@ -75,7 +75,9 @@ impl Store {
             .write(true)
             .create_new(true)
             .open(to)
-            .map_err(|error| VolumeError::from_io(&to.display().to_string(), "make it", error))?;
+            .map_err(|error| {
+                VolumeError::from_io(&to.display().to_string(), "create the file", error)
+            })?;
         match self.open(volume) {
             Open::Nfs(open) => open.read_backup(plain(name)?, &file).await,
             Open::Dir(open) => open.read_backup(plain(name)?, file).await,
@@ -100,11 +102,11 @@ impl NfsVolume {
         match client.lookup(self.broker(), client.root(), FOLDER).await {
             Ok(folder) => Ok(Some(folder)),
             Err(error) if error.status() == Some(Status::NFS3ERR_NOENT) => Ok(None),
-            Err(error) => Err(self.failed("look for backups", error)),
+            Err(error) => Err(self.failed("look up the backups", error)),
         }
     }
 
-    async fn backups(&self) -> Result<Vec<Kept>> {
+    async fn backups(&self) -> Result<Vec<StoredBackup>> {
         let client = self.client().await?;
         let Some(folder) = self.folder(&client).await? else {
             return Ok(Vec::new());
@@ -112,7 +114,7 @@ impl NfsVolume {
         let files = self.list_in(&client, &folder).await?;
         Ok(files
             .into_iter()
-            .map(|(name, stat)| Kept {
+            .map(|(name, stat)| StoredBackup {
                 name,
                 size_bytes: stat.size_bytes,
             })
@@ -184,22 +186,22 @@ impl NfsVolume {
 }
 
 impl DirVolume {
-    async fn backups(&self) -> Result<Vec<Kept>> {
-        self.work("listing backups", |volume| {
+    async fn backups(&self) -> Result<Vec<StoredBackup>> {
+        self.work("list backups", |volume| {
             volume.check_ours()?;
             let listed = volume.place(FOLDER).read_dir().and_then(|entries| {
                 let kept = entries.map(|entry| {
                     let entry = entry?;
-                    Ok(Kept {
+                    Ok(StoredBackup {
                         name: entry.file_name().to_string_lossy().into_owned(),
                         size_bytes: entry.metadata()?.len(),
                     })
                 });
-                kept.collect::<io::Result<Vec<Kept>>>()
+                kept.collect::<io::Result<Vec<StoredBackup>>>()
             });
             match listed {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-                listed => listed.map_err(volume.failed("listing backups")),
+                listed => listed.map_err(volume.failed("list backups")),
             }
         })
         .await
@@ -207,7 +209,7 @@ impl DirVolume {
 
     async fn add_backup(&self, name: &str, from: &Path) -> Result<()> {
         let (name, from) = (name.to_owned(), from.to_owned());
-        self.work("writing a backup", move |volume| {
+        self.work("write a backup", move |volume| {
             volume.check_ours()?;
             let folder = volume.place(FOLDER);
             let write = || {
@@ -218,26 +220,26 @@ impl DirVolume {
                 std::fs::rename(&new, folder.join(&name))?;
                 std::fs::File::open(&folder)?.sync_all()
             };
-            write().map_err(volume.failed("writing a backup"))
+            write().map_err(volume.failed("write a backup"))
         })
         .await
     }
 
     async fn remove_backup(&self, name: &str) -> Result<()> {
         let place = self.place(FOLDER).join(name);
-        self.work("removing a backup", move |volume| {
+        self.work("remove a backup", move |volume| {
             volume.check_ours()?;
-            super::dir::remove(&place).map_err(volume.failed("removing a backup"))
+            super::dir::remove(&place).map_err(volume.failed("remove a backup"))
         })
         .await
     }
 
     async fn read_backup(&self, name: &str, mut to: std::fs::File) -> Result<()> {
         let place: PathBuf = self.place(FOLDER).join(name);
-        self.work("reading a backup", move |volume| {
+        self.work("read a backup", move |volume| {
             let copied = std::fs::File::open(&place)
                 .and_then(|mut from| io::copy(&mut from, &mut to).map(drop));
-            copied.map_err(volume.failed("reading a backup"))
+            copied.map_err(volume.failed("read a backup"))
         })
         .await
     }

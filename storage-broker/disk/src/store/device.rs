@@ -1,9 +1,9 @@
-//! A volume that is one whole block device. Nothing is ever written to it here, so there is little to do.
+//! A volume that consists of one block device. This module never writes to the device.
 
 use std::fs::File;
 
 use super::{Adopted, DiskStat, Probe, VolumeError};
-use crate::device::{self, DeviceError, Facts};
+use crate::device::{self, DeviceError, DeviceInfo};
 use crate::nfs::FileHandle;
 use crate::volume::DeviceUrl;
 
@@ -30,14 +30,14 @@ impl DeviceVolume {
         let worked = worked.unwrap_or_else(|error| {
             Err(DeviceError::Io {
                 path,
-                what: "work on",
+                what: "access",
                 source: std::io::Error::other(error),
             })
         });
         worked.map_err(VolumeError::Device)
     }
 
-    pub(super) async fn look(&self) -> Result<Facts> {
+    pub(super) async fn look(&self) -> Result<DeviceInfo> {
         self.work(device::look).await
     }
 

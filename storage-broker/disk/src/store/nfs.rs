@@ -1,4 +1,4 @@
-//! A volume on an NFS server: its connection, its identity, its files.
+//! A volume on an NFS server: its connection, identity file and disk files.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_model::ids::Token;
 
-use super::{DiskStat, Doomed, LISTED_MAX, Probe, Sides, VolumeError, VolumeRef, beside};
+use super::{
+    ConnectionPair, DiskStat, DiskToDelete, LISTED_MAX, Probe, VolumeError, VolumeRef, beside,
+};
 use crate::dialer::Dialer;
 use crate::fence::{Claimed, data_credential, write_all};
 use crate::nfs::client::{Place, SetAttributes};
@@ -151,7 +153,7 @@ impl NfsVolume {
                     client.connection().close(&error.to_string());
                 }
                 return Err(refused.map_or_else(
-                    || self.failed("look for its identity", error),
+                    || self.failed("look up the identity file", error),
                     VolumeError::Mount,
                 ));
             }
@@ -159,11 +161,11 @@ impl NfsVolume {
         let attributes = client
             .getattr(broker, &file)
             .await
-            .map_err(|error| self.failed("looking at its identity", error))?;
+            .map_err(|error| self.failed("inspect the identity file", error))?;
         let content = client
             .read(broker, &file, 0, IDENTITY_BYTES_MAX as u32)
             .await
-            .map_err(|error| self.failed("reading its identity", error))?;
+            .map_err(|error| self.failed("read the identity file", error))?;
         let bad = |problem: String| VolumeError::BadIdentity {
             volume: self.name.clone(),
             problem,
@@ -189,11 +191,11 @@ impl NfsVolume {
         let room = client
             .fsstat(broker)
             .await
-            .map_err(|error| self.failed("asking for free space (FSSTAT)", error))?;
+            .map_err(|error| self.failed("query the free space (FSSTAT)", error))?;
         let access = client
             .access(broker, client.root(), MAY_CREATE)
             .await
-            .map_err(|error| self.failed("asking for access", error))?;
+            .map_err(|error| self.failed("check access", error))?;
         Ok(Probe {
             identity,
             owner_uid,
@@ -235,7 +237,7 @@ impl NfsVolume {
                 client
                     .create(broker, client.root(), IDENTITY_FILE, attributes)
                     .await
-                    .map_err(|error| self.failed("create its identity file", error))?
+                    .map_err(|error| self.failed("create the identity file", error))?
             }
         };
         let identity = Identity {
@@ -251,7 +253,7 @@ impl NfsVolume {
             Stable::FILE_SYNC,
         )
         .await
-        .map_err(|error| self.failed("write its identity file", error))?;
+        .map_err(|error| self.failed("write the identity file", error))?;
         match self.read_identity(&client).await? {
             Some(IdentityFile {
                 identity: Some(read),
@@ -267,8 +269,8 @@ impl NfsVolume {
         }
     }
 
-    pub(super) async fn sides(&self) -> Result<Sides> {
-        Ok(Sides {
+    pub(super) async fn sides(&self) -> Result<ConnectionPair> {
+        Ok(ConnectionPair {
             volume: self.name.clone(),
             owner_side: self.client().await?,
             // A connection of its own, as another node's would be.
@@ -300,7 +302,7 @@ impl NfsVolume {
             {
                 Ok(None)
             }
-            Err(error) => Err(self.failed(&format!("look for `{path}`"), error)),
+            Err(error) => Err(self.failed(&format!("look up `{path}`"), error)),
         }
     }
 
@@ -316,7 +318,7 @@ impl NfsVolume {
                 Ok(None) => return Ok(None),
                 Ok(Some(file)) => match connected.client.getattr(self.broker(), &file).await {
                     Ok(attributes) => return Ok(Some((connected, file, attributes))),
-                    Err(error) => self.failed(&format!("look at `{path}`"), error),
+                    Err(error) => self.failed(&format!("inspect `{path}`"), error),
                 },
                 Err(error) => error,
             };
@@ -392,7 +394,7 @@ impl NfsVolume {
             let page = client
                 .list(broker, directory, &place)
                 .await
-                .map_err(|error| self.failed("list its files", error))?;
+                .map_err(|error| self.failed("list files", error))?;
             // A server that gives nothing and says that there is more would be asked for ever.
             from = page.next.filter(|_| !page.entries.is_empty());
             for (name, attributes) in page.entries {
@@ -439,7 +441,7 @@ impl NfsVolume {
     /// removed by it. Its token alone does not tell: an old owner's late claim can put the next machine's disk under
     /// one of the deleted machine's. A RENAME that is executed after its sender gave up takes a disk its name, not its
     /// content.
-    pub(super) async fn delete_disk(&self, disk: &Doomed) -> Result<()> {
+    pub(super) async fn delete_disk(&self, disk: &DiskToDelete) -> Result<()> {
         let path = &disk.path;
         let there = match self.look(path).await? {
             Some((_, file, attributes)) => self.may_delete(disk, &file, &attributes)?,
@@ -494,7 +496,7 @@ impl NfsVolume {
         &self,
         client: &NfsClient,
         place: &FileHandle,
-        disk: &Doomed,
+        disk: &DiskToDelete,
         what: &str,
     ) -> Result<()> {
         let begun = beside(disk.path.parts().1, DOOMED);
@@ -519,7 +521,7 @@ impl NfsVolume {
     /// Whether a file is the one that is to be deleted; an error where it is somebody's who has it now.
     fn may_delete(
         &self,
-        disk: &Doomed,
+        disk: &DiskToDelete,
         file: &FileHandle,
         attributes: &Attributes,
     ) -> Result<bool> {

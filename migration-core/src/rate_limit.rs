@@ -1,0 +1,101 @@
+//! Limits the migration bandwidth with a token bucket. The caller supplies the time.
+
+use crate::options::BandwidthCap;
+
+/// How far sending may run ahead of an even pace, nanoseconds: what a timer's tick can be late by.
+const BURST_NS: u64 = 20_000_000;
+
+/// A token bucket of bytes.
+///
+/// A send takes its bytes at once, even into debt, and then waits until the debt is paid. A frame may
+/// therefore be larger than the bucket, and the rate over any period longer than one frame is exact.
+#[derive(Debug)]
+pub struct RateLimiter {
+    cap: BandwidthCap,
+    /// When the last byte taken would have left at an even pace.
+    paid_until_ns: u64,
+}
+
+impl RateLimiter {
+    /// As the cap says, whenever it is asked.
+    pub fn new(cap: BandwidthCap, now_ns: u64) -> RateLimiter {
+        RateLimiter {
+            cap,
+            paid_until_ns: now_ns.saturating_sub(BURST_NS),
+        }
+    }
+
+    /// Takes `bytes` at `now_ns`; returns how long to wait before they are sent, nanoseconds.
+    pub fn take(&mut self, bytes: u64, now_ns: u64) -> u64 {
+        let bytes_s = self.cap.bytes_s();
+        if bytes_s == 0 {
+            return 0;
+        }
+        let cost_ns = u128::from(bytes) * 1_000_000_000 / u128::from(bytes_s);
+        let cost_ns = u64::try_from(cost_ns).unwrap_or(u64::MAX);
+        // Unused time is worth a burst, no more.
+        let from = self.paid_until_ns.max(now_ns.saturating_sub(BURST_NS));
+        self.paid_until_ns = from.saturating_add(cost_ns);
+        from.saturating_sub(now_ns)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn without_a_cap_nothing_waits() {
+        assert_eq!(
+            RateLimiter::new(BandwidthCap::default(), 5).take(u64::MAX, 5),
+            0
+        );
+    }
+
+    #[test]
+    fn a_cap_that_is_changed_counts_from_the_next_frame_on() {
+        let cap = BandwidthCap::new(1_000);
+        let mut pace = RateLimiter::new(cap.clone(), 1_000_000_000);
+        pace.take(1_000, 1_000_000_000);
+        assert_eq!(pace.take(1_000, 2_000_000_000), 0);
+        cap.set(10_000);
+        assert_eq!(pace.take(1_000, 2_000_000_000), 980_000_000);
+        assert_eq!(pace.take(1_000, 2_980_000_000), 100_000_000);
+        cap.set(0);
+        assert_eq!(pace.take(1_000, 2_980_000_000), 0);
+    }
+
+    proptest! {
+        /// A sender that obeys the waits never gets more than rate x time + burst + one frame across.
+        #[test]
+        fn the_rate_holds_over_any_time(
+            bytes_s in 1_000u64..10_000_000_000,
+            frames in proptest::collection::vec((1u64..2_000_000, 0u64..50_000_000), 1..200),
+        ) {
+            let start = 1_000_000_000;
+            let mut pace = RateLimiter::new(BandwidthCap::new(bytes_s), start);
+            let (mut now, mut sent) = (start, 0u128);
+            for (bytes, idle_ns) in frames {
+                now += pace.take(bytes, now);
+                // `bytes` leave at `now`; what left before is bounded by the rate.
+                let allowed = u128::from(bytes_s) * u128::from(now - start + BURST_NS) / 1_000_000_000 + 200;
+                prop_assert!(sent <= allowed, "{sent} sent, {allowed} allowed");
+                sent += u128::from(bytes);
+                now += idle_ns;
+            }
+        }
+
+        /// And it is not slower than the cap either.
+        #[test]
+        fn a_busy_sender_gets_the_whole_rate(bytes_s in 100_000u64..1_000_000_000, frame in 1_000u64..1_000_000) {
+            let mut pace = RateLimiter::new(BandwidthCap::new(bytes_s), 0);
+            let mut now = 0;
+            for _ in 0..100 {
+                now += pace.take(frame, now);
+            }
+            let even_ns = u128::from(frame) * 99 * 1_000_000_000 / u128::from(bytes_s);
+            prop_assert!(u128::from(now) <= even_ns + 100);
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Connections that break while memory is copied: the source comes back, or gives up in bounded time.
+
+use crate::admission::Relay;
+use crate::fake::{Fake, Guest};
+use crate::rig::{Attempt, Cut, credentials, network, network_cut};
+use async_trait::async_trait;
+use migration_core::{
+    BandwidthCap, BoxStream, Capabilities, Connector, ReceiveOptions, SendError, TcpAcceptor,
+    TcpConnector, receive, send,
+};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::{Duration, Instant};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpListener;
+use tokio::sync::{Notify, watch};
+
+/// Of 4,299 pages two thirds have contents: 11 MiB.
+const CONTENTS: u64 = 4_299 * 2 / 3 * 4_096;
+const MIB: u64 = 1 << 20;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn memory_arrives_whole_over_links_that_break_and_what_had_arrived_does_not_go_again() {
+    // What a connection carries that is cut, how many are, and what may go again: 7 MiB were under way in the first three.
+    for (channels, cut_channel, life, cuts, again_max) in [
+        (2, 0, 7 * MIB / 2, 1, 4 * MIB),
+        // Nobody can say on another one that the source comes back.
+        (1, 0, 7 * MIB, 1, 4 * MIB),
+        (3, 0, 5 * MIB / 2, 1, 4 * MIB),
+        (3, 2, 5 * MIB / 2, 1, 4 * MIB),
+        (2, 1, 2 * MIB, 3, 12 * MIB),
+    ] {
+        let (source, sink) = (Fake::filled(31), Fake::new());
+        // It writes everywhere: a page that is lost, or overtaken by its older copy, is seen.
+        let _guest = Guest::start(&source, u64::MAX, Duration::from_millis(30));
+        let (caller, port, _) = network_cut(cut_channel, Cut::Sent(life), cuts);
+        let mut attempt = Attempt::new(caller, port, channels);
+        attempt.send_options.portion_pages = 256;
+        // Packed it would be over before the cut.
+        attempt.send_options.capabilities = Capabilities::REJOIN;
+        // So that little waits in queues.
+        attempt.send_options.cap = BandwidthCap::new(16 * MIB);
+        let outcome = attempt.run(&source, &sink).await;
+        let name = format!("{channels} channels, {cut_channel} cut");
+        assert!(outcome.source.is_ok(), "{name}: {:?}", outcome.source.err());
+        assert!(outcome.destination.is_ok(), "{name}");
+        assert_eq!(source.difference(&sink), None, "{name}");
+        let status = outcome.source_status;
+        assert_eq!(status.links_lost, cuts, "{name}");
+        let first = status.rounds[0].bytes;
+        let again = first.saturating_sub(CONTENTS);
+        assert!(again < again_max, "{name}: {again}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_link_that_was_silent_for_a_while_costs_no_migration() {
+    let (source, sink) = (Fake::filled(32), Fake::new());
+    let _guest = Guest::start(&source, 500, Duration::from_millis(1));
+    let (caller, port, _) = network(0, Cut::Never);
+    let stall = Arc::new(Notify::new());
+    let relay = Relay {
+        to: caller,
+        stall: Arc::clone(&stall),
+    };
+    let mut attempt = Attempt::new(Arc::new(relay), port, 1);
+    attempt.send_options.cap = BandwidthCap::new(16 << 20);
+    let mut status = attempt.source_status.subscribe();
+    let stalling = tokio::spawn(async move {
+        status.wait_for(|status| status.pages > 100).await.unwrap();
+        stall.notify_waiters();
+    });
+    let outcome = attempt.run(&source, &sink).await;
+    stalling.await.unwrap();
+    assert!(outcome.source.is_ok(), "{:?}", outcome.source.err());
+    assert_eq!(outcome.source_status.links_lost, 1);
+    assert_eq!(source.difference(&sink), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_destination_that_is_gone_is_not_waited_for() {
+    let source = Fake::filled(33);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addresses = vec![listener.local_addr().unwrap()];
+    let receiving = tokio::spawn(receive(
+        Arc::new(TcpAcceptor { listener }),
+        credentials(),
+        Fake::new(),
+        ReceiveOptions::default(),
+        watch::Sender::default(),
+        Default::default(),
+    ));
+    let (status, mut seen) = watch::channel(Default::default());
+    let options = migration_core::SendOptions {
+        cap: BandwidthCap::new(4 << 20),
+        ..Default::default()
+    };
+    let bound = options.rejoin_timeout;
+    let killing = tokio::spawn(async move {
+        let copies = |status: &migration_core::SendStatus| status.pages > 100;
+        seen.wait_for(copies).await.unwrap();
+        receiving.abort();
+        Instant::now()
+    });
+    let failed = send(
+        Arc::new(TcpConnector::new(addresses)),
+        credentials(),
+        Arc::clone(&source),
+        options,
+        status,
+        Default::default(),
+    )
+    .await
+    .unwrap_err();
+    assert!(
+        matches!(failed.cause, SendError::Connection { .. }),
+        "{failed}"
+    );
+    assert!(source.is_running() && !failed.machine_stopped);
+    assert!(killing.await.unwrap().elapsed() < bound / 4);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_migration_over_a_link_that_breaks_again_and_again_can_be_cancelled() {
+    let (source, sink) = (Fake::filled(34), Fake::new());
+    let (caller, port, _) = network(1, Cut::Sent(3 * MIB));
+    let mut attempt = Attempt::new(caller, port, 2);
+    // Each life of its connections is as long, and too short for the one portion that there is.
+    attempt.send_options.capabilities = Capabilities::REJOIN;
+    attempt.receive_options.rejoin_timeout = Duration::from_millis(300);
+    let cancel = attempt.cancel.clone();
+    let mut status = attempt.source_status.subscribe();
+    tokio::spawn(async move {
+        let came_back = |status: &migration_core::SendStatus| status.links_lost > 1;
+        status.wait_for(came_back).await.unwrap();
+        cancel.cancel();
+    });
+    let outcome = attempt.run(&source, &sink).await;
+    let failed = outcome.source.unwrap_err();
+    assert!(matches!(failed.cause, SendError::Cancelled), "{failed}");
+    assert!(source.is_running() && !failed.said_quiet);
+    assert!(outcome.destination.is_err());
+}
+
+/// Loses what is sent behind the first words, until packets are small.
+struct Narrow {
+    to: Arc<dyn Connector>,
+    helps: bool,
+    small: AtomicBool,
+}
+
+#[async_trait]
+impl Connector for Narrow {
+    async fn connect(&self, channel: u16) -> io::Result<BoxStream> {
+        /// The handshake, and what says which memory there is.
+        const FIRST_WORDS: u64 = 512;
+        if self.small.load(SeqCst) && self.helps {
+            return self.to.connect(channel).await;
+        }
+        let (mut heard, mut sent) = tokio::io::split(self.to.connect(channel).await?);
+        let (near, middle) = tokio::io::duplex(64 << 10);
+        tokio::spawn(async move {
+            let (from_near, mut to_near) = tokio::io::split(middle);
+            let mut first = from_near.take(FIRST_WORDS);
+            let passed = async {
+                tokio::io::copy(&mut first, &mut sent).await?;
+                std::future::pending::<io::Result<u64>>().await
+            };
+            // The destination's words come back, until it closes.
+            tokio::select! {
+                _ = passed => {}
+                _ = tokio::io::copy(&mut heard, &mut to_near) => {}
+            }
+        });
+        Ok(Box::new(near))
+    }
+
+    fn send_small_packets(&self) {
+        self.small.store(true, SeqCst);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_path_that_loses_large_packets_is_crossed_with_small_ones_or_named() {
+    for helps in [true, false] {
+        let (source, sink) = (Fake::filled(35), Fake::new());
+        let (to, port, _) = network(0, Cut::Never);
+        let small = AtomicBool::new(false);
+        let narrow = Narrow { to, helps, small };
+        let mut attempt = Attempt::new(Arc::new(narrow), port, 2);
+        attempt.receive_options.dead_after = Duration::from_millis(300);
+        let outcome = attempt.run(&source, &sink).await;
+        let status = outcome.source_status;
+        if helps {
+            assert!(outcome.source.is_ok(), "{:?}", outcome.source.err());
+            assert_eq!(source.difference(&sink), None);
+            assert!(status.why_stopped_copying.contains("MTU"), "{status:?}");
+        } else {
+            let failed = outcome.source.unwrap_err();
+            assert!(
+                matches!(failed.cause, SendError::NothingArrives),
+                "{failed}"
+            );
+            assert!(source.is_running());
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! Handles the events that nobody requested: lease expiry, guest shutdown or reset, and disk state changes.
+//!
+//! One task handles them in order, and holds the monitor's `operation` lock for each.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cluster_model::state::OnEnd;
+use tokio::sync::mpsc;
+
+use super::{Monitor, State, blocking};
+use crate::gate::Lapsed;
+use crate::hypervisor::{Disk, DiskState, MachineEvent};
+use crate::phase::{Event, GuestEnd, Phase};
+
+/// Events of the guest, the disks and the deadline not looked at yet; a sender beyond it has said enough.
+const EVENTS_MAX: usize = 64;
+
+/// Reboots within [`REBOOTS_WITHIN`] that an installation may need; a guest that does more of them never comes up, and
+/// counts as crashed.
+pub(super) const REBOOTS_MAX: usize = 10;
+const REBOOTS_WITHIN: Duration = Duration::from_secs(60);
+
+/// An event that no request caused.
+#[derive(Debug)]
+enum MonitorEvent {
+    Lapsed(Lapsed),
+    Guest,
+    Disk(usize),
+}
+
+/// The channels on which a VM reports events. A driver creates them before the VM, then passes them to the monitor.
+#[derive(Debug)]
+pub struct EventChannels {
+    happened: mpsc::Sender<MonitorEvent>,
+    events: mpsc::Receiver<MonitorEvent>,
+    guest_says: mpsc::Sender<MachineEvent>,
+    guest: mpsc::Receiver<MachineEvent>,
+}
+
+impl Default for EventChannels {
+    fn default() -> EventChannels {
+        let (happened, events) = mpsc::channel(EVENTS_MAX);
+        let (guest_says, guest) = mpsc::channel(EVENTS_MAX);
+        EventChannels {
+            happened,
+            events,
+            guest_says,
+            guest,
+        }
+    }
+}
+
+impl EventChannels {
+    /// Where the guest and the devices say what they want of the machine.
+    pub fn guest(&self) -> mpsc::Sender<MachineEvent> {
+        self.guest_says.clone()
+    }
+
+    /// What the gate calls, from its own thread, when it has closed by itself.
+    pub fn lapsed(&self) -> impl Fn(Lapsed) + Send + 'static {
+        let happened = self.happened.clone();
+        move |lapsed| {
+            if happened
+                .blocking_send(MonitorEvent::Lapsed(lapsed))
+                .is_err()
+            {
+                tracing::debug!("the lease expired while the monitor was exiting");
+            }
+        }
+    }
+
+    /// Starts the tasks that deliver these events, and the disks' state changes, to `monitor`.
+    pub(super) fn forward_to(self, monitor: &Arc<Monitor>) {
+        let EventChannels {
+            happened,
+            events,
+            guest_says: _,
+            mut guest,
+        } = self;
+        for (index, disk) in monitor.machine.disks().iter().enumerate() {
+            let (mut watch, happened) = (disk.watch(), happened.clone());
+            tokio::spawn(async move {
+                while watch.changed().await.is_ok() {
+                    if happened.send(MonitorEvent::Disk(index)).await.is_err() {
+                        return;
+                    }
+                }
+            });
+        }
+        tokio::spawn(async move {
+            while guest.recv().await.is_some() {
+                if happened.send(MonitorEvent::Guest).await.is_err() {
+                    return;
+                }
+            }
+        });
+        tokio::spawn(handle_events(Arc::downgrade(monitor), events));
+    }
+}
+
+impl Monitor {
+    /// Handles one event under the `operation` lock.
+    async fn handle_event(&self, event: MonitorEvent) {
+        let _operation = self.operation.lock().await;
+        match event {
+            MonitorEvent::Lapsed(lapsed) => {
+                // A permit may have opened the gate again since.
+                if self.machine.gate().is_open() {
+                    return;
+                }
+                if let Err(error) = lapsed.stopped {
+                    if !self.lock().misses_memory() {
+                        self.fail(&format!("the lease expired and {error}"));
+                        return;
+                    }
+                    // It waits for a page, in the kernel or in a device, and finds the deadline when that has come.
+                    tracing::warn!(%error, "a vCPU is waiting for post-copy memory");
+                }
+                tracing::warn!("the lease expired; the VM is frozen");
+                if let Err(error) = self.step(Event::LeaseLapsed) {
+                    tracing::error!(%error, "cannot record the lease expiry in this phase");
+                }
+            }
+            // What was said may be of a life that is over by now: only what the guest still asks for is acted on.
+            MonitorEvent::Guest => {
+                if let Some(event) = self.machine.asked() {
+                    self.guest_ended(event).await;
+                }
+            }
+            MonitorEvent::Disk(index) => self.disk_changed(index),
+        }
+    }
+
+    async fn guest_ended(&self, event: MachineEvent) {
+        let phase = self.lock().phase;
+        match (phase.guest_end(), event) {
+            (GuestEnd::Over, _) => {}
+            // The machine remembers it, saves it, and says it again when the guest is let go.
+            (GuestEnd::WhereItRunsNext, event) => {
+                tracing::info!(?event, %phase, "deferring the guest's request until the cutover ends");
+            }
+            (GuestEnd::Now, MachineEvent::Failed(reason)) => {
+                self.freeze(Event::Failed);
+                self.fail(&reason);
+            }
+            (GuestEnd::Now, MachineEvent::Reset) if self.config.on_reboot == OnEnd::Restart => {
+                self.guest_reset(phase).await;
+            }
+            (GuestEnd::Now, MachineEvent::ShutDown | MachineEvent::Reset) => {
+                self.guest_shut_down(phase).await;
+            }
+        }
+    }
+
+    /// The guest begins anew where it is, under the permit that it has; one that is frozen begins when it thaws.
+    pub(super) async fn guest_reset(&self, phase: Phase) {
+        if self.lock().reboots_too_often() {
+            self.freeze(Event::Failed);
+            self.fail(&format!(
+                "the guest is in a reboot loop: {REBOOTS_MAX} reboots within {} s",
+                REBOOTS_WITHIN.as_secs()
+            ));
+            return;
+        }
+        let gate = self.machine.gate().clone();
+        let misses_memory = self.lock().misses_memory();
+        let permit = match blocking(move || gate.stop_vcpus()).await {
+            Ok((permit, _)) => permit,
+            Err(error) => return self.fail(&format!("the guest requested a reset, but {error}")),
+        };
+        let machine = self.machine.clone();
+        // What is still on its way belongs to the guest as it was.
+        let reset = match misses_memory {
+            true => Err("post-copy has not finished".into()),
+            false => blocking(move || machine.reset()).await,
+        };
+        if let Err(error) = reset {
+            tracing::warn!(
+                error = &*error,
+                "cannot reboot the guest in place; the VM will be restarted"
+            );
+            self.lock().to_restart = true;
+            return self.guest_shut_down(phase).await;
+        }
+        self.lock().reboots += 1;
+        tracing::info!("the guest is rebooting");
+        if let Some(permit) = permit
+            && let Err(error) = self.machine.gate().run(permit)
+        {
+            tracing::warn!(%error, "the VM was frozen during a reboot");
+            self.machine.gate().hold();
+            if let Err(error) = self.step(Event::LeaseLapsed) {
+                tracing::error!(%error, "cannot record the lease expiry in this phase");
+            }
+        }
+        self.notify();
+    }
+
+    async fn guest_shut_down(&self, phase: Phase) {
+        if phase.after(Event::ShutDown).is_err() {
+            return;
+        }
+        tracing::info!("the guest has shut down");
+        if let Err(error) = self.shut_down(phase, false).await {
+            self.fail(&format!("the guest has shut down, but {error}"));
+        } else if let Err(error) = self.step(Event::ShutDown) {
+            tracing::error!(%error, "cannot record the shutdown in this phase");
+        }
+    }
+
+    fn disk_changed(&self, index: usize) {
+        let Some(disk) = self.machine.disks().get(index) else {
+            return;
+        };
+        let state = disk.watch().borrow().state.clone();
+        match state {
+            DiskState::Ready => self.notify(),
+            DiskState::Reconnecting { error } => {
+                tracing::warn!(
+                    index,
+                    error,
+                    "a disk's storage server is unreachable; I/O is waiting"
+                );
+            }
+            DiskState::Stalled { reason, .. } => {
+                tracing::warn!(
+                    index,
+                    reason,
+                    "a disk's storage server cannot complete requests; I/O is waiting"
+                );
+            }
+            DiskState::NeedsRekey {
+                reason,
+                writes_unanswered,
+            } => {
+                tracing::warn!(index, %reason, writes_unanswered, "a disk needs a new fencing token");
+                let counts = !matches!(self.lock().phase, Phase::Incoming | Phase::Complete);
+                if counts {
+                    self.freeze(Event::DiskRefused);
+                }
+            }
+            DiskState::Failed { reason } => {
+                self.freeze(Event::Failed);
+                self.fail(&format!("disk {index} has failed: {reason}"));
+            }
+        }
+    }
+}
+
+impl State {
+    /// Counts a reboot, and answers whether it is one too many for a guest that works.
+    fn reboots_too_often(&mut self) -> bool {
+        let now = Instant::now();
+        self.rebooted_at
+            .retain(|at| now.duration_since(*at) < REBOOTS_WITHIN);
+        self.rebooted_at.push_back(now);
+        self.rebooted_at.len() > REBOOTS_MAX
+    }
+}
+
+/// Handles events in order until the monitor is dropped.
+async fn handle_events(
+    monitor: std::sync::Weak<Monitor>,
+    mut events: mpsc::Receiver<MonitorEvent>,
+) {
+    while let Some(event) = events.recv().await {
+        let Some(monitor) = monitor.upgrade() else {
+            return;
+        };
+        monitor.handle_event(event).await;
+    }
+}

@@ -1,0 +1,260 @@
+//! Connects the VM's disks to the engine's storage migration, and runs the copy.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use cluster_model::ids::{SnapshotId, Token};
+use migration_core::{
+    Connector, CopyStatus, Credentials, DiskSink, DiskSource, Finish, HostError, SendOptions,
+    copy_disks,
+};
+use storage_disk::disk::DiskStatus;
+use storage_disk::disk::watched::Written;
+use storage_disk::snapshot::SnapshotLayer;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use crate::hypervisor::{Disk, DiskState, WatchedDisk};
+
+/// How long the last of what was written may take to arrive while the guest stands still.
+const LAST_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A snapshot's file that follows its disk.
+#[derive(Clone, Debug)]
+pub(crate) struct MovedSnapshotFile {
+    pub(crate) disk: usize,
+    pub(crate) snapshot: SnapshotId,
+    pub(crate) path: String,
+    /// The token that the file is under: older snapshots are not claimed with the disks.
+    pub(crate) token: Token,
+}
+
+/// A disk or snapshot file that is copied to the destination.
+pub(super) struct OutgoingDisk {
+    disk: Arc<WatchedDisk>,
+    written: Arc<Written>,
+    snapshot: Option<SnapshotLayer>,
+}
+
+impl OutgoingDisk {
+    pub(super) fn disk(disk: Arc<WatchedDisk>) -> OutgoingDisk {
+        OutgoingDisk {
+            written: disk.look(),
+            disk,
+            snapshot: None,
+        }
+    }
+
+    /// A snapshot's file of `disk`, read through a second handle.
+    pub(super) fn snapshot(
+        disk: &WatchedDisk,
+        id: SnapshotId,
+        file: Arc<dyn Disk>,
+    ) -> OutgoingDisk {
+        let mut leaving = OutgoingDisk::disk(Arc::new(WatchedDisk::new(file.clone(), Vec::new())));
+        let written = Arc::downgrade(&leaving.written);
+        let observer = move |offset, length| {
+            if let Some(written) = written.upgrade() {
+                written.note(offset, length);
+            }
+        };
+        disk.keeping().observe(id, Box::new(observer));
+        let disk_bytes = disk.size_bytes();
+        leaving.snapshot = Some(SnapshotLayer { file, disk_bytes });
+        leaving
+    }
+}
+
+impl Drop for OutgoingDisk {
+    fn drop(&mut self) {
+        self.disk.look_away();
+    }
+}
+
+#[async_trait]
+impl DiskSource for OutgoingDisk {
+    fn size_bytes(&self) -> u64 {
+        self.disk.size_bytes()
+    }
+
+    fn take(&self, max_bytes: u64) -> Option<(u64, u64)> {
+        self.written.take(max_bytes)
+    }
+
+    fn put_back(&self, offset: u64, length: u64) {
+        self.written.note(offset, length);
+    }
+
+    fn left_bytes(&self) -> u64 {
+        self.written.bytes()
+    }
+
+    async fn more(&self) {
+        self.written.more().await;
+    }
+
+    fn hold_back(&self, limit_bytes: Option<u64>) {
+        self.written.hold_back(limit_bytes);
+    }
+
+    fn held_back_us(&self) -> u64 {
+        u64::try_from(self.written.held_back().as_micros()).unwrap_or(u64::MAX)
+    }
+
+    async fn read(&self, offset: u64, length: u32) -> Result<Option<Bytes>, HostError> {
+        if let Some(snapshot) = &self.snapshot
+            && snapshot.is_unused(offset, length.into()).await?
+        {
+            return Ok(None);
+        }
+        let known = self.disk.extents(offset, length.into()).await?;
+        if known
+            .first()
+            .is_some_and(|first| first.zeroes && first.length >= length.into())
+        {
+            return Ok(None);
+        }
+        Ok(Some(self.disk.read(offset, length).await?))
+    }
+}
+
+/// A disk that is copied from the source. It has its own handle, because the VM's is held until the VM runs.
+pub(super) struct IncomingDisk(pub(super) Arc<dyn Disk>);
+
+#[async_trait]
+impl DiskSink for IncomingDisk {
+    fn size_bytes(&self) -> u64 {
+        self.0.size_bytes()
+    }
+
+    async fn write(&self, offset: u64, data: Bytes) -> Result<(), HostError> {
+        tokio::select! {
+            biased;
+            written = self.0.write(offset, data) => Ok(written?),
+            why = self.stuck() => Err(why),
+        }
+    }
+
+    async fn flush(&self) -> Result<(), HostError> {
+        tokio::select! {
+            biased;
+            flushed = self.0.flush() => Ok(flushed?),
+            why = self.stuck() => Err(why),
+        }
+    }
+}
+
+impl IncomingDisk {
+    /// Waits until its server takes nothing more by itself. A guest would wait for that; a copy is given up.
+    async fn stuck(&self) -> HostError {
+        let mut status = self.0.watch();
+        let is_stuck = |status: &DiskStatus| {
+            !matches!(
+                status.state,
+                DiskState::Ready | DiskState::Reconnecting { .. }
+            )
+        };
+        let state = status.wait_for(is_stuck).await;
+        match state.map(|status| status.state.clone()) {
+            Ok(DiskState::Stalled { reason, .. } | DiskState::Failed { reason }) => reason.into(),
+            Ok(DiskState::NeedsRekey { reason, .. }) => reason.into(),
+            _ => "the disk was closed".into(),
+        }
+    }
+}
+
+/// The disk copy of one migration attempt. Dropping this stops it.
+pub(super) struct StorageCopy {
+    disks: Vec<Arc<OutgoingDisk>>,
+    finish: Finish,
+    status: watch::Receiver<CopyStatus>,
+    copying: Mutex<Option<JoinHandle<Result<(), String>>>>,
+}
+
+impl Drop for StorageCopy {
+    fn drop(&mut self) {
+        if let Some(copying) = self.take() {
+            copying.abort();
+        }
+    }
+}
+
+impl StorageCopy {
+    /// Begins to copy; `failed` is cancelled where that ends otherwise than by [`StorageCopy::finish`].
+    pub(super) fn begin(
+        disks: Vec<OutgoingDisk>,
+        connector: Arc<dyn Connector>,
+        credentials: Credentials,
+        options: SendOptions,
+        status: watch::Sender<CopyStatus>,
+        failed: CancellationToken,
+    ) -> StorageCopy {
+        let disks: Vec<Arc<OutgoingDisk>> = disks.into_iter().map(Arc::new).collect();
+        let sources = disks.iter().map(|disk| disk.clone() as Arc<dyn DiskSource>);
+        let (finish, seen) = (Finish::new(), status.subscribe());
+        let copy = copy_disks(
+            connector,
+            credentials,
+            sources.collect(),
+            options,
+            status,
+            finish.clone(),
+        );
+        let copying = tokio::spawn(async move {
+            let ended = copy.await.map_err(|error| error.to_string());
+            if let Err(error) = &ended {
+                tracing::warn!(error, "the disk copy failed");
+                failed.cancel();
+            }
+            ended
+        });
+        StorageCopy {
+            disks,
+            finish,
+            status: seen,
+            copying: Mutex::new(Some(copying)),
+        }
+    }
+
+    fn take(&self) -> Option<JoinHandle<Result<(), String>>> {
+        let mut copying = self.copying.lock().unwrap_or_else(PoisonError::into_inner);
+        copying.take()
+    }
+
+    /// How it stands.
+    pub(super) fn status(&self) -> watch::Receiver<CopyStatus> {
+        self.status.clone()
+    }
+
+    /// The guest stands still and the disks are drained, not held: waits until everything has arrived, on stable storage.
+    pub(super) async fn finish(&self) -> Result<(), HostError> {
+        for disk in &self.disks {
+            disk.written.drained();
+        }
+        self.finish.cancel();
+        self.end(LAST_TIMEOUT).await
+    }
+
+    /// Why it has ended, after it failed.
+    pub(super) async fn why(&self) -> Option<String> {
+        let ended = self.end(Duration::ZERO).await;
+        ended.err().map(|error| error.to_string())
+    }
+
+    async fn end(&self, within: Duration) -> Result<(), HostError> {
+        let Some(mut copying) = self.take() else {
+            return Err("the disk copy ended unexpectedly".into());
+        };
+        match tokio::time::timeout(within, &mut copying).await {
+            Ok(Ok(ended)) => Ok(ended?),
+            Ok(Err(_)) => Err("the disk copy was interrupted".into()),
+            Err(_) => {
+                copying.abort();
+                Err(format!("the disk copy did not finish within {within:?}").into())
+            }
+        }
+    }
+}

@@ -1,0 +1,460 @@
+//! A disk that copies old contents to its snapshot files before overwriting them.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use cluster_model::Keeps;
+use cluster_model::ids::{SnapshotId, Token};
+use futures::future::{join_all, try_join_all};
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock, watch};
+
+use super::writer::{Observer, SnapshotWriter};
+use crate::disk::{
+    Disk, DiskError, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
+    RekeyError, StorageRoutes,
+};
+
+/// How much of a disk is made zeroes before the next part is copied, bytes.
+const ZEROES_AT_ONCE: u64 = 8 << 20;
+
+/// A disk that copies each block to its snapshot files before overwriting it.
+pub struct CowDisk {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    disk: Arc<dyn Disk>,
+    /// Whoever writes has it with others, whoever changes what is kept has it alone.
+    writers: Arc<RwLock<()>>,
+    kept: Mutex<Vec<Arc<SnapshotWriter>>>,
+    /// Held files of retired snapshots, whose last writes may still be under way.
+    abandoned: Mutex<Vec<Arc<dyn Disk>>>,
+    /// Of the disk and of its snapshots' files: the worst of them.
+    status: watch::Sender<DiskStatus>,
+}
+
+/// Blocks all writes to a disk until it is dropped.
+#[derive(Debug)]
+pub struct WritePause {
+    _writers: OwnedRwLockWriteGuard<()>,
+}
+
+impl fmt::Debug for CowDisk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KeepingDisk")
+            .field("disk", &self.inner.disk)
+            .field("kept", &self.inner.kept())
+            .finish()
+    }
+}
+
+/// How bad a state is.
+fn rank(state: &DiskState) -> u8 {
+    match state {
+        DiskState::Ready => 0,
+        DiskState::Reconnecting { .. } => 1,
+        DiskState::Stalled {
+            unpromised: true, ..
+        } => 2,
+        DiskState::Stalled { .. } => 3,
+        DiskState::NeedsRekey { .. } => 4,
+        DiskState::Failed { .. } => 5,
+    }
+}
+
+impl Inner {
+    fn kept(&self) -> Vec<Arc<SnapshotWriter>> {
+        self.lock().clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Arc<SnapshotWriter>>> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn abandoned(&self) -> MutexGuard<'_, Vec<Arc<dyn Disk>>> {
+        self.abandoned
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The disk and the files.
+    fn all(&self) -> Vec<Arc<dyn Disk>> {
+        let kept = self.kept().into_iter().flat_map(|kept| kept.files());
+        std::iter::once(self.disk.clone()).chain(kept).collect()
+    }
+
+    /// Shows the worst state of all, and the oldest token.
+    fn publish(&self) {
+        self.status.send_if_modified(|shown| {
+            let all = self.all();
+            let all = all.iter().map(|disk| disk.watch().borrow().clone());
+            let all: Vec<DiskStatus> = all.collect();
+            let token = all.iter().map(|status| status.token).min();
+            // Of equally bad ones the disk's own.
+            let worst = all
+                .into_iter()
+                .rev()
+                .max_by_key(|status| rank(&status.state));
+            let now = worst.zip(token).map(|(worst, token)| DiskStatus {
+                state: worst.state,
+                token,
+            });
+            match now.filter(|now| now != shown) {
+                Some(now) => {
+                    *shown = now;
+                    true
+                }
+                None => false,
+            }
+        });
+    }
+
+    async fn keep(&self, offset: u64, length: u64) -> Result<(), DiskError> {
+        loop {
+            let kept = self.kept();
+            let keeping = kept.iter().map(|kept| async move {
+                tokio::select! {
+                    biased;
+                    () = kept.given_up.cancelled() => Ok(()),
+                    done = kept.keep(&*self.disk, offset, length) => done,
+                }
+            });
+            try_join_all(keeping).await?;
+            // An older snapshot may have taken the place of one that was given up.
+            if !kept.iter().any(|kept| kept.given_up.is_cancelled()) {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Has `inner` show what becomes of one of its disks, for as long as there are both.
+fn attend(inner: &Arc<Inner>, disk: &Arc<dyn Disk>) {
+    let (inner, mut watch) = (Arc::downgrade(inner), disk.watch());
+    tokio::spawn(async move {
+        while watch.changed().await.is_ok() {
+            match inner.upgrade() {
+                Some(inner) => inner.publish(),
+                None => return,
+            }
+        }
+    });
+}
+
+impl CowDisk {
+    /// That disk, with these snapshots' files. Of those with contents the last one is written, and newer ones before it are
+    /// retired; see [`cluster_model::Vm::written_snapshots`].
+    pub fn new(disk: Arc<dyn Disk>, mut kept: Vec<SnapshotWriter>) -> CowDisk {
+        let status = watch::Sender::new(disk.watch().borrow().clone());
+        let inner = Arc::new(Inner {
+            disk: disk.clone(),
+            writers: Arc::default(),
+            kept: Mutex::default(),
+            abandoned: Mutex::default(),
+            status,
+        });
+        attend(&inner, &disk);
+        let disk = CowDisk { inner };
+        let has_contents = |kept: &SnapshotWriter| kept.keeps == Keeps::Contents;
+        let written = kept.iter().rfind(|kept| has_contents(kept));
+        let written = written.map(|kept| kept.id);
+        let retired = kept.extract_if(.., |kept| has_contents(kept) && Some(kept.id) > written);
+        let retired: Vec<Arc<SnapshotWriter>> = retired.map(Arc::new).collect();
+        if let Some(written) = kept.iter().rfind(|kept| has_contents(kept)) {
+            *written.retired() = retired;
+        }
+        disk.take(kept.into_iter().map(Arc::new).collect());
+        disk
+    }
+
+    /// Takes these in the place of what it had. A snapshot with contents takes over from those before it.
+    fn take(&self, mut kept: Vec<Arc<SnapshotWriter>>) {
+        let contents = kept.iter().filter(|kept| kept.keeps == Keeps::Contents);
+        let newest = contents.map(|kept| kept.id).max();
+        kept.retain(|kept| kept.keeps == Keeps::Changes || Some(kept.id) == newest);
+        kept.sort_by_key(|kept| kept.id);
+        // One that was opened twice is the one that was there first.
+        kept.dedup_by_key(|kept| kept.id);
+        let mut present = self.inner.lock();
+        let is_new = |kept: &&Arc<SnapshotWriter>| present.iter().all(|known| known.id != kept.id);
+        for new in kept.iter().filter(is_new) {
+            self.adopt(new);
+        }
+        for old in present.iter() {
+            if kept.iter().all(|kept| kept.id != old.id) {
+                old.given_up.cancel();
+            }
+        }
+        *present = kept;
+        drop(present);
+        self.inner.publish();
+    }
+
+    /// Makes a snapshot's files follow the disk. The caller holds the lock on the list.
+    fn adopt(&self, kept: &SnapshotWriter) {
+        for file in kept.files() {
+            if self.inner.disk.is_held() {
+                file.hold();
+            }
+            attend(&self.inner, &file);
+        }
+    }
+
+    /// Reports later changes of a snapshot's file to `observer`, in place of any earlier one. Only written files change.
+    pub fn observe(&self, id: SnapshotId, observer: Observer) {
+        if let Some(kept) = self.inner.lock().iter().find(|kept| kept.id == id) {
+            *kept.observer() = Some(observer);
+        }
+    }
+
+    /// The snapshot into which overwritten contents go.
+    pub fn written_snapshot(&self) -> Option<SnapshotId> {
+        let kept = self.inner.lock();
+        let written = kept.iter().find(|kept| kept.keeps == Keeps::Contents);
+        written.map(|kept| kept.id)
+    }
+
+    /// Writes an older snapshot in place of the current one. `retired` are all newer ones, including the current one.
+    ///
+    /// Waits for no write, so it works on a full volume. [`CowDisk::is_sealed`] tells when the last one has ended.
+    pub fn resume(&self, older: SnapshotWriter, retired: Vec<SnapshotWriter>) {
+        let mut present = self.inner.lock();
+        let has_contents = |kept: &&mut Arc<SnapshotWriter>| kept.keeps == Keeps::Contents;
+        let Some(written) = present.iter_mut().find(has_contents) else {
+            return;
+        };
+        // A write that passes its check for cancellation has marked its blocks before the table is copied.
+        written.given_up.cancel();
+        written.file.hold();
+        self.inner.abandoned().push(written.file.clone());
+        if let Some(same) = retired.iter().find(|retired| retired.id == written.id) {
+            same.inherit_table(written);
+        }
+        *older.retired() = retired.into_iter().map(Arc::new).collect();
+        self.adopt(&older);
+        *written = Arc::new(older);
+        present.sort_by_key(|kept| kept.id);
+        drop(present);
+        self.inner.publish();
+    }
+
+    /// Whether no write to a retired snapshot's file can arrive any more.
+    pub fn is_sealed(&self) -> bool {
+        let mut abandoned = self.inner.abandoned();
+        abandoned.retain(|file| file.writes_unanswered());
+        abandoned.is_empty()
+    }
+
+    /// Closes the files of all retired snapshots but these: the others have been merged.
+    pub fn retain_retired(&self, ids: &[SnapshotId]) {
+        for kept in self.inner.kept() {
+            for merged in kept.retired().extract_if(.., |it| !ids.contains(&it.id)) {
+                merged.given_up.cancel();
+            }
+        }
+        self.inner.publish();
+    }
+
+    /// The snapshots that it keeps up, by number.
+    pub fn ids(&self) -> Vec<SnapshotId> {
+        self.inner.lock().iter().map(|kept| kept.id).collect()
+    }
+
+    /// Lets go of all snapshots but these. That waits for nobody: where a volume is full, it is how its guest goes on.
+    pub fn let_go(&self, ids: &[SnapshotId]) {
+        let mut kept = self.inner.kept();
+        kept.retain(|kept| ids.contains(&kept.id));
+        self.take(kept);
+    }
+
+    /// Waits until everything that was written has arrived; from then on nobody writes until the answer is dropped.
+    ///
+    /// # Errors
+    /// When the disk cannot flush any more.
+    pub async fn stand_still(&self) -> Result<WritePause, DiskError> {
+        // Most of what there is to flush, while the guest goes on.
+        self.inner.disk.flush().await?;
+        let writers = self.inner.writers.clone().write_owned().await;
+        // Whoever has given up waiting for a write may still have it under way.
+        self.inner.disk.flush().await?;
+        Ok(WritePause { _writers: writers })
+    }
+
+    /// From now on the disk keeps up the snapshots of `ids`, and no others: those that it has, and `new` ones.
+    pub fn keep_up(&self, _: &WritePause, ids: &[SnapshotId], new: Vec<SnapshotWriter>) {
+        self.keep_up_at_rest(ids, new);
+    }
+
+    /// The same of a disk that nobody writes: its machine is yet to run.
+    pub fn keep_up_at_rest(&self, ids: &[SnapshotId], new: Vec<SnapshotWriter>) {
+        let mut kept = self.inner.kept();
+        kept.extend(new.into_iter().map(Arc::new));
+        kept.retain(|kept| ids.contains(&kept.id));
+        self.take(kept);
+    }
+}
+
+#[async_trait]
+impl Disk for CowDisk {
+    fn size_bytes(&self) -> u64 {
+        self.inner.disk.size_bytes()
+    }
+
+    fn has_grown(&self, size_bytes: u64) {
+        self.inner.disk.has_grown(size_bytes);
+    }
+
+    async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError> {
+        self.inner.disk.read(offset, length).await
+    }
+
+    async fn write(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
+        let _writer = self.inner.writers.read().await;
+        self.inner.keep(offset, data.len() as u64).await?;
+        self.inner.disk.write(offset, data).await
+    }
+
+    async fn write_zeroes(
+        &self,
+        offset: u64,
+        length: u64,
+        may_free: bool,
+    ) -> Result<(), DiskError> {
+        let (mut at, end) = (offset, offset.saturating_add(length));
+        loop {
+            let piece = (end - at).min(ZEROES_AT_ONCE);
+            let _writer = self.inner.writers.read().await;
+            if self.inner.lock().is_empty() {
+                return self.inner.disk.write_zeroes(at, end - at, may_free).await;
+            }
+            self.inner.keep(at, piece).await?;
+            self.inner.disk.write_zeroes(at, piece, may_free).await?;
+            at += piece;
+            if at >= end {
+                return Ok(());
+            }
+        }
+    }
+
+    /// With a snapshot of the contents nothing is discarded: the data would have to be copied first.
+    async fn discard(&self, offset: u64, length: u64) -> Result<(), DiskError> {
+        let _writer = self.inner.writers.read().await;
+        let disk = &self.inner.disk;
+        if self.inner.lock().is_empty() || !disk.can_discard() {
+            return disk.discard(offset, length).await;
+        }
+        if self.written_snapshot().is_some() {
+            return Ok(());
+        }
+        // Holes do not change, and noting them would put all of a guest's free space into the next backup.
+        let (mut at, end) = (offset, offset.saturating_add(length));
+        while at < end {
+            for extent in disk.extents(at, end - at).await? {
+                if !extent.zeroes {
+                    self.inner.keep(at, extent.length).await?;
+                    disk.discard(at, extent.length).await?;
+                }
+                at += extent.length;
+            }
+        }
+        Ok(())
+    }
+
+    async fn extents(&self, offset: u64, length: u64) -> Result<Vec<Extent>, DiskError> {
+        self.inner.disk.extents(offset, length).await
+    }
+
+    async fn flush(&self) -> Result<(), DiskError> {
+        // What was copied is flushed before anything is written over it.
+        self.inner.disk.flush().await
+    }
+
+    fn hold(&self) {
+        // Held with the lock: a file that is taken at this moment is held too.
+        let kept = self.inner.lock();
+        self.inner.disk.hold();
+        for file in kept.iter().flat_map(|kept| kept.files()) {
+            file.hold();
+        }
+    }
+
+    fn release(&self) {
+        let kept = self.inner.lock();
+        for file in kept.iter().flat_map(|kept| kept.files()) {
+            file.release();
+        }
+        self.inner.disk.release();
+    }
+
+    fn is_held(&self) -> bool {
+        self.inner.disk.is_held()
+    }
+
+    fn give_back(&self, refused: bool) {
+        for disk in self.inner.all() {
+            disk.give_back(refused);
+        }
+    }
+
+    fn watch(&self) -> watch::Receiver<DiskStatus> {
+        // Whoever looks now sees what is so now.
+        self.inner.publish();
+        self.inner.status.subscribe()
+    }
+
+    fn writes_unanswered(&self) -> bool {
+        !self.is_sealed() || self.inner.all().iter().any(|disk| disk.writes_unanswered())
+    }
+
+    async fn rekey(&self, token: Token, timeout: Duration) -> Result<(), RekeyError> {
+        // The claim of the new token has locked out whatever was under way.
+        self.inner.abandoned().clear();
+        let all = self.inner.all();
+        let rekeyed = all.iter().map(|disk| async move {
+            let status = disk.watch().borrow().clone();
+            let wants = matches!(status.state, DiskState::NeedsRekey { .. });
+            // One of them may have done it when another failed.
+            match status.token == token && !wants {
+                true => Ok(()),
+                false => disk.rekey(token, timeout).await,
+            }
+        });
+        let rekeyed: Result<Vec<()>, RekeyError> = join_all(rekeyed).await.into_iter().collect();
+        // Whoever asked looks at once.
+        self.inner.publish();
+        rekeyed.map(drop)
+    }
+
+    async fn drain(&self, timeout: Duration) -> Result<Drained, DrainError> {
+        let waited = async {
+            // A write whose old content is on its way has not reached the disk yet.
+            let _writers = self.inner.writers.write().await;
+        };
+        if self.inner.lock().is_empty() {
+            return self.inner.disk.drain(timeout).await;
+        }
+        if self.is_held() && self.inner.writers.try_write().is_err() {
+            return Err(DrainError::Held);
+        }
+        let began = tokio::time::Instant::now();
+        let late = |_| DrainError::TimedOut(timeout);
+        tokio::time::timeout(timeout, waited).await.map_err(late)?;
+        let all = self.inner.all();
+        let left = timeout.saturating_sub(began.elapsed());
+        try_join_all(all.iter().map(|disk| disk.drain(left))).await?;
+        Ok(Drained)
+    }
+
+    fn take_ways(&self, ways: &StorageRoutes) {
+        for disk in self.inner.all() {
+            disk.take_ways(ways);
+        }
+    }
+
+    fn statistics(&self) -> DiskStatistics {
+        self.inner.disk.statistics()
+    }
+}

@@ -1,0 +1,114 @@
+//! Checks that a destination QEMU can continue the source's guest, because QEMU's own checks miss differences that a guest can see.
+//! The cluster has already compared the two nodes' reports; this module compares the two processes.
+
+use std::sync::Arc;
+
+use cluster_model::state::Qemu;
+use migration_core::HostError;
+use proto::machine_file::MachineQemu;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::guest::QemuGuest;
+use crate::qemu::child::{cpu_model, installed};
+
+/// The properties of a QEMU process that its guest depends on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Compatibility {
+    pub qemu: Qemu,
+    /// What it was started with, but for what is another in each process.
+    hardware: Vec<String>,
+    /// What the guest was told that its processor can do; a named model has all of its own, or QEMU would not have started.
+    features: Vec<String>,
+}
+
+impl Compatibility {
+    /// Asks a QEMU that was started so.
+    pub async fn of(
+        guest: &Arc<QemuGuest>,
+        named: &MachineQemu,
+        hardware: Vec<String>,
+    ) -> Result<Compatibility, HostError> {
+        let version = installed::version(&guest.call("query-version", Value::Null).await?);
+        let mut features = Vec::new();
+        if named.cpu.is_none() {
+            let model = json!({ "type": "static", "model": { "name": cpu_model(named) } });
+            features = installed::features(&guest.call("query-cpu-model-expansion", model).await?);
+        }
+        Ok(Compatibility {
+            qemu: Qemu {
+                version,
+                kvm: named.kvm,
+            },
+            hardware,
+            features,
+        })
+    }
+
+    /// Whether a machine of `source` can go on in this one.
+    pub fn admits(&self, source: &Compatibility) -> Result<(), String> {
+        self.qemu.follows(source.qemu)?;
+        let lacks = only_in(&source.features, &self.features);
+        if !lacks.is_empty() {
+            return Err(format!(
+                "the guest was started with {lacks}, which this host's CPU lacks"
+            ));
+        }
+        if self.hardware != source.hardware {
+            let (has, would) = (
+                only_in(&source.hardware, &self.hardware),
+                only_in(&self.hardware, &source.hardware),
+            );
+            return Err(format!(
+                "the VM has `{has}` but would have `{would}` here: both nodes need the same version of Baton"
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn only_in(these: &[String], others: &[String]) -> String {
+    let only = these.iter().filter(|one| !others.contains(one));
+    only.map(String::as_str).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_model::state::QemuVersion;
+
+    use super::*;
+
+    type Change = fn(&mut Compatibility);
+
+    #[test]
+    fn a_machine_goes_on_where_its_guest_finds_all_that_it_was_told_of() {
+        let here = Compatibility {
+            qemu: Qemu {
+                version: QemuVersion(10, 0),
+                kvm: true,
+            },
+            hardware: vec!["-m 512M".into()],
+            features: vec!["avx".into(), "avx2".into()],
+        };
+        let with = |change: Change| {
+            let mut source = here.clone();
+            change(&mut source);
+            here.admits(&source)
+        };
+        assert_eq!(with(|source| drop(source.features.pop())), Ok(()));
+        assert_eq!(
+            with(|source| source.qemu.version = QemuVersion(7, 2)),
+            Ok(())
+        );
+        let refusals: [(Change, &str); 4] = [
+            (|source| source.qemu.version = QemuVersion(10, 1), "older"),
+            (|source| source.qemu.kvm = false, "runs emulated"),
+            (|source| source.features.push("amx".into()), "told of amx"),
+            (|source| source.hardware.clear(), "would have `-m 512M`"),
+        ];
+        for (change, word) in refusals {
+            let refused = with(change).unwrap_err();
+            assert!(refused.contains(word), "{refused}");
+        }
+    }
+}
