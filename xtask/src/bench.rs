@@ -86,9 +86,14 @@ pub fn chaos(dev: bool, args: &[String]) -> anyhow::Result<()> {
     with_machines(profile, "chaos", args)
 }
 
-/// Runs the lifecycle test with development builds, whose assertions are on.
-pub fn lifecycle(args: &[String]) -> anyhow::Result<()> {
-    let programs = build::installed_and(Profile::Dev, "lifecycle")?;
+/// Runs the lifecycle test.
+pub fn lifecycle(release: bool, args: &[String]) -> anyhow::Result<()> {
+    let profile = if release {
+        Profile::Release
+    } else {
+        Profile::Dev
+    };
+    let programs = build::installed_and(profile, "lifecycle")?;
     run_beside(&programs, "lifecycle", args)
 }
 

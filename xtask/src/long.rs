@@ -136,20 +136,50 @@ const SUITES: &[Suite] = &[
         chores: &["chaos --dev --minutes 30"],
         figures: " s of chaos, ",
     },
-    lifecycle("lifecycle-1", &["lifecycle --seed 1 --steps 2000"]),
-    lifecycle("lifecycle-2", &["lifecycle --seed 2 --steps 2000"]),
-    lifecycle("lifecycle-3", &["lifecycle --seed 3 --steps 2000"]),
-    lifecycle("lifecycle-4", &["lifecycle --seed 4 --steps 2000"]),
-    lifecycle("lifecycle-5", &["lifecycle --seed 5 --steps 2000"]),
-    lifecycle("lifecycle-6", &["lifecycle --seed 6 --steps 2000"]),
-    lifecycle("lifecycle-7", &["lifecycle --seed 7 --steps 2000"]),
-    lifecycle("lifecycle-8", &["lifecycle --seed 8 --steps 2000"]),
-    lifecycle("lifecycle-9", &["lifecycle --seed 9 --steps 2000"]),
-    lifecycle("lifecycle-10", &["lifecycle --seed 10 --steps 2000"]),
+    lifecycle(
+        "lifecycle-1",
+        &["lifecycle --release --seed 1 --steps 2000"],
+    ),
+    lifecycle(
+        "lifecycle-2",
+        &["lifecycle --release --seed 2 --steps 2000"],
+    ),
+    lifecycle(
+        "lifecycle-3",
+        &["lifecycle --release --seed 3 --steps 2000"],
+    ),
+    lifecycle(
+        "lifecycle-4",
+        &["lifecycle --release --seed 4 --steps 2000"],
+    ),
+    lifecycle(
+        "lifecycle-5",
+        &["lifecycle --release --seed 5 --steps 2000"],
+    ),
+    lifecycle(
+        "lifecycle-6",
+        &["lifecycle --release --seed 6 --steps 2000"],
+    ),
+    lifecycle(
+        "lifecycle-7",
+        &["lifecycle --release --seed 7 --steps 2000"],
+    ),
+    lifecycle(
+        "lifecycle-8",
+        &["lifecycle --release --seed 8 --steps 2000"],
+    ),
+    lifecycle(
+        "lifecycle-9",
+        &["lifecycle --release --seed 9 --steps 2000"],
+    ),
+    lifecycle(
+        "lifecycle-10",
+        &["lifecycle --release --seed 10 --steps 2000"],
+    ),
     Suite {
         name: "backups",
         tries: "400 consecutive backups of a VM that keeps one snapshot",
-        chores: &["lifecycle --backups 400"],
+        chores: &["lifecycle --release --backups 400"],
         figures: " steps passed in ",
     },
     Suite {

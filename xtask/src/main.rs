@@ -85,6 +85,9 @@ enum Chore {
     /// Compare a real cluster with a model along a random sequence of actions and faults (needs QEMU):
     /// `--seed 7 --steps 500`, `--backups 400`, `--programs DIR`.
     Lifecycle {
+        /// Test release builds, which need about half the CPU time.
+        #[arg(long)]
+        release: bool,
         /// Arguments for the test.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
@@ -151,7 +154,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Chore::Sim { args } => bench::sim(&args),
         Chore::Model { args } => bench::pure_program("protocol-model", &args),
         Chore::Chaos { dev, args } => bench::chaos(dev, &args),
-        Chore::Lifecycle { args } => bench::lifecycle(&args),
+        Chore::Lifecycle { release, args } => bench::lifecycle(release, &args),
         Chore::Fuzz { args } => bench::pure_program("fuzz", &args),
         Chore::Crash(args) => bench::crash(&args),
         Chore::Attack => test::attack(),
