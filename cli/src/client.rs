@@ -1,4 +1,4 @@
-//! Connecting to a node: TLS and an access token over the network, nothing of the kind on a node's own socket.
+//! Connects to a node: with TLS and an access token over the network, or without either on its Unix socket.
 
 mod confirmed;
 mod credentials;

@@ -1,4 +1,4 @@
-//! One noun, one file.
+//! The subcommands of `clusterctl`, one module for each.
 
 pub mod audit;
 pub mod backup;

@@ -1,6 +1,6 @@
-//! Contexts: clusters that this person knows, by name, with where they answer and the token to show there.
+//! Stores contexts: named clusters with their addresses and access tokens.
 //!
-//! They lie in `$XDG_CONFIG_HOME/clusterctl/config.toml` (else under `~/.config`), for their owner's eyes only.
+//! The file is `$XDG_CONFIG_HOME/clusterctl/config.toml` (default: under `~/.config`), readable only by its owner.
 
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
@@ -80,7 +80,7 @@ pub fn path() -> Result<PathBuf, CliError> {
         .map(|folder| folder.join("clusterctl/config.toml"))
         .ok_or_else(|| {
             CliError::Local(
-                "neither XDG_CONFIG_HOME nor HOME says where contexts are kept; try: --server and CLUSTERCTL_TOKEN"
+                "cannot locate the contexts file: neither XDG_CONFIG_HOME nor HOME is set; try: --server and CLUSTERCTL_TOKEN"
                     .into(),
             )
         })
@@ -100,7 +100,7 @@ pub fn check_name(name: &str) -> Result<(), CliError> {
         return Ok(());
     }
     Err(CliError::Local(format!(
-        "a context cannot be called `{name}`: use letters, digits, '-', '_' and '.', at most {NAME_BYTES_MAX}"
+        "invalid context name `{name}`: use at most {NAME_BYTES_MAX} letters, digits, '-', '_' and '.'"
     )))
 }
 
@@ -144,7 +144,7 @@ impl Contexts {
             let known = if known.is_empty() {
                 "there are none".to_owned()
             } else {
-                format!("there are: {}", known.join(", "))
+                format!("the contexts are: {}", known.join(", "))
             };
             CliError::Refused {
                 code: "E-NOTFOUND".into(),
@@ -183,7 +183,7 @@ fn parse(path: &Path, text: &str) -> Result<Contexts, CliError> {
             text.get(..span.start.min(text.len())).unwrap_or("")
         });
         CliError::Local(format!(
-            "{} cannot be read: line {} is not as clusterctl writes it; correct it, or remove the file and add the contexts again",
+            "cannot read {}: line {} is invalid; correct it, or remove the file and add the contexts again",
             path.display(),
             before.matches('\n').count() + 1
         ))
@@ -254,7 +254,7 @@ impl Given {
         match Server::parse(path)? {
             Server::Socket(path) => Ok(Endpoint::socket(path)),
             Server::Network(address) => Err(CliError::Local(format!(
-                "a node that is in no cluster answers on its own socket alone, not at {address}; on that node: sudo clusterctl cluster init   (with another data directory: --server DIR/clusterd.sock)"
+                "a node that is in no cluster accepts this command only on its own socket, not at {address}; on that node: sudo clusterctl cluster init   (with another data directory: --server DIR/clusterd.sock)"
             ))),
         }
     }

@@ -1,8 +1,7 @@
-//! `clusterctl demo`: the main job on this machine, explained as it happens.
+//! `clusterctl demo`: demonstrates live migration, drain and failover on this host.
 //!
-//! Three nodes, an NFS server, two real machines that check themselves; a live migration, a drain, the
-//! death of a node. It succeeds only if every guest's own check passed. With `--guest` the one machine is made from
-//! an image of the user's, and is watched from outside.
+//! It runs three nodes, an NFS server and two self-checking guests, and succeeds only if every guest's checks pass. With
+//! `--guest`, it runs one VM from the user's image instead, and observes that from outside.
 
 mod guests;
 mod image;
@@ -66,7 +65,7 @@ pub struct Args {
 }
 
 fn firmware(word: &str) -> Result<Firmware, &'static str> {
-    Firmware::of_word(word).ok_or("write bios or uefi")
+    Firmware::of_word(word).ok_or("expected bios or uefi")
 }
 
 /// Runs it.
@@ -101,19 +100,17 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let links = Relay::start(&plan.relay_pairs(3)).await?;
     match proto::guests::kvm() {
         _ if image.is_some() => {
-            say("Baton: three nodes on this machine, one NFS server, and your image on QEMU.")
+            say("Baton: three nodes on this host, one NFS server, and your image on QEMU.")
         }
         Ok(_) => say(
-            "Baton: three nodes on this machine, real KVM machines, one NFS server. Nothing here is simulated.",
+            "Baton: three nodes on this host, real KVM guests, one NFS server. Nothing is simulated.",
         ),
         Err(error) => say(&format!(
-            "Baton: three nodes on this machine, and one NFS server. /dev/kvm cannot be opened ({error}), so the two\n\
-             machines' guests run in user mode, as programs of their monitors; all else is as in earnest.\n  \
-             for KVM: load kvm_intel or kvm_amd; add yourself to the group kvm; in a virtual machine ask for nested virtualisation"
+            "Baton: three nodes on this host, and one NFS server. /dev/kvm cannot be opened ({error}), so the two\ntest guests run in user mode, inside their VMM processes; everything else works as in production.\n  for KVM: load kvm_intel or kvm_amd; add yourself to the group kvm; in a VM, enable nested virtualization"
         )),
     }
     say(
-        "Every connection is TLS 1.3: nodes show certificates of the cluster's own authority, the demo shows an access token.",
+        "Every connection uses TLS 1.3. Nodes authenticate with certificates from the cluster's CA, and the demo with an access token.",
     );
     let mut cluster = LocalCluster::up(plan, 3, |step| say(&format!("  {step}"))).await?;
     let performance = async {
@@ -168,7 +165,7 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
 
     heading(
         1,
-        "Two machines, each with a disk on the shared volume. They check their own memory and disk all the time.",
+        "Two VMs, each with a disk on the shared volume. Their guests continuously verify their memory and disks.",
     );
     for (name, memory, working_set, dirty) in MACHINES {
         create(
@@ -187,7 +184,7 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
             .await
             .map_err(CliError::Local)?;
         say(&format!(
-            "  {name} runs on {} under token t{}: only that token may write its disk",
+            "  {name} runs on {} with fencing token t{}: only that token may write its disk",
             view.node, view.token
         ));
         report.tenures.push(Tenure::of(&view, "started"));
@@ -195,7 +192,7 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
 
     heading(
         2,
-        "A live migration. Memory is copied while the machine runs; ownership and disk leases pass in one log entry.",
+        "Live migration. Memory is copied while the VM runs; one Raft log entry transfers ownership and storage leases.",
     );
     let before = vm::find(&mut connection, FIRST).await?;
     let to = other_node(&mut connection, &before.node).await?;
@@ -203,7 +200,7 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
 
     heading(
         3,
-        "A move where nothing is shared: the disk goes along, into a directory that only the new node has. Then back.",
+        "Shared-nothing migration. The disk moves with the VM to a directory that only the destination has, and then back.",
     );
     let to = other_node(&mut connection, &to).await?;
     let own = folder.join("own-disks");
@@ -228,20 +225,20 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
 
     heading(
         4,
-        "A node loses its way to the storage server. Its machine goes on through another node.",
+        "Storage path failure. A node loses its link to the NFS server, and redirects its VM's I/O through another node.",
     );
     detour(&mut report, cluster, links, &mut connection).await?;
 
     heading(
         5,
-        "A drain: everything leaves a node, live, as before a kernel update.",
+        "Drain. All VMs are live-migrated off a node, as before a kernel update.",
     );
     let drained = vm::find(&mut connection, "db-1").await?.node;
     drain(&mut report, &mut connection, &Check::ItsOwn, &drained).await?;
 
     heading(
         6,
-        "The death of a node: clusterd, broker and monitors are killed at once. Its machines restart elsewhere.",
+        "Failover. A node's clusterd, storage broker and VMM processes are killed. Its VMs restart on other nodes.",
     );
     failover(&mut report, cluster, &witness).await?;
 
@@ -266,7 +263,7 @@ async fn redirected(
             return Ok(way);
         }
         if Instant::now() > deadline {
-            return Err(CliError::Local("no way to the storage was changed".into()));
+            return Err(CliError::Local("the storage path did not change in time".into()));
         }
         tokio::time::sleep(LOOK).await;
     }
@@ -283,7 +280,7 @@ async fn detour(
     let at = cluster.index_of(&before.node)?;
     let (node, server) = (cluster.nodes[at].address.ip(), cluster.nfs.address.ip());
     say(&format!(
-        "  {} is cut off from the storage server now",
+        "  cut the link between {} and the NFS server",
         before.node
     ));
     links.cut(node, server);
@@ -293,7 +290,7 @@ async fn detour(
     let way = redirected(&mut other, true).await?.unwrap_or_default();
     let found_ms = cut.elapsed().as_millis() as u64;
     say(&format!(
-        "  {} later {} reaches it through {}: the same token, so the same fence",
+        "  after {}, {} redirects its I/O through {}, with the same fencing token",
         output::millis(found_ms),
         way.node,
         way.through
@@ -309,7 +306,7 @@ async fn detour(
     let longest_gap_us = guest.as_ref().map_or(0, |guest| guest.longest_gap_us);
     match &guest {
         Ok(_) => say(&format!(
-            "  its own way is back and has held for a while: it takes that again. web-1 never left {}; the longest gap it saw {}",
+            "  the link is restored and stable, so I/O is direct again. web-1 stayed on {}; its longest pause was {}",
             after.node,
             output::micros(longest_gap_us)
         )),
@@ -323,7 +320,7 @@ async fn detour(
         verified: guest.is_ok() && after.node == before.node,
     });
     if after.token != before.token {
-        report.tenures.push(Tenure::of(&after, "its way was cut"));
+        report.tenures.push(Tenure::of(&after, "its storage path was cut"));
     }
     Ok(())
 }
@@ -464,9 +461,9 @@ async fn drain(
     connection.api.node_drain(ask(false)).await?;
     let status = node::watch_drain(connection, drained, STEP_TIMEOUT).await?;
     say(&format!(
-        "  {drained} is {}: {} left it in {}, longest blackout {}",
+        "  {drained} is {}: {} migrated in {}, longest downtime {}",
         status.state(),
-        output::counted(status.gone, "machine"),
+        output::counted(status.gone, "VM"),
         output::millis(status.elapsed_ms),
         output::micros(status.longest_blackout_us)
     ));
@@ -500,7 +497,7 @@ async fn drain(
         failback: false,
     };
     connection.api.node_uncordon(request).await?;
-    say(&format!("  {drained} takes machines again"));
+    say(&format!("  {drained} accepts VMs again"));
     Ok(())
 }
 
@@ -518,7 +515,7 @@ async fn kill(
     let detected = guests::wait_for_loss(&mut connection, node, STEP_TIMEOUT).await?;
     let detected_ms = (detected - killed).as_millis() as u64;
     say(&format!(
-        "  {} after the kill the leader counts {node} as lost: its machines froze long before, had they still lived",
+        "  after {}, the leader declares {node} lost; had its VMs survived, they would already be paused",
         output::millis(detected_ms)
     ));
     Ok((killed, detected_ms))
@@ -545,7 +542,7 @@ async fn failover(
         let found = guest.as_ref().map_or(0, |guest| guest.found_at_boot);
         let verified = guest.is_ok() && found >= promised;
         say(&format!(
-            "  {name} runs on {} under t{}; it had flushed block {promised} and found {found} on its disk: {}",
+            "  {name} runs on {} with fencing token t{}; it had flushed block {promised} and found {found} on its disk: {}",
             view.node,
             view.token,
             if verified {

@@ -1,6 +1,6 @@
-//! `clusterctl`: what a person types to run a Baton cluster.
+//! `clusterctl`, the command line of Baton.
 //!
-//! Data goes to stdout, talk and progress to stderr. Every noun is a file in [`commands`].
+//! Results go to stdout, and messages and progress to stderr. Each subcommand has a module in [`commands`].
 
 #![forbid(unsafe_code)]
 
@@ -183,10 +183,20 @@ enum Command {
     #[command(subcommand)]
     Context(context::Command),
     /// Show the audit log: who changed what, from where and why.
+    #[command(after_help = "Examples:
+  clusterctl audit --since 7d --object vm/web")]
     Audit(audit::Args),
     /// Show cluster events.
+    #[command(after_help = "Examples:
+  clusterctl events -f
+  clusterctl events --since 1h --severity warn
+  clusterctl events --object vm/web")]
     Events(events::Args),
     /// Explain the state and placement of a VM, node or migration.
+    #[command(after_help = "Examples:
+  clusterctl why vm/web
+  clusterctl why vm/web --not-on n3
+  clusterctl why node/n2")]
     Why(why::Args),
     /// Show the cluster's status (same as `cluster status`).
     Status,
@@ -337,7 +347,7 @@ fn confirmed(output: Format) -> Option<ExitCode> {
             serde_json::json!({ "unconfirmed": { "code": "E-NOQUORUM", "majority_heard_at": since } })
         ),
         Format::Table => eprintln!(
-            "! not confirmed: most voters have not answered this node since {since}; this is what it knew then\n  try: another node (--server), or --stale-ok to take it so"
+            "! not confirmed: this node has had no quorum since {since}; this is its last known state\n  try: another node (--server), or --stale-ok to accept that state"
         ),
     }
     Some(ExitCode::from(exit::NO_QUORUM))
@@ -366,7 +376,7 @@ fn given(args: &Args) -> Result<Given, CliError> {
     let (server, context) = (said(&args.server), said(&args.context));
     if let (Some(server), Some(context)) = (&server, &context) {
         eprintln!(
-            "note: --server (or CLUSTERCTL_SERVER) says where: {server}; of context {context} only the token is used"
+            "note: connecting to {server} (--server or CLUSTERCTL_SERVER); only the token of context {context} is used"
         );
     }
     Ok(Given {

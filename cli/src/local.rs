@@ -1,7 +1,7 @@
-//! A whole cluster on this machine: three (or more) `clusterd`, an embedded NFS server, loopback addresses.
+//! Runs a whole cluster on this host: several `clusterd` and an embedded NFS server, on loopback addresses.
 //!
-//! What is running is written to `cluster.json` in the cluster's folder, so that a later command finds
-//! it. Programs are looked for beside this one, then in `PATH`.
+//! `cluster.json` in the cluster's directory records the processes, so that later commands find them. Programs are looked
+//! up beside this one, then in `PATH`.
 
 mod assemble;
 mod process;
@@ -381,7 +381,7 @@ impl LocalCluster {
             .ok_or_else(|| {
                 let names: Vec<&str> = self.nodes.iter().map(|node| node.name.as_str()).collect();
                 CliError::Local(format!(
-                    "there is no node {name}; there are: {}",
+                    "there is no node {name}; the nodes are: {}",
                     names.join(", ")
                 ))
             })
@@ -464,7 +464,7 @@ impl LocalCluster {
         // What the parser has to say may quote the token.
         serde_json::from_str(&text).map_err(|_| {
             CliError::Local(format!(
-                "{} is not as this clusterctl writes it",
+                "{} is damaged, or was written by another version of clusterctl",
                 path.display()
             ))
         })

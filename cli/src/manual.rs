@@ -1,4 +1,4 @@
-//! Checks the manual against the command line: links resolve, examples parse, and the CLI reference is current.
+//! Checks the manual against the code: links resolve, examples parse, and the generated references are current.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;

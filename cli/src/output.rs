@@ -1,4 +1,4 @@
-//! Printing: tables for people, JSON for programs, sizes and times in words.
+//! Prints tables, JSON and YAML, and formats sizes and durations.
 
 mod deprecated;
 
@@ -348,7 +348,7 @@ pub fn confirm(yes: bool, question: &str) -> Result<bool, CliError> {
     if !std::io::stdin().is_terminal() {
         return Err(CliError::Refused {
             code: "E-CONFIRM".into(),
-            message: format!("{question} There is nobody to ask here; say --yes to do it."),
+            message: format!("{question} Standard input is not a terminal; use --yes to confirm."),
         });
     }
     eprint!("{question} [y/N] ");

@@ -1,4 +1,4 @@
-//! Files with secrets: written whole or not at all, for their owner's eyes only, not read when others may.
+//! Reads and atomically writes files that contain secrets, and refuses those that other users can access.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -14,7 +14,7 @@ const OF_OTHERS: u32 = 0o077;
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// Others may read or write it.
-    #[error("others may use {path} (mode {mode:04o}), and it holds secrets; try: chmod 600 {path}")]
+    #[error("{path} contains secrets, but other users can access it (mode {mode:04o}); try: chmod 600 {path}")]
     Open {
         /// The file.
         path: String,
@@ -22,7 +22,7 @@ pub enum ReadError {
         mode: u32,
     },
     /// Larger than it may be.
-    #[error("{path} has more than {max} bytes")]
+    #[error("{path} is larger than {max} bytes")]
     Large {
         /// The file.
         path: String,

@@ -1,4 +1,4 @@
-//! Asking for a secret on the terminal, without showing it.
+//! Prompts for a secret on the terminal, without echo.
 
 use std::io::{IsTerminal, Read, Write};
 
@@ -19,7 +19,7 @@ pub fn secret(question: &str, instead: &str) -> Result<String, CliError> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
         return Err(CliError::Local(format!(
-            "there is nobody to ask for it here; try: {instead}"
+            "cannot prompt for a secret, because standard input is not a terminal; try: {instead}"
         )));
     }
     // Before the prompt: a quick answer would otherwise be echoed and then discarded.
@@ -46,14 +46,14 @@ fn line(typed: impl Iterator<Item = std::io::Result<u8>>) -> Result<String, CliE
             }
             _ if bytes.len() >= TOKEN_BYTES_MAX => {
                 return Err(CliError::Local(format!(
-                    "that is over {TOKEN_BYTES_MAX} characters"
+                    "the input is longer than {TOKEN_BYTES_MAX} characters"
                 )));
             }
             byte => bytes.push(byte),
         }
     }
     let text = String::from_utf8(bytes)
-        .map_err(|_| CliError::Local("that is not text; paste it again".into()))?;
+        .map_err(|_| CliError::Local("the input is not UTF-8 text; paste it again".into()))?;
     Ok(text.trim().to_owned())
 }
 

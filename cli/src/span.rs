@@ -1,11 +1,11 @@
-//! Spans of time as people write them: 30s, 10m, 2h, 7d.
+//! Parses durations such as 30s, 10m, 2h and 7d.
 
 /// Milliseconds of a span.
 ///
 /// # Errors
 /// Says what would be right.
 pub fn millis(text: &str) -> Result<u64, String> {
-    let hint = || format!("`{text}` is not a time span; write 30s, 10m, 2h or 7d");
+    let hint = || format!("`{text}` is not a duration; use a value such as 30s, 10m, 2h or 7d");
     let unit = text.chars().last().ok_or_else(hint)?;
     let number: u64 = text[..text.len() - unit.len_utf8()]
         .parse()
@@ -26,7 +26,7 @@ pub fn millis(text: &str) -> Result<u64, String> {
 /// Says what would be right.
 pub fn life_s(text: &str) -> Result<u64, String> {
     match millis(text)? {
-        0 => Err(format!("`{text}` is over at once; write 30m, 1h or 7d")),
+        0 => Err(format!("`{text}` is zero; use a duration such as 30m, 1h or 7d")),
         ms => Ok(ms / 1_000),
     }
 }
@@ -43,7 +43,7 @@ pub fn patience_s(text: &str) -> Result<u64, String> {
     if (1..=86_400).contains(&seconds) {
         Ok(seconds)
     } else {
-        Err(format!("`{text}`: write 1s to 1d"))
+        Err(format!("`{text}` is out of range; use 1s to 1d"))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Brings a disk's content to a volume: from a file here, or from a machine's disk at a snapshot.
+//! Uploads a disk to a volume, from a local file or from a VM's snapshot.
 
 mod disk_source;
 mod vmdk;
@@ -100,10 +100,10 @@ impl Local {
         };
         match kind {
             ImageKind::Iso if !is_iso() => Err(
-                "is no ISO image: it has neither ISO 9660 nor UDF on it; was it fetched whole, and unpacked?",
+                "is not an ISO image: it has neither an ISO 9660 nor a UDF file system; check that it is complete and not compressed",
             ),
             ImageKind::Firmware if !is_firmware() => Err(
-                "is no firmware: give a BIOS, or a UEFI with its variables (cat OVMF_VARS.fd OVMF_CODE.fd)",
+                "is not a firmware image: expected a BIOS, or a UEFI build with its variables (cat OVMF_VARS.fd OVMF_CODE.fd)",
             ),
             ImageKind::Disk | ImageKind::Iso | ImageKind::Firmware => Ok(()),
         }
@@ -137,7 +137,7 @@ fn convert(path: &Path, (name, driver): (&str, &str)) -> Result<tempfile::TempPa
         }
         _ => serde_json::json!({ "driver": driver, "file": from["file"] }),
     };
-    eprintln!("{} is {name}: qemu-img converts it", path.display());
+    eprintln!("converting {} from {name} with qemu-img", path.display());
     let run = std::process::Command::new("qemu-img")
         .args(["convert", "-O", "qcow2"])
         .arg(format!("json:{from}"))
@@ -146,7 +146,7 @@ fn convert(path: &Path, (name, driver): (&str, &str)) -> Result<tempfile::TempPa
         .output();
     let run = run.map_err(|error| {
         CliError::Local(format!(
-            "{} is {name}, which takes qemu-img to read (Debian: apt install qemu-utils): {error}",
+            "{} is {name}, which needs qemu-img (Debian: apt install qemu-utils): {error}",
             path.display()
         ))
     })?;
@@ -240,7 +240,7 @@ async fn source(
 /// Brings in what a machine's disk held at a snapshot, from node to volume.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn snapshot(
     c: &Context,
     connection: &mut Connection,
@@ -296,7 +296,7 @@ pub async fn follow(
             }
             Ok(None) => {
                 break Err(CliError::Local(format!(
-                    "the node stopped answering for {name}; look: clusterctl image list"
+                    "the node stopped answering during the transfer of {name}; see: clusterctl image list"
                 )));
             }
             Err(status) => break Err(status.into()),
@@ -355,7 +355,7 @@ pub async fn give_up(c: &Context, connection: &mut Connection, disks: &[ImageVie
         };
         if let Err(status) = connection.api.image_delete(request).await {
             eprintln!(
-                "{} stays on {}: {}; to delete it: clusterctl volume delete-file {} {}",
+                "cannot remove {} from {}: {}; to delete it: clusterctl volume delete-file {} {}",
                 disk.path,
                 disk.volume,
                 status.message(),

@@ -1,4 +1,4 @@
-//! Addresses as people write them.
+//! Parses `host:port` addresses.
 
 use std::net::Ipv6Addr;
 

@@ -1,4 +1,4 @@
-//! A host's clocks, read here by its daemon and its monitors alike.
+//! Reads the host's clocks, for the daemon and its monitors.
 //!
 //! `BATON_CLOCK=/path/file` shifts them, so that a test can make one host's clocks step while others' do not:
 //! the file holds two little-endian signed 64-bit numbers, nanoseconds to add to boot time and to wall time,

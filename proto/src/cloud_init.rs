@@ -17,7 +17,7 @@ pub enum OptionsError {
     #[error("cloud-init: an SSH key is not a public key; use a line of the file that ends in .pub")]
     Key,
     /// A static address is malformed.
-    #[error("cloud-init: invalid address {0}; write 10.0.0.5/24")]
+    #[error("cloud-init: invalid address {0}; expected a form such as 10.0.0.5/24")]
     Address(String),
     /// A gateway or name server is malformed.
     #[error("cloud-init: `{0}` is not an IP address")]

@@ -1,4 +1,4 @@
-//! How a reader asks that what it is told be what most voters know, and how it hears that they do not answer.
+//! The gRPC metadata with which a client asks for a quorum-confirmed read, and learns that there was no quorum.
 
 /// A request that carries this header wants to be confirmed.
 pub const ASKS: &str = "baton-confirm";

@@ -1,4 +1,4 @@
-//! No core dumps: a daemon's memory holds keys, tickets, a guest's memory.
+//! Disables core dumps, because a daemon's memory contains keys, tickets and guest memory.
 
 use nix::sys::resource::{Resource, setrlimit};
 
@@ -6,6 +6,6 @@ use nix::sys::resource::{Resource, setrlimit};
 pub fn rule_out() {
     if let Err(error) = setrlimit(Resource::RLIMIT_CORE, 0, 0) {
         // The log has not begun; and lowering a limit is never refused.
-        eprintln!("core dumps are not ruled out: {error}");
+        eprintln!("cannot disable core dumps: {error}");
     }
 }

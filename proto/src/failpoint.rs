@@ -1,4 +1,4 @@
-//! Places where a test may kill, hang or fail a process; without the variable they do nothing.
+//! Failpoints: places where a test can kill, hang or fail a process. They do nothing unless armed.
 //!
 //! `BATON_FAILPOINTS="source.after_quiet=kill,run.before=hang"`; actions are `kill` (SIGKILL to the process
 //! itself), `hang` (for ever), `hold` (until it is no longer armed so) and `error`. `BATON_FAILPOINTS=@/path/file` reads the same from a file each

@@ -1,5 +1,4 @@
-//! What guests run on: KVM. Where a host has none, Baton can be tried all the same: guests of a simple kind, the
-//! self-checking one among them, then run as user code of their monitor's own process.
+//! Detects KVM. Without it, simple guests such as the test guest can run in user mode, inside their monitor's process.
 
 use std::fs::File;
 

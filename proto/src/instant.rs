@@ -1,4 +1,4 @@
-//! Instants in the API's JSON: text of RFC 3339, `null` for none. The messages have milliseconds since the Unix epoch, and 0.
+//! Formats timestamps in the API's JSON as RFC 3339 text or `null`. The messages hold milliseconds since the Unix epoch, or 0.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! Baton's wire contracts: code generated from `proto/*.proto`, and how parties connect.
+//! Baton's wire protocols: the code generated from `proto/*.proto`, and helpers for connections.
 
 #![forbid(unsafe_code)]
 

@@ -1,15 +1,13 @@
-//! The machine file: what `clusterd` tells a monitor to be. One contract for every kind of monitor: this type is what
-//! one side writes and the other reads.
+//! The machine file, in which `clusterd` describes a VM to its monitor. All monitor drivers read the same format.
 //!
-//! Two numbers of a version never work together by accident, and two programs of one version do though one of them is a
-//! little newer:
+//! Compatibility rules:
 //!
-//! - A monitor refuses a version that it does not know, before it looks at anything else.
-//! - Within a version fields are only ever *added*, and only such that a monitor may do without: it ignores what it does
-//!   not know. A field that a monitor must not miss, or that changes its meaning, takes the next [`VERSION`].
-//! - What a machine boots ([`Boot`]) is a value like any other: one that the monitor does not know is refused.
+//! - A monitor refuses an unknown version before it reads anything else.
+//! - Within a version, fields are only added, and only if a monitor can safely ignore them. A field that a monitor must not
+//!   miss, or a change of meaning, needs the next [`VERSION`].
+//! - A monitor refuses an unknown kind of [`Boot`].
 //!
-//! Whether the values are usable is the monitor's to say.
+//! The monitor validates the values.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -339,7 +337,7 @@ pub enum ReadMachineFileError {
     Malformed(#[from] serde_json::Error),
     /// Another version wrote it.
     #[error(
-        "of version {found}, and this monitor reads versions up to {VERSION_WITH_UUID}: let `clusterd` and its monitors be of one release"
+        "of version {found}, but this monitor supports versions up to {VERSION_WITH_UUID}; install `clusterd` and `vmm` from the same release"
     )]
     Version {
         /// The version that it says.

@@ -1,4 +1,4 @@
-//! Long lists come a page at a time.
+//! Reads all pages of a paginated list.
 
 use crate::admin::Page;
 

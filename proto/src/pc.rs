@@ -1,4 +1,4 @@
-//! What a PC is made of, where the API and the log have the same words for it.
+//! Converts the virtual hardware enums between the API and the cluster model.
 
 use cluster_model as model;
 

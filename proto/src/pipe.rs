@@ -1,4 +1,4 @@
-//! Bytes that go both ways in the messages of a call, as a connection: for protocols that know nothing of calls.
+//! Turns a bidirectional gRPC stream into a byte stream, for protocols such as NBD and VNC.
 
 use std::io;
 

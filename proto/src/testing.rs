@@ -1,4 +1,4 @@
-//! What tests of all crates share: how they say that they cannot run here, and how much of themselves they run.
+//! Test helpers for all crates: skipping a test, and scaling it to the CI tier.
 
 /// How much is tried: unset what a landing tries, `long` everything.
 pub const TIER: &str = "BATON_TIER";

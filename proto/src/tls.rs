@@ -1,11 +1,11 @@
-//! Who is at the other end of a connection: certificates that name a member of a cluster, and TLS 1.3 with them.
+//! Configures TLS 1.3 with certificates that identify the members of a cluster.
 //!
 //! ```text
 //!  root (pinned, or in the log) ──► issuing CA ──► certificate of a node
 //!                                                  SAN URI  baton://<cluster>/node/<number>/<role>
 //! ```
-//! A certificate says who a node is, not where: names and addresses are not compared, members are. What a
-//! connection shows is checked in full on every connection: no session is resumed, no early data is taken.
+//! A certificate identifies a node, not an address, so host names are not compared. Every connection is verified in full:
+//! there is no session resumption and no early data.
 
 mod identity;
 mod verify;
@@ -61,7 +61,7 @@ impl Clone for Credentials {
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// The text is not PEM, or holds something else.
-    #[error("the {what} is not PEM as it should be: {why}")]
+    #[error("the {what} is not valid PEM: {why}")]
     Pem {
         /// Certificate or key.
         what: &'static str,
@@ -90,7 +90,7 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError>
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| bad(error.to_string()))?;
     match chain.len() {
-        0 => Err(bad("it holds no certificate".into())),
+        0 => Err(bad("it contains no certificate".into())),
         count if count > CHAIN_MAX => Err(bad(format!("over {CHAIN_MAX} certificates"))),
         _ => Ok(chain),
     }
@@ -117,7 +117,7 @@ impl Credentials {
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| TlsError::Pem {
             // What a key's parser has to say may quote the key.
             what: "key",
-            why: "no private key in it".into(),
+            why: "it contains no private key".into(),
         })?;
         Ok(Credentials {
             chain: certificates(chain)?,

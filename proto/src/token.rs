@@ -1,8 +1,7 @@
-//! The lines that people carry from one terminal to another: join tokens and access tokens.
+//! Encodes and parses join tokens and access tokens.
 //!
-//! Each is a prefix and the base64url form (RFC 4648 section 5, no padding) of a small JSON object. It
-//! names the cluster's root by its SHA-256 fingerprint, so that whoever uses it knows that it speaks to the
-//! right cluster before it shows the secret.
+//! Each is a prefix and the base64url form (RFC 4648 section 5, no padding) of a small JSON object. It pins the cluster's
+//! root certificate by its SHA-256 fingerprint, so that a client can verify the cluster before it sends the secret.
 
 use std::fmt;
 
@@ -24,7 +23,7 @@ pub const ADDRESSES_MAX: usize = 7;
 
 /// Why a line is not a token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this is not {what}: {why}; copy the whole line, it begins with {prefix}")]
+#[error("this is not {what}: {why}; copy the whole token, which starts with {prefix}")]
 pub struct TokenError {
     what: &'static str,
     prefix: &'static str,
@@ -118,12 +117,12 @@ fn parse<T: DeserializeOwned>(
     }
     let body = line
         .strip_prefix(prefix)
-        .ok_or_else(|| bad("it begins otherwise"))?;
+        .ok_or_else(|| bad("it has the wrong prefix"))?;
     // What the parsers say may quote the secret.
     let json = URL_SAFE_NO_PAD
         .decode(body)
-        .map_err(|_| bad("a part of it is missing or changed"))?;
-    serde_json::from_slice(&json).map_err(|_| bad("a part of it is missing or changed"))
+        .map_err(|_| bad("it is truncated or damaged"))?;
+    serde_json::from_slice(&json).map_err(|_| bad("it is truncated or damaged"))
 }
 
 fn hash(what: &'static str, prefix: &'static str, hex: &str) -> Result<[u8; 32], TokenError> {
@@ -153,7 +152,7 @@ impl JoinToken {
             return Err(TokenError {
                 what: "a join token",
                 prefix: JOIN,
-                why: "it names no member to ask".into(),
+                why: "it contains no usable list of node addresses".into(),
             });
         }
         Ok(token)

@@ -1,4 +1,4 @@
-//! gRPC over a Unix socket: how a daemon serves one and how its neighbour connects.
+//! Serves and connects to gRPC on Unix sockets.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -77,11 +77,11 @@ pub fn only_from(
         match stream.peer_cred() {
             Ok(peer) if users.contains(&peer.uid()) => Some(accepted),
             Ok(peer) => {
-                tracing::warn!(uid = peer.uid(), "turned away at the control socket");
+                tracing::warn!(uid = peer.uid(), "rejected an unauthorized user on the control socket");
                 None
             }
             Err(error) => {
-                tracing::debug!(%error, "it is not known who came to the control socket");
+                tracing::debug!(%error, "cannot identify the peer on the control socket");
                 None
             }
         }

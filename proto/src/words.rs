@@ -1,4 +1,4 @@
-//! The API's enums in words: one for each value, in JSON and on screens.
+//! The names of the API's enum values in JSON and in tables.
 
 use std::fmt;
 
@@ -50,7 +50,7 @@ macro_rules! words {
                 $kind::of_word(&word)
                     .map(i32::from)
                     .ok_or_else(|| {
-                        D::Error::custom(format!("`{word}` is none of {}", known.join(", ")))
+                        D::Error::custom(format!("unknown value `{word}`; expected one of {}", known.join(", ")))
                     })
             }
         }

@@ -1,6 +1,6 @@
-//! Whether what was read is what most voters know.
+//! Tracks whether a quorum confirmed the replies that this process received.
 //!
-//! A node that has lost the others answers from what it last heard. Who asks for it hears that, and since when.
+//! A node without a quorum answers from its last known state. On request, it says so, and when it last had a quorum.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! The access token: where it is read from, and how it is shown with every call.
+//! Reads the access token and adds it to every call.
 
 use std::fmt;
 use std::io::Read;
@@ -60,7 +60,7 @@ impl Bearer {
             return Ok(Bearer(None));
         };
         let mut value = MetadataValue::try_from(token.bearer())
-            .map_err(|_| CliError::BadToken("it holds characters that none of ours has".into()))?;
+            .map_err(|_| CliError::BadToken("the access token contains invalid characters".into()))?;
         // Kept out of debug output and out of HPACK's table (RFC 7541 section 7.1.3).
         value.set_sensitive(true);
         Ok(Bearer(Some(value)))

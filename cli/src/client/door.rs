@@ -1,4 +1,4 @@
-//! Why no connection through TLS came about, found among the causes of an error.
+//! Classifies why a TLS connection failed.
 
 use std::error::Error;
 use std::io;

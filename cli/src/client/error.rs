@@ -1,4 +1,4 @@
-//! What went wrong, in words a person can act on.
+//! The errors of `clusterctl`, with their codes, hints and exit codes.
 
 use tonic::{Code, Status};
 
@@ -30,7 +30,7 @@ pub mod exit {
 pub enum CliError {
     /// Nobody answers.
     #[error(
-        "error E-CONNECT: nothing answers at {server}: {cause}\n  try: {}",
+        "error E-CONNECT: cannot connect to {server}: {cause}\n  try: {}",
         advice(server, cause)
     )]
     Connect {
@@ -41,7 +41,7 @@ pub enum CliError {
     },
     /// A server on the network, and nothing to show it.
     #[error(
-        "error E-TOKEN: {0} lets nobody in without an access token, and none was given\n  try: clusterctl context add NAME {0} --token-file FILE   (or --token BT1.…; without either it asks)\n       CLUSTERCTL_TOKEN=BT1.… in the environment; on the node itself: sudo clusterctl -s {LOCAL_SOCKET} …"
+        "error E-TOKEN: {0} requires an access token, and none was given\n  try: clusterctl context add NAME {0} --token-file FILE   (or --token BT1.…; without either, it prompts)\n       CLUSTERCTL_TOKEN=BT1.… in the environment; on the node itself: sudo clusterctl -s {LOCAL_SOCKET} …"
     )]
     NoToken(String),
     /// What should be a token is none; says nothing of what it holds.
@@ -49,7 +49,7 @@ pub enum CliError {
     BadToken(String),
     /// Someone answers who is not of the cluster.
     #[error(
-        "error E-TRUST: what answers at {server} is not the cluster that the token is of: {why}\n  the token was not sent; somebody may be in between, or the address is another cluster's\n  try: compare the fingerprint: clusterctl context show (here) and clusterctl cluster ca show (on a node);\n       after `cluster ca rotate --root` ask an administrator for a new token"
+        "error E-TRUST: the server at {server} is not part of the cluster that issued the token: {why}\n  the token was not sent; the address may belong to another cluster, or the connection may be intercepted\n  try: compare the fingerprint: clusterctl context show (here) and clusterctl cluster ca show (on a node);\n       after `cluster ca rotate --root` ask an administrator for a new token"
     )]
     Trust {
         /// Where.
@@ -59,17 +59,17 @@ pub enum CliError {
     },
     /// It answered, then no more.
     #[error(
-        "error E-CONNECT: the node stopped answering: {0}\n  whether a change was made is not known; look: clusterctl status\n  try: another node with --server HOST:PORT, or several: --server HOST:PORT,HOST:PORT"
+        "error E-CONNECT: the node stopped answering: {0}\n  a requested change may or may not have been applied; see: clusterctl status\n  try: another node with --server HOST:PORT, or several: --server HOST:PORT,HOST:PORT"
     )]
     Broken(String),
     /// What listens there is something else.
     #[error(
-        "error E-CONNECT: what answers there is not the API of a clusterd ({0}); its port is 7440 unless it was told otherwise"
+        "error E-CONNECT: the server is not the API of a clusterd ({0}); the default API port is 7440"
     )]
     Stranger(String),
     /// The address cannot be one.
     #[error(
-        "error E-ADDRESS: `{0}` is neither host:port nor the path of a socket; write 10.0.0.11:7440 or [fd00::11]:7440, or several with commas between them"
+        "error E-ADDRESS: `{0}` is neither host:port nor the path of a socket; use 10.0.0.11:7440, [fd00::11]:7440 or a comma-separated list"
     )]
     Address(String),
     /// The node refused, or failed.
@@ -215,12 +215,12 @@ fn of_the_transport(source: &(dyn std::error::Error + 'static)) -> CliError {
 /// What to try where nothing answers.
 fn advice(server: &str, cause: &str) -> &'static str {
     if !server.starts_with('/') {
-        return "another node with --server HOST:PORT (or CLUSTERCTL_SERVER); on the node: systemctl status clusterd\n       to try Baton on this machine: clusterctl dev up";
+        return "another node with --server HOST:PORT (or CLUSTERCTL_SERVER); on the node: systemctl status clusterd\n       to try Baton on this host: clusterctl dev up";
     }
     if cause.contains("ermission denied") {
         return "sudo: only root and clusterd's own user may open a node's socket\n       with an access token from anywhere: clusterctl context add NAME HOST:PORT";
     }
-    "on a node: systemctl status clusterd; from elsewhere: clusterctl context add NAME HOST:PORT (or --server)\n       to try Baton on this machine: clusterctl dev up"
+    "on a node: systemctl status clusterd; from elsewhere: clusterctl context add NAME HOST:PORT (or --server)\n       to try Baton on this host: clusterctl dev up"
 }
 
 /// What to try after a refusal that says nothing of it itself.

@@ -1,6 +1,6 @@
-//! A channel through TLS 1.3 to a node of the cluster whose root the access token names.
+//! Opens a TLS 1.3 channel to a node of the cluster whose root certificate the access token pins.
 //!
-//! The other side proves that it belongs to that cluster before a byte of the token leaves this host.
+//! The server must prove that it belongs to that cluster before the token is sent.
 
 use std::error::Error;
 use std::io;
@@ -77,19 +77,19 @@ fn judged(error: io::Error) -> DoorError {
     match tls {
         Some(rustls::Error::InvalidCertificate(why)) => DoorError::Untrusted(match why {
             CertificateError::Expired => {
-                "its certificate has expired; is its clock right, and this one?".into()
+                "its certificate has expired; check the clocks of both hosts".into()
             }
             CertificateError::NotValidYet => {
-                "its certificate is not valid yet; is its clock right, and this one?".into()
+                "its certificate is not valid yet; check the clocks of both hosts".into()
             }
             CertificateError::Other(other) => other.0.to_string(),
-            _ => "its certificate was not made by that cluster".into(),
+            _ => "its certificate was not issued by that cluster".into(),
         }),
         Some(rustls::Error::InvalidMessage(_)) => DoorError::Stranger("it does not speak TLS"),
-        Some(_) => DoorError::Stranger("it does not speak TLS 1.3 as a node does"),
+        Some(_) => DoorError::Stranger("it does not speak TLS 1.3 with a node's parameters"),
         None if error.kind() == io::ErrorKind::UnexpectedEof => DoorError::Network(io::Error::new(
             io::ErrorKind::UnexpectedEof,
-            "it hung up before the TLS handshake was over; it is no clusterd, or has too many connections",
+            "the server closed the connection during the TLS handshake; it is not a clusterd, or has too many connections",
         )),
         None => DoorError::Network(error),
     }

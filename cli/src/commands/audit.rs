@@ -1,4 +1,4 @@
-//! `clusterctl audit`: who changed what, from where, why.
+//! `clusterctl audit`: shows the audit log.
 
 use std::process::ExitCode;
 
@@ -29,7 +29,7 @@ pub struct Args {
 /// Prints it.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let request = AuditListRequest {
         since_ms: args
@@ -51,7 +51,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         Format::Json => output::json(&records)?,
         Format::Table => output::table_with(
             &[
-                "TIME", "ENTRY", "ACTOR", "FROM", "WHAT", "OBJECT", "RESULT", "REASON",
+                "TIME", "ENTRY", "ACTOR", "FROM", "REQUEST", "OBJECT", "RESULT", "REASON",
             ],
             &["ENTRY", "FROM", "REASON"],
             records.iter().map(row).collect(),

@@ -1,4 +1,4 @@
-//! `clusterctl balance`: evening out load.
+//! `clusterctl balance`: runs the load balancer and shows its status.
 
 use std::process::ExitCode;
 
@@ -13,6 +13,8 @@ use crate::output::{self, Format};
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Compute a balancing plan and run it now.
+    #[command(after_help = "Examples:
+  clusterctl balance run --dry-run")]
     Run {
         /// Show the plan without running it.
         #[arg(long)]
@@ -22,10 +24,10 @@ pub enum Command {
     Status,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let plan = match command {
@@ -52,9 +54,9 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
 
 fn text(plan: &BalancePlan) -> String {
     let mode = if plan.automatic {
-        "moves by itself"
+        "automatic"
     } else {
-        "moves when asked (clusterctl cluster set balance_auto=true)"
+        "manual (to automate: clusterctl cluster set balance_auto=true)"
     };
     let mut lines = vec![
         format!("Balancer  {mode} · level {}", plan.level),
@@ -87,7 +89,7 @@ fn text(plan: &BalancePlan) -> String {
         lines.push(moves(&plan.moves));
     }
     if !plan.left_alone.is_empty() {
-        lines.push("Left alone:".into());
+        lines.push("Not moved:".into());
         lines.push(moves(&plan.left_alone));
     }
     if plan.started {

@@ -1,4 +1,4 @@
-//! `clusterctl cluster`: make it, look at it, set it.
+//! `clusterctl cluster`: creates the cluster, and shows its status and settings.
 
 mod backup;
 mod ca;
@@ -44,10 +44,12 @@ Examples:
     Trust(trust::Command),
     /// Show quorum, capacity, work in progress and alerts.
     Status,
-    /// Show the cluster settings.
+    /// Show the cluster settings. `clusterctl explain SETTING` describes each one.
     Settings,
-    /// Change cluster settings, for example
-    /// `clusterctl cluster set migrations_out_max=4 downtime_max_ms=200`.
+    /// Change cluster settings.
+    #[command(after_help = "Examples:
+  clusterctl cluster set migrations_out_max=4 downtime_max_ms=200
+  clusterctl cluster set balance_auto=true")]
     Set {
         /// One or more `setting=value` pairs.
         #[arg(required = true)]
@@ -55,10 +57,10 @@ Examples:
     },
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Init(args) => init::run(c, args).await,
@@ -104,13 +106,13 @@ fn parse_settings(words: &[String]) -> Result<(Settings, Vec<String>), String> {
     for word in words {
         let Some((name, value)) = word.split_once('=') else {
             return Err(format!(
-                "`{word}`: write setting=value, for example downtime_max_ms=200"
+                "invalid argument `{word}`: expected setting=value, for example downtime_max_ms=200"
             ));
         };
         if !known.contains_key(name) {
             let known: Vec<&str> = known.keys().map(String::as_str).collect();
             return Err(format!(
-                "there is no setting `{name}`; there are: {}",
+                "there is no setting `{name}`; the settings are: {}",
                 known.join(", ")
             ));
         }
@@ -120,10 +122,10 @@ fn parse_settings(words: &[String]) -> Result<(Settings, Vec<String>), String> {
             let why = error.to_string();
             let right = match why.split("expected ").nth(1) {
                 Some(kind) if kind.starts_with("a boolean") => "true or false",
-                Some(kind) if kind.starts_with("a string") => "a word",
+                Some(kind) if kind.starts_with("a string") => "a string",
                 _ => "a whole number",
             };
-            format!("{name} = {value} cannot be: write {right}")
+            format!("invalid value `{value}` for {name}: expected {right}")
         })?;
     }
     Ok((settings, patch.keys().cloned().collect()))
@@ -157,7 +159,7 @@ fn print_settings(
 /// `clusterctl status`.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn status(c: &Context) -> Result<ExitCode, CliError> {
     let status = c
         .connect()
@@ -187,7 +189,7 @@ fn screen(s: &ClusterStatusReply) -> String {
         )
     } else {
         format!(
-            "LOST · {} answers alone; nothing changes owner until a majority of {} is back",
+            "LOST · {} has no quorum; no VM can change its node until a majority of {} is back",
             s.node,
             s.voters.join(" ")
         )
@@ -198,7 +200,7 @@ fn screen(s: &ClusterStatusReply) -> String {
         format!(" · learners {}", s.learners.join(" "))
     };
     let tolerates = if s.tolerates_one_loss {
-        "any one node may be lost".to_owned()
+        "tolerates the loss of any one node".to_owned()
     } else {
         format!(
             "NOT safe against the loss of one node: {}",
@@ -224,7 +226,7 @@ fn screen(s: &ClusterStatusReply) -> String {
          Nodes     {} of {} up\n\
          VMs       {} running of {}\n\
          Storage   {} · {} held · last token t{}\n\
-         Work      {} under way · {} queued\n\
+         Work      {} active · {} queued\n\
          Alerts    {alerts}",
         s.name,
         s.cluster_id,

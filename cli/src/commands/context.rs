@@ -1,4 +1,4 @@
-//! `clusterctl context`: which clusters this person knows, and which one is meant.
+//! `clusterctl context`: manages saved cluster connections.
 
 use std::process::ExitCode;
 
@@ -18,6 +18,9 @@ use crate::prompt;
 pub enum Command {
     /// Save a cluster's addresses and access token under a name. The token comes from --token-file,
     /// `CLUSTERCTL_TOKEN`, --token or a prompt.
+    #[command(after_help = "Examples:
+  clusterctl context add prod n1:7440
+  clusterctl context add prod n1:7440,n2:7440 --token-file prod.token")]
     Add {
         /// The context's name.
         name: String,
@@ -70,7 +73,7 @@ fn view(contexts: &Contexts, name: &str, entry: &Entry) -> View {
     }
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// When the file cannot be used, or a connection that is tried is refused.
@@ -107,7 +110,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 c,
                 &contexts,
                 &name,
-                &format!("✔ {name} is meant from now on"),
+                &format!("✔ {name} is now the current context"),
             )
         }
         Command::Show { name } => {
@@ -135,7 +138,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Remove { name } => {
             let mut contexts = Contexts::load(&path)?;
             contexts.get(&name)?;
-            if !output::confirm(c.yes, &format!("Forget context {name} and its token?"))? {
+            if !output::confirm(c.yes, &format!("Remove context {name} and its token?"))? {
                 return Ok(ExitCode::FAILURE);
             }
             contexts.remove(&name);
@@ -143,7 +146,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             match c.output {
                 Format::Json => output::json(&serde_json::json!({ "removed": name }))?,
                 Format::Table => output::text(format!(
-                    "✔ {name} is forgotten; its token is good until it expires: clusterctl token revoke ID"
+                    "✔ removed context {name}; its token is valid until it expires, unless you revoke it: clusterctl token revoke ID"
                 ))?,
             }
             Ok(ExitCode::SUCCESS)
@@ -186,7 +189,7 @@ async fn add(
         .iter()
         .any(|server| matches!(server, Server::Network(_)));
     if known.contexts.contains_key(name)
-        && !output::confirm(c.yes, &format!("There is a context {name}. Replace it?"))?
+        && !output::confirm(c.yes, &format!("Context {name} already exists. Replace it?"))?
     {
         return Ok(ExitCode::FAILURE);
     }
@@ -200,7 +203,7 @@ async fn add(
     };
     let mut endpoint = Endpoint { servers, token };
     let found = if no_check {
-        "not tried".to_owned()
+        "not tested".to_owned()
     } else {
         discover(&mut endpoint, on_the_network).await?
     };
@@ -209,11 +212,11 @@ async fn add(
     contexts.put(name, Entry::of(&endpoint));
     contexts.save(&path)?;
     let usage = if contexts.current.as_deref() == Some(name) {
-        "it is the current one; try: clusterctl status".to_owned()
+        "it is the current context; try: clusterctl status".to_owned()
     } else {
-        format!("try: clusterctl -C {name} status; mean it always: clusterctl context use {name}")
+        format!("try: clusterctl -C {name} status; to make it the default: clusterctl context use {name}")
     };
-    let text = format!("✔ context {name} is kept ({found})\n  {usage}");
+    let text = format!("✔ saved context {name} ({found})\n  {usage}");
     say(c, &contexts, name, &text)
 }
 

@@ -1,4 +1,4 @@
-//! `clusterctl dev`: a cluster on this machine, to try things and to break them.
+//! `clusterctl dev`: runs a test cluster on this host, and simulates node failures.
 
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -17,6 +17,9 @@ use crate::output::{self, Format};
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Start a local cluster with nodes n1, n2 and so on, an NFS server and the volume vol-a.
+    #[command(after_help = "Examples:
+  clusterctl dev up
+  clusterctl dev up --nodes 5 --fast")]
     Up {
         /// Number of nodes.
         #[arg(long, default_value_t = 3)]
@@ -118,7 +121,7 @@ fn remember(cluster: &LocalCluster) -> Result<String, CliError> {
     let mut contexts = Contexts::load(&path)?;
     if let Some(entry) = contexts.contexts.get(name).filter(|entry| !is_local(entry)) {
         return Err(CliError::Local(format!(
-            "there is a context {name} already, and it is of another cluster ({})",
+            "context {name} already exists, and belongs to another cluster ({})",
             entry.servers
         )));
     }
@@ -176,7 +179,7 @@ fn screen(nodes: u8, cluster: &LocalCluster, ask: Result<String, CliError>) -> S
         ),
         Err(error) => (
             format!(
-                "no context could be kept ({error})\n  export CLUSTERCTL_SERVER={}",
+                "cannot save a context ({error})\n  export CLUSTERCTL_SERVER={}",
                 cluster.nodes[0].folder.join("clusterd.sock").display()
             ),
             "",
@@ -184,14 +187,14 @@ fn screen(nodes: u8, cluster: &LocalCluster, ask: Result<String, CliError>) -> S
     };
     let guests = match proto::guests::kvm() {
         Ok(_) => "",
-        Err(_) => "\n  /dev/kvm cannot be opened: guests run in user mode, which is for trials",
+        Err(_) => "\n  /dev/kvm cannot be opened: test guests run in user mode, which is only for evaluation",
     };
     format!(
-        "✔ {nodes} nodes are up; every connection between them, and yours to them, is TLS 1.3{guests}\n  {how}\n  clusterctl{with} vm create web-1 --disk vol-a:64MiB\n  clusterctl{with} migrate web-1\n  clusterctl dev kill n2{folder}      (then: clusterctl{with} events -f)\n  clusterctl dev down{folder}"
+        "✔ {nodes} nodes are up; all connections use TLS 1.3{guests}\n  {how}\n  clusterctl{with} vm create web-1 --disk vol-a:64MiB\n  clusterctl{with} migrate web-1\n  clusterctl dev kill n2{folder}      (then: clusterctl{with} events -f)\n  clusterctl dev down{folder}"
     )
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// When a program is missing or a step is refused.
@@ -225,7 +228,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let (name, token) = (context_name(&cluster.plan), cluster.token().ok());
             cluster.down()?;
             if let Err(error) = forget(&name, token.as_ref()) {
-                eprintln!("note: the context {name} is still there: {error}");
+                eprintln!("note: cannot remove context {name}: {error}");
             }
             if c.output == Format::Table {
                 output::text("✔ stopped and removed")?;
@@ -246,7 +249,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             cluster.save()?;
             if c.output == Format::Table {
                 output::text(format!(
-                    "✔ {node} is dead; watch: clusterctl -C {} events -f; bring it back: clusterctl dev start {node}{}",
+                    "✔ killed {node}; watch: clusterctl -C {} events -f; to restart it: clusterctl dev start {node}{}",
                     context_name(&cluster.plan),
                     folder_option(&cluster.plan)
                 ))?;
@@ -259,7 +262,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             cluster.connect(at).await?;
             cluster.save()?;
             if c.output == Format::Table {
-                output::text(format!("✔ {node} is started"))?;
+                output::text(format!("✔ started {node}"))?;
             }
         }
     }

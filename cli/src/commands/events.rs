@@ -1,4 +1,4 @@
-//! `clusterctl events`: what happened, and what happens now.
+//! `clusterctl events`: prints and follows cluster events.
 
 use std::process::ExitCode;
 
@@ -32,7 +32,7 @@ pub struct Args {
 /// Prints them.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let mut request = EventsRequest {
         follow: args.follow,
@@ -50,7 +50,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         match print(c, &mut connection, &mut request).await {
             // The node that was asked is gone: another goes on where it stopped.
             Err(error) if args.follow && error.is_about_the_connection() => {
-                eprintln!("-- the node stopped answering; asking another --");
+                eprintln!("-- the node stopped answering; connecting to another --");
                 connection.open_again().await?;
             }
             // Streams end when a node stops in good order, too.

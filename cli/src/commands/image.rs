@@ -1,4 +1,4 @@
-//! `clusterctl image`: disks from which machines' disks are made, CDs, and firmware.
+//! `clusterctl image`: manages disk, ISO and firmware images.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
@@ -37,7 +37,7 @@ Examples:
         name: Option<String>,
         /// The image type: disk, iso or firmware. Default: iso for FILE.iso, firmware for FILE.fd,
         /// otherwise disk.
-        #[arg(long, value_parser = |word: &str| ImageKind::of_word(word).ok_or("write disk, iso or firmware"))]
+        #[arg(long, value_parser = |word: &str| ImageKind::of_word(word).ok_or("expected disk, iso or firmware"))]
         kind: Option<ImageKind>,
     },
     /// List images.
@@ -149,14 +149,14 @@ pub async fn meant(
         return Ok(image);
     }
     let image = import(c, file, (name, kind), volume).await?;
-    eprintln!("{text} is the image {} now", image.name);
+    eprintln!("imported {text} as image {}", image.name);
     Ok(image)
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Import {
@@ -186,8 +186,8 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             match c.output {
                 Format::Json => output::json(&images)?,
                 Format::Table => output::table_with(
-                    &["NAME", "KIND", "VOLUME", "SIZE", "SINCE", "CONTENT"],
-                    &["CONTENT"],
+                    &["NAME", "KIND", "VOLUME", "SIZE", "IMPORTED", "CHECKSUM"],
+                    &["CHECKSUM"],
                     images.iter().map(row).collect(),
                 )?,
             }
@@ -202,11 +202,11 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let image = upload::follow(answers.into_inner(), &name, bytes).await?;
             match c.output {
                 Format::Json => output::json(&image)?,
-                Format::Table => output::text(format!("✔ {name} is what was brought in"))?,
+                Format::Table => output::text(format!("✔ image {name} is unchanged since its import"))?,
             }
         }
         Command::Delete { name } => {
-            if !output::confirm(c.yes, &format!("Delete image {name} for good?"))? {
+            if !output::confirm(c.yes, &format!("Permanently delete image {name}?"))? {
                 return Ok(ExitCode::FAILURE);
             }
             let request = ImageDeleteRequest {
@@ -233,7 +233,7 @@ fn size(bytes: u64) -> String {
 
 fn row(image: &ImageView) -> Vec<String> {
     let (since, content) = match image.sha256.is_empty() {
-        true => ("being brought in".into(), String::new()),
+        true => ("importing".into(), String::new()),
         false => (
             output::utc(image.at_ms),
             image.sha256.chars().take(12).collect(),

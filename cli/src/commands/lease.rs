@@ -1,4 +1,4 @@
-//! `clusterctl lease`: who may write which disk, under which token.
+//! `clusterctl lease`: lists storage leases and their fencing tokens.
 
 use std::process::ExitCode;
 
@@ -20,10 +20,10 @@ pub enum Command {
     },
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let Command::List { vm } = command;
     let vm = vm.strip_prefix("vm/").unwrap_or(&vm).to_owned();
@@ -44,7 +44,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 "TOKEN",
                 "STATE",
                 "EXPIRES IN",
-                "COVERS",
+                "DISK",
                 "SIZE",
             ],
             leases.iter().map(row).collect(),

@@ -1,4 +1,4 @@
-//! `clusterctl migration`: live migrations under way and past.
+//! `clusterctl migration`: lists, follows, limits and cancels live migrations.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -53,10 +53,10 @@ pub enum Command {
     },
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     match command {
@@ -73,7 +73,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 Format::Table => output::table_with(
                     &[
                         "ID", "VM", "FROM", "TO", "STATE", "STAGE", "LEFT", "RATE", "TOTAL",
-                        "BLACKOUT", "CAUSE",
+                        "DOWNTIME", "CAUSE",
                     ],
                     &["RATE", "CAUSE", "STAGE", "LEFT"],
                     list.iter().map(row).collect(),
@@ -81,7 +81,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             }
             if list.is_empty() && !all && output::interactive() {
                 eprintln!(
-                    "none is queued or under way; those that ended: clusterctl migration list --all"
+                    "no migration is queued or active; to include ended ones: clusterctl migration list --all"
                 );
             }
             Ok(ExitCode::SUCCESS)
@@ -125,10 +125,10 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             match c.output {
                 Format::Json => output::json(&view)?,
                 Format::Table if bandwidth == 0 => {
-                    output::text(format!("✔ {} has no limit of its own", view.id))?
+                    output::text(format!("✔ removed the bandwidth limit of {}", view.id))?
                 }
                 Format::Table => output::text(format!(
-                    "✔ {} sends {} a second at most",
+                    "✔ limited {} to {}/s",
                     view.id,
                     output::bytes(bandwidth)
                 ))?,
@@ -163,7 +163,7 @@ async fn first(connection: &mut Connection, id: &str) -> Result<MigrationView, C
         .into_inner()
         .message()
         .await?
-        .ok_or_else(|| CliError::Local(format!("the node says nothing of {id}")))
+        .ok_or_else(|| CliError::Local(format!("the node returned no status for {id}")))
 }
 
 fn row(m: &MigrationView) -> Vec<String> {
@@ -250,18 +250,18 @@ pub async fn follow(
     };
     let watching = output::unless_interrupted(watching, || {
         format!(
-            "the migration goes on; watch it: clusterctl migration watch {id}; end it: clusterctl migration cancel {id}"
+            "the migration continues; watch it: clusterctl migration watch {id}; cancel it: clusterctl migration cancel {id}"
         )
     });
     let outcome = tokio::time::timeout(timeout, watching).await;
     bar.finish_and_clear();
     match outcome {
         Err(_) => Err(CliError::timed_out(format!(
-            "{id} is still under way after {} s; watch it: clusterctl migration watch {id}",
+            "{id} is still in progress after {} s; watch it: clusterctl migration watch {id}",
             timeout.as_secs()
         ))),
         Ok(Err(error)) => Err(error),
-        Ok(Ok(())) => last.ok_or_else(|| CliError::Local(format!("the node says nothing of {id}"))),
+        Ok(Ok(())) => last.ok_or_else(|| CliError::Local(format!("the node returned no status for {id}"))),
     }
 }
 
@@ -308,7 +308,7 @@ fn progress_words(m: &MigrationView) -> String {
         };
         let waited = match disks.held_back_us {
             0 => String::new(),
-            us => format!(" · its writes waited {}", output::micros(us)),
+            us => format!(" · guest writes delayed {}", output::micros(us)),
         };
         return format!(
             "{eta}{} · left {} of {} · {}/s{waited}",
@@ -331,7 +331,7 @@ fn progress_words(m: &MigrationView) -> String {
             };
             let slowed = match m.slowed_percent {
                 0 => String::new(),
-                percent => format!("guest slowed {percent} % · "),
+                percent => format!("guest throttled {percent} % · "),
             };
             let away = if m.link_away { "link lost · " } else { "" };
             format!(
@@ -391,7 +391,7 @@ pub fn describe(m: &MigrationView) -> String {
                     us => format!(" (predicted {})", output::micros(us)),
                 };
                 let took = output::micros(m.blackout_us);
-                let blackout = format!("  blackout {took}{predicted} = ");
+                let blackout = format!("  downtime {took}{predicted} = ");
                 let indent = blackout.chars().count();
                 lines.push(format!("{blackout}{}", output::hanging(&parts(m), indent)));
             }
@@ -413,7 +413,7 @@ pub fn describe(m: &MigrationView) -> String {
             progress_words(m)
         )),
     }
-    lines.push(format!("  {} · {} · asked by {}", m.id, m.cause, m.actor));
+    lines.push(format!("  {} · {} · requested by {}", m.id, m.cause, m.actor));
     if !m.rounds.is_empty() {
         let rows = m
             .rounds
@@ -430,7 +430,7 @@ pub fn describe(m: &MigrationView) -> String {
             })
             .collect();
         lines.push(output::table_string(
-            &["  ROUND", "PAGES", "ZERO", "BYTES", "TOOK", "DIRTY AFTER"],
+            &["  ROUND", "PAGES", "ZERO", "BYTES", "DURATION", "DIRTY AFTER"],
             rows,
         ));
     }

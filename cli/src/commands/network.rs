@@ -1,4 +1,4 @@
-//! `clusterctl network`: what machines are plugged into, by a name that holds on every node.
+//! `clusterctl network`: manages named VM networks.
 
 use std::process::ExitCode;
 
@@ -44,14 +44,14 @@ Examples:
 }
 
 fn on_node(text: &str) -> Result<(String, String), String> {
-    let (node, bridge) = text.split_once('=').ok_or("write NODE=BRIDGE, as n2=br1")?;
+    let (node, bridge) = text.split_once('=').ok_or("expected NODE=BRIDGE, such as n2=br1")?;
     Ok((node.to_owned(), bridge.to_owned()))
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut api = c.connect().await?.api;
     let (words, network, remove) = match command {
@@ -64,7 +64,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let rows = networks.iter().map(row).collect();
             return c.tell(
                 &networks,
-                output::table_string(&["NAME", "BRIDGE", "VLAN", "VMS", "ELSEWHERE"], rows),
+                output::table_string(&["NAME", "BRIDGE", "VLAN", "VMS", "NODE BRIDGES"], rows),
             );
         }
         Command::Add {
@@ -84,7 +84,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             false,
         ),
         Command::Remove { name } => (
-            format!("✔ network {name} is gone"),
+            format!("✔ removed network {name}"),
             Network {
                 name,
                 ..Network::default()

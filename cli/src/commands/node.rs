@@ -1,4 +1,4 @@
-//! `clusterctl node`: who is in the cluster, and emptying one of them.
+//! `clusterctl node`: manages cluster membership and host maintenance.
 
 mod add;
 mod check;
@@ -44,6 +44,9 @@ Examples:
     ///
     /// The checks cover KVM, CPU, memory, disk, MTU, clock, volumes and the VMM sandbox. The exit
     /// code is 1 if a check fails; warnings do not affect the exit code.
+    #[command(after_help = "Examples:
+  clusterctl node check --all
+  clusterctl node check n2")]
     Check(check::CheckArgs),
     /// Confirm that a lost node is powered off, so that its VMs on unfenced storage can fail over.
     /// Check first: if the host still runs, two hosts write to the same disk.
@@ -67,10 +70,10 @@ Examples:
     Uncordon(UncordonArgs),
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::List => {
@@ -103,7 +106,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Check(args) => check::run(c, args).await,
         Command::ConfirmOff { name } => {
             let question = format!(
-                "Has the host of {name} no power? If it has, its machines run twice and write over each other's disks."
+                "Is the host of {name} powered off? If it is not, its VMs will run twice and corrupt their disks."
             );
             if !output::confirm(c.yes, &question)? {
                 return Ok(ExitCode::FAILURE);
@@ -116,12 +119,12 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let done = connection.api.node_confirm_off(request).await?.into_inner();
             match c.output {
                 Format::Json => output::json(&done)?,
-                Format::Table => output::text(format!("✔ the machines of {name} run elsewhere"))?,
+                Format::Table => output::text(format!("✔ {name} is confirmed off; its VMs can fail over"))?,
             }
             Ok(ExitCode::SUCCESS)
         }
         Command::Remove { name, force } => {
-            if !output::confirm(c.yes, &format!("Take node {name} out of the cluster?"))? {
+            if !output::confirm(c.yes, &format!("Remove node {name} from the cluster?"))? {
                 return Ok(ExitCode::FAILURE);
             }
             let done = c
@@ -137,7 +140,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 .into_inner();
             match c.output {
                 Format::Json => output::json(&done)?,
-                Format::Table => output::text(format!("✔ {name} is out of the cluster"))?,
+                Format::Table => output::text(format!("✔ removed {name} from the cluster"))?,
             }
             Ok(ExitCode::SUCCESS)
         }
@@ -190,7 +193,7 @@ async fn show(c: &Context, name: &str) -> Result<ExitCode, CliError> {
         let known: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
         return Err(CliError::Refused {
             code: "E-NOTFOUND".into(),
-            message: format!("there is no node {name}; there are: {}", known.join(", ")),
+            message: format!("there is no node {name}; the nodes are: {}", known.join(", ")),
         });
     };
     let drain = connection
@@ -205,10 +208,10 @@ async fn show(c: &Context, name: &str) -> Result<ExitCode, CliError> {
         return Ok(ExitCode::SUCCESS);
     }
     output::text(format!(
-        "{}  {}{}\naddress      {}\nCPU          {} × {} ({}), load {:.0} %\nmemory       {} of {} MiB spoken for\nmachines     {}\nmigrations   {} in, {} out\nversion      {}\nincarnation  {:x}",
+        "{}  {}{}\naddress      {}\nCPU          {} × {} ({}), load {:.0} %\nmemory       {} of {} MiB committed\nVMs          {}\nmigrations   {} in, {} out\nversion      {}\nincarnation  {:x}",
         node.name,
         node.state(),
-        if node.leader { ", leads" } else { "" },
+        if node.leader { ", leader" } else { "" },
         node.address,
         node.cpus,
         node.cpu_model,

@@ -1,4 +1,4 @@
-//! `clusterctl rule`: which machines belong together, apart, or on certain nodes.
+//! `clusterctl rule`: manages VM placement rules.
 
 use std::process::ExitCode;
 
@@ -52,10 +52,10 @@ pub enum Kind {
     PreferredOwners,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     match command {
@@ -86,7 +86,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             match c.output {
                 Format::Json => output::json(&done)?,
                 Format::Table => {
-                    output::text(format!("✔ rule {name} holds for every move from now on"))?
+                    output::text(format!("✔ rule {name} applies to all future placements"))?
                 }
             }
         }
@@ -102,7 +102,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let done = connection.api.rule_set(request).await?.into_inner();
             match c.output {
                 Format::Json => output::json(&done)?,
-                Format::Table => output::text(format!("✔ rule {name} is gone"))?,
+                Format::Table => output::text(format!("✔ removed rule {name}"))?,
             }
         }
         Command::List => {
@@ -134,7 +134,7 @@ fn words(rule: &Rule) -> String {
         RuleKind::Affinity => format!("{vms} on one node"),
         RuleKind::AntiAffinity => format!("no two of {vms} on one node"),
         RuleKind::PossibleOwners => format!("{vms} only on {nodes}"),
-        RuleKind::PreferredOwners => format!("{vms} rather on {nodes}"),
-        RuleKind::Unknown => "of a kind that this clusterctl does not know".into(),
+        RuleKind::PreferredOwners => format!("{vms} preferably on {nodes}"),
+        RuleKind::Unknown => "unknown rule type; upgrade clusterctl".into(),
     }
 }

@@ -1,4 +1,4 @@
-//! `clusterctl token`: who may do what, until when.
+//! `clusterctl token`: manages access tokens.
 
 use std::process::ExitCode;
 
@@ -64,10 +64,10 @@ impl Role {
     }
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Create {
@@ -110,14 +110,14 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             match c.output {
                 Format::Json => output::json(&tokens)?,
                 Format::Table => output::table(
-                    &["ID", "USER", "ROLE", "TAGS", "VALID UNTIL", "MADE BY"],
+                    &["ID", "USER", "ROLE", "TAGS", "VALID UNTIL", "CREATED BY"],
                     tokens.iter().map(row).collect(),
                 )?,
             }
         }
         Command::Revoke { id } => {
             let question =
-                format!("Make token {id} worthless? Whoever uses it is locked out at once.");
+                format!("Revoke token {id}? Its users lose access immediately.");
             if !output::confirm(c.yes, &question)? {
                 return Ok(ExitCode::FAILURE);
             }
@@ -134,7 +134,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 .into_inner();
             match c.output {
                 Format::Json => output::json(&done)?,
-                Format::Table => output::text(format!("✔ token {id} is worth nothing any more"))?,
+                Format::Table => output::text(format!("✔ revoked token {id}"))?,
             }
         }
     }
@@ -144,12 +144,12 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
 /// What is said beside a new token.
 fn made(reply: &TokenCreateReply, user: &str, role: Role, tags: &[String]) -> String {
     let scope = if tags.is_empty() {
-        "all machines and the cluster".to_owned()
+        "all VMs and the cluster".to_owned()
     } else {
-        format!("machines with the tag {}", tags.join(" or "))
+        format!("VMs with the tag {}", tags.join(" or "))
     };
     format!(
-        "✔ token {} for {user}: {} of {scope}, until {}\n  it cannot be shown again; on {user}'s machine: clusterctl context add NAME HOST:PORT   (then paste it)\n  to end it: clusterctl token revoke {}",
+        "✔ token {} for {user}: {} of {scope}, until {}\n  it cannot be shown again; on {user}'s workstation: clusterctl context add NAME HOST:PORT   (then paste it)\n  to revoke it: clusterctl token revoke {}",
         reply.id,
         role.word(),
         output::utc(reply.expires_at_ms),

@@ -1,4 +1,4 @@
-//! `clusterctl vm`: machines.
+//! `clusterctl vm`: manages virtual machines.
 
 mod apply;
 mod backup;
@@ -61,6 +61,9 @@ Examples:
     #[command(alias = "ls")]
     List,
     /// Show a VM's configuration and state.
+    #[command(after_help = "Examples:
+  clusterctl vm show web
+  clusterctl vm show web -o yaml")]
     Show {
         /// The VM's name.
         name: String,
@@ -144,6 +147,9 @@ Examples:
     },
     /// Delete a VM and its disks.
     #[command(alias = "rm")]
+    #[command(after_help = "Examples:
+  clusterctl vm delete web
+  clusterctl vm delete web --keep-disks")]
     Delete {
         /// The VM's name.
         name: String,
@@ -153,8 +159,10 @@ Examples:
     },
     /// Grow a VM's disk, even while the VM runs.
     ///
-    /// For example: `clusterctl vm resize web-1 80GiB`. Afterwards, grow the partition and file
-    /// system in the guest.
+    /// Afterwards, grow the partition and file system in the guest.
+    #[command(after_help = "Examples:
+  clusterctl vm resize web 80GiB
+  clusterctl vm resize web 2TiB --disk 1")]
     Resize {
         /// The VM's name.
         name: String,
@@ -192,6 +200,9 @@ Examples:
     Backup(backup::BackupArgs),
     /// Export a stopped VM's disks over NBD, so that local programs can copy, inspect or repair
     /// them.
+    #[command(after_help = "Examples:
+  clusterctl vm export web
+  clusterctl vm export web --run 'qemu-img convert -O qcow2 $DISK0 web.qcow2'")]
     Export(export::ExportArgs),
     /// Create a copy of a running or stopped VM.
     Clone(clone::CloneArgs),
@@ -207,6 +218,8 @@ Examples:
     /// Live-migrate a VM to another node.
     Migrate(MigrateArgs),
     /// Move the disks and snapshots of a running or stopped VM to another volume.
+    #[command(after_help = "Examples:
+  clusterctl vm move-storage web --to-volume vol-b")]
     MoveStorage(MoveStorageArgs),
 }
 
@@ -219,7 +232,7 @@ async fn is_understood(connection: &mut Connection) -> Result<(), CliError> {
         .await
     {
         Err(status) if status.code() == tonic::Code::Unimplemented => Err(CliError::Local(
-            "this node's release cannot do that yet; look: clusterctl cluster upgrade status"
+            "this node's release does not support the request; see: clusterctl cluster upgrade status"
                 .into(),
         )),
         _ => Ok(()),
@@ -242,14 +255,14 @@ async fn resize(c: &Context, name: &str, size_bytes: u64, disk: u32) -> Result<E
         let now = vm.clone().unwrap_or_default();
         let known = now.disks.get(disk as usize);
         if known.is_none_or(|known| known.size_bytes >= size_bytes && known.grows_to == 0) {
-            break format!("✔ disk {disk} of {name} has {size}");
+            break format!("✔ disk {disk} of {name} is now {size}");
         }
         if now.state() != VmState::Running || c.no_wait {
-            break format!("✔ disk {disk} of {name} grows to {size} when it runs next");
+            break format!("✔ disk {disk} of {name} will grow to {size} when the VM next runs");
         }
         if Instant::now() > deadline {
             return Err(CliError::timed_out(format!(
-                "disk {disk} of {name} does not grow within {} s; look: clusterctl why {name}",
+                "disk {disk} of {name} has not grown after {} s; see: clusterctl why {name}",
                 c.timeout.as_secs()
             )));
         }
@@ -307,7 +320,7 @@ pub struct MigrateArgs {
     /// `slow` throttles the guest. `leave` abandons the migration. `stop` pauses the guest for up
     /// to a minute. `post-copy` switches over immediately and fetches the remaining memory on
     /// demand; until that completes, a failure of either node loses the running VM.
-    #[arg(long, value_name = "WHAT", value_parser = create::hot_guest)]
+    #[arg(long, value_name = "POLICY", value_parser = create::hot_guest)]
     hot_guest: Option<HotGuest>,
     /// Memory transport: tcp, compression, multichannel or rdma. Default: the VM's setting, then
     /// the source node's, then the cluster's.
@@ -315,7 +328,7 @@ pub struct MigrateArgs {
     /// `tcp` uses one uncompressed connection. `compression` compresses memory when that is faster.
     /// `multichannel` does the same over more connections, to all addresses of the destination.
     /// `rdma` uses as many connections, over RDMA if both hosts support it.
-    #[arg(long, value_name = "HOW", value_parser = create::transport)]
+    #[arg(long, value_name = "TRANSPORT", value_parser = create::transport)]
     transport: Option<Transport>,
     /// Also migrate disks that the destination cannot access to its most similar volume, while the
     /// VM runs.
@@ -329,10 +342,10 @@ pub struct MigrateArgs {
     dry_run: bool,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Create(args) => create::run(c, &args).await,
@@ -472,7 +485,7 @@ pub async fn find(connection: &mut Connection, name: &str) -> Result<VmView, Cli
         .pop()
         .ok_or_else(|| CliError::Refused {
             code: "E-NOTFOUND".into(),
-            message: format!("there is no machine {name}; try: clusterctl vm list"),
+            message: format!("there is no VM {name}; try: clusterctl vm list"),
         })
 }
 
@@ -502,11 +515,11 @@ async fn settle(
     match c.output {
         Format::Json => output::json(&vm)?,
         Format::Table if c.no_wait => output::text(format!(
-            "{name} is {}, and should be {state}; look: clusterctl vm show {name}",
+            "{name} is {}, and should be {state}; see: clusterctl vm show {name}",
             vm.state()
         ))?,
         Format::Table if state == VmState::Running => {
-            output::text(format!("✔ {name} runs on {} under t{}", vm.node, vm.token))?;
+            output::text(format!("✔ {name} runs on {} with fencing token t{}", vm.node, vm.token))?;
         }
         Format::Table => output::text(format!("✔ {name} is {state}"))?,
     }
@@ -534,9 +547,9 @@ pub async fn wait_for(
         now if now == state => return Ok(vm),
         VmState::Paused if is_stuck(&vm) => (
             "E-PAUSED",
-            format!("{name} is paused; let it go on: clusterctl vm resume {name}"),
+            format!("{name} is paused; to resume it: clusterctl vm resume {name}"),
         ),
-        _ if is_stuck(&vm) => ("E-HELD", format!("{name} does not run: {}", vm.held)),
+        _ if is_stuck(&vm) => ("E-HELD", format!("{name} is held: {}", vm.held)),
         now => (
             "E-TIMEOUT",
             format!(
@@ -632,7 +645,7 @@ async fn move_storage(c: &Context, args: MoveStorageArgs) -> Result<ExitCode, Cl
 /// `clusterctl migrate`.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn migrate(c: &Context, args: MigrateArgs) -> Result<ExitCode, CliError> {
     let request = VmMigrateRequest {
         change: c.change(),
@@ -691,7 +704,7 @@ async fn begin_migration(c: &Context, request: VmMigrateRequest) -> Result<ExitC
     }
     let Some(view) = reply.migration else {
         return Err(CliError::Local(
-            "the node accepted the migration but did not name it".into(),
+            "the node accepted the migration but returned no ID".into(),
         ));
     };
     if c.no_wait {

@@ -1,4 +1,4 @@
-//! `clusterctl volume`: storage that the cluster's nodes reach.
+//! `clusterctl volume`: manages storage volumes and their files.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -88,7 +88,7 @@ Examples:
 /// All files on a volume.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub(super) async fn files(
     connection: &mut Connection,
     volume: &str,
@@ -122,10 +122,10 @@ pub(super) async fn only_one(connection: &mut Connection) -> Result<String, CliE
     match (names.pop(), names.is_empty()) {
         (Some(name), true) => Ok(name),
         (None, _) => Err(CliError::Local(
-            "there is no volume: clusterctl volume add".into(),
+            "there is no volume; add one: clusterctl volume add".into(),
         )),
         _ => Err(CliError::Local(
-            "onto which volume? --volume NAME; look: clusterctl volume list".into(),
+            "the cluster has several volumes; choose one with --volume NAME; see: clusterctl volume list".into(),
         )),
     }
 }
@@ -147,16 +147,16 @@ fn tell_fence(c: &Context, view: &VolumeView) -> Result<(), CliError> {
     }
     if view.fence_class == "none" {
         output::text(
-            "  Nothing stops a lost owner from writing here: its machines are not restarted elsewhere without you.",
+            "  This volume cannot fence a lost node. Its VMs fail over only once that node is known to be off.",
         )?;
     }
     Ok(())
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     match command {
@@ -239,12 +239,12 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             leave(c, &mut connection, &volume, &file, true).await?;
             if c.output == Format::Table {
                 output::text(format!(
-                    "✔ {file} waits on {volume}; to use it: clusterctl vm create NAME --disk {volume}:existing:{file}"
+                    "✔ {file} is retained on {volume}; to use it: clusterctl vm create NAME --disk {volume}:existing:{file}"
                 ))?;
             }
         }
         Command::DeleteFile { volume, file } => {
-            if !output::confirm(c.yes, &format!("Delete {file} on {volume} for good?"))? {
+            if !output::confirm(c.yes, &format!("Permanently delete {file} on {volume}?"))? {
                 return Ok(ExitCode::FAILURE);
             }
             leave(c, &mut connection, &volume, &file, false).await?;
@@ -264,7 +264,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             match c.output {
                 Format::Json => output::json(&done)?,
                 Format::Table => {
-                    output::text(format!("✔ volume {name} forgotten; its files stay"))?
+                    output::text(format!("✔ removed volume {name}; its files are kept"))?
                 }
             }
         }
@@ -296,7 +296,7 @@ fn file_row(file: &VolumeFile) -> Vec<String> {
     vec![
         file.path.clone(),
         match file.state() {
-            FileState::Disk => "a disk".into(),
+            FileState::Disk => "disk".into(),
             FileState::Deleting => "being deleted".into(),
             FileState::Temporary => "being written".into(),
             other => other.to_string(),
@@ -327,11 +327,11 @@ pub(super) fn read_authority(path: &Path) -> Result<String, CliError> {
             path.display()
         ))),
         Ok(_) if text.len() as u64 > AUTHORITY_BYTES_MAX => Err(CliError::Local(format!(
-            "{} is longer than {AUTHORITY_BYTES_MAX} bytes: give only the certificates that sign the storage server's",
+            "{} is longer than {AUTHORITY_BYTES_MAX} bytes; include only the CA certificates for the storage server",
             path.display()
         ))),
         Ok(_) if text.trim().is_empty() => Err(CliError::Local(format!(
-            "{} is empty: give certificates in PEM",
+            "{} is empty; expected PEM certificates",
             path.display()
         ))),
         Ok(_) => Ok(text),

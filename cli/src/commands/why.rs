@@ -1,4 +1,4 @@
-//! `clusterctl why`: the reasons behind where things are.
+//! `clusterctl why`: explains the state and placement of an object.
 
 use std::process::ExitCode;
 
@@ -23,7 +23,7 @@ pub struct Args {
 /// Prints them.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let reply = c
         .connect()
@@ -52,7 +52,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         }
     }
     if !reply.chain.is_empty() {
-        output::text("how it came")?;
+        output::text("history")?;
         for event in &reply.chain {
             output::text(format!("  {}", events::line(event, 2)))?;
             let mut inputs: Vec<_> = event.inputs.iter().collect();

@@ -1,4 +1,4 @@
-//! What the demo asks of its guests, and what they promised before they died.
+//! Checks the demo's guests, and reads which writes they had flushed before a failure.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ impl Check {
                 .await
                 .map(|guest| {
                     format!(
-                        "says: {} memory and {} disk checks, no error; longest gap it saw {}",
+                        "reports {} memory and {} disk checks without errors; its longest pause was {}",
                         guest.memory_checks,
                         guest.disk_checks,
                         output::micros(guest.longest_gap_us)
@@ -39,7 +39,7 @@ impl Check {
                 }),
             Check::FromOutside { volume, shown } => {
                 match Signs::watch(connection, name, volume, *shown).await {
-                    Ok(signs) if shown(&signs) => Ok(format!("lives: {signs}")),
+                    Ok(signs) if shown(&signs) => Ok(format!("is alive: {signs}")),
                     Ok(signs) => Err(signs.to_string()),
                     Err(error) => Err(error.to_string()),
                 }
@@ -146,7 +146,7 @@ pub async fn busiest_node(connection: &mut Connection) -> Result<(String, Vec<St
     by_node
         .into_iter()
         .max_by_key(|(_, names)| names.len())
-        .ok_or_else(|| CliError::Local("no machine runs".into()))
+        .ok_or_else(|| CliError::Local("no VM is running".into()))
 }
 
 /// When the log counted a node as lost.
@@ -169,7 +169,7 @@ pub async fn wait_for_loss(
         }
         if Instant::now() > deadline {
             return Err(CliError::Local(format!(
-                "{node} was not counted as lost within {} s",
+                "{node} was not declared lost within {} s",
                 timeout.as_secs()
             )));
         }
@@ -194,7 +194,7 @@ pub async fn wait_elsewhere(
         }
         if Instant::now() > deadline {
             return Err(CliError::Local(format!(
-                "{name} does not run elsewhere after {} s; see: clusterctl why vm/{name}",
+                "{name} has not restarted on another node after {} s; see: clusterctl why vm/{name}",
                 timeout.as_secs()
             )));
         }

@@ -1,4 +1,4 @@
-//! The demo with a machine made from somebody's own image, on QEMU: a live migration, a drain, the death of its node.
+//! Runs the demo with the user's own image on QEMU: a live migration, a drain and a failover.
 
 use std::path::Path;
 use std::process::Command;
@@ -31,14 +31,14 @@ impl Image {
     pub fn open(path: &Path, firmware: Firmware) -> Result<Image, CliError> {
         if let Err(error) = Command::new(QEMU).arg("--version").output() {
             return Err(CliError::Local(format!(
-                "--guest takes QEMU, and {QEMU} does not run: {error}; on Debian: apt install qemu-system-x86 ovmf (on Debian 12 from its backports)"
+                "--guest needs QEMU, but {QEMU} cannot be run: {error}; on Debian: apt install qemu-system-x86 ovmf (on Debian 12 from its backports)"
             )));
         }
         let file = Local::open(path)?;
         let unread = |error| CliError::Local(format!("cannot read {}: {error}", path.display()));
         if !file.has_boot_record().map_err(unread)? {
             return Err(CliError::Local(format!(
-                "{} is no disk that a PC boots from: it has neither a boot record nor partitions; try a cloud image",
+                "{} is not a bootable disk: it has neither a boot record nor partitions; try a cloud image",
                 path.display()
             )));
         }
@@ -59,12 +59,12 @@ impl Image {
 
         heading(
             1,
-            "The image is copied to the shared volume, and a machine boots from the copy. The demo presses Enter on its console.",
+            "The image is copied to the shared volume, and a VM boots from the copy. The demo presses Enter on its console.",
         );
         self.create(c, &mut connection).await?;
         let view = vm::wait_for(&mut connection, FIRST, VmState::Running, STEP_TIMEOUT).await?;
         say(&format!(
-            "  {FIRST} runs on {} under token t{}: only that token may write its disk",
+            "  {FIRST} runs on {} with fencing token t{}: only that token may write its disk",
             view.node, view.token
         ));
         report.tenures.push(Tenure::of(&view, "started"));
@@ -72,21 +72,21 @@ impl Image {
 
         heading(
             2,
-            "A live migration. QEMU's stream goes over Baton's channel; ownership and disk leases pass in one log entry.",
+            "Live migration. Baton carries QEMU's migration stream; one Raft log entry transfers ownership and storage leases.",
         );
         let to = other_node(&mut connection, &view.node).await?;
         migrate(&mut report, &mut connection, &check, &to, "").await?;
 
         heading(
             3,
-            "A drain: everything leaves a node, live, as before a kernel update.",
+            "Drain. All VMs are live-migrated off a node, as before a kernel update.",
         );
         let node = vm::find(&mut connection, FIRST).await?.node;
         drain(&mut report, &mut connection, &check, &node).await?;
 
         heading(
             4,
-            "The death of a node: clusterd, broker, monitor and QEMU are killed at once. The machine boots elsewhere.",
+            "Failover. A node's clusterd, storage broker, VMM and QEMU processes are killed. The VM boots on another node.",
         );
         let node = vm::find(&mut connection, FIRST).await?.node;
         failover(&mut report, cluster, &check, node).await?;
@@ -129,7 +129,7 @@ async fn wait_for_boot(
     cluster: &LocalCluster,
     connection: &mut Connection,
 ) -> Result<Check, CliError> {
-    say("  waiting for it to boot; where QEMU has to emulate the processor that can take minutes");
+    say("  waiting for the guest to boot; with an emulated CPU, this can take minutes");
     let volume = cluster.nfs_root();
     let signs = Signs::watch(connection, FIRST, &volume, |signs| signs.prompts).await?;
     let shown: fn(&Signs) -> bool = match (signs.prompts, signs.writes) {
@@ -141,7 +141,7 @@ async fn wait_for_boot(
             )));
         }
     };
-    say(&format!("  {FIRST} lives: {signs}"));
+    say(&format!("  {FIRST} is alive: {signs}"));
     Ok(Check::FromOutside { volume, shown })
 }
 
@@ -156,7 +156,7 @@ async fn failover(
     let view = guests::wait_elsewhere(&mut connection, FIRST, &node, STEP_TIMEOUT).await?;
     let running_ms = killed.elapsed().as_millis() as u64;
     say(&format!(
-        "  {FIRST} boots on {} under t{}",
+        "  {FIRST} boots on {} with fencing token t{}",
         view.node, view.token
     ));
     let verified = check.passes(&mut connection, FIRST).await;

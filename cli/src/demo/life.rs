@@ -1,4 +1,4 @@
-//! Signs of life of a guest that knows nothing of the demo: a prompt on its serial console, writes at the storage server.
+//! Detects whether an unmodified guest is alive, from its serial console's prompt and its disk writes.
 
 use std::fmt;
 use std::path::Path;
@@ -69,7 +69,7 @@ impl fmt::Display for Signs {
         match (self.prompts, self.last_line.as_str()) {
             (true, line) => write!(f, "its console answers Enter with `{line}`"),
             (false, "") => write!(f, "its serial console is silent"),
-            (false, line) => write!(f, "its console has no prompt and said last `{line}`"),
+            (false, line) => write!(f, "its console has no prompt, and last printed `{line}`"),
         }?;
         match self.writes {
             true => write!(f, "; its writes reach the storage server"),
@@ -106,7 +106,7 @@ impl Console {
         let end = Instant::now() + TURN;
         let mut bytes = Vec::new();
         while let Ok(output) = timeout_at(end, self.printed.message()).await {
-            let ended = || CliError::Local("the machine has stopped".into());
+            let ended = || CliError::Local("the VM has stopped".into());
             bytes.extend(output?.ok_or_else(ended)?.data);
         }
         Ok(String::from_utf8_lossy(&bytes).into_owned())

@@ -1,4 +1,4 @@
-//! What the demo found, as one JSON object and as a screen.
+//! The demo's results, as JSON and as a summary table.
 
 use proto::admin::{DrainState, MigrationView, VmView};
 use serde::Serialize;
@@ -203,8 +203,8 @@ impl Report {
                 "MIGRATION",
                 "MOVE",
                 "TOTAL",
-                "OVER",
-                "BLACKOUT (PREDICTED)",
+                "TRANSPORT",
+                "DOWNTIME (PREDICTED)",
                 "= PARTS (ms)",
                 "CUTOVER",
                 "TOKEN",
@@ -227,13 +227,13 @@ impl Report {
             })
             .collect();
         lines.push(output::table_string(
-            &["VM", "TOKEN", "NODE", "WROTE", "SINCE"],
+            &["VM", "TOKEN", "NODE", "DISKS", "REASON"],
             rows,
         ));
         lines.push(String::new());
         if let Some(detour) = &self.detour {
             lines.push(format!(
-                "detour    {} reached its storage through {}: found after {}, longest gap of a guest {:.0} ms",
+                "redirect  {} reached its storage through {}: detected after {}, longest guest pause {:.0} ms",
                 detour.node,
                 detour.through,
                 output::millis(detour.found_ms),
@@ -242,10 +242,10 @@ impl Report {
         }
         if let Some(drain) = &self.drain {
             lines.push(format!(
-                "drain     {} {}: {} in {}, longest blackout {:.1} ms",
+                "drain     {} {}: {} in {}, longest downtime {:.1} ms",
                 drain.node,
                 drain.state,
-                output::counted(drain.moved as u64, "machine"),
+                output::counted(drain.moved as u64, "VM"),
                 output::millis(drain.total_ms),
                 drain.longest_blackout_ms
             ));
@@ -255,7 +255,7 @@ impl Report {
                 "failover  {} lost: detected after {}, {} running elsewhere after {}",
                 failover.node,
                 output::millis(failover.detected_ms),
-                output::counted(failover.machines.len() as u64, "machine"),
+                output::counted(failover.machines.len() as u64, "VM"),
                 output::millis(failover.running_ms)
             ));
         }
@@ -264,9 +264,9 @@ impl Report {
                 "✔ every guest's own checks passed: no byte of memory or disk was lost"
             }
             (true, Evidence::SignsOfLife) => {
-                "✔ the guest showed life after every step; memory and disks are checked by the demo without --guest"
+                "✔ the guest was alive after every step; to verify memory and disks too, run the demo without --guest"
             }
-            (false, _) => "✘ something was lost or did not finish; see above",
+            (false, _) => "✘ a check failed or a step did not finish; see above",
         };
         lines.push(verdict.to_owned());
         lines.join("\n")

@@ -1,4 +1,4 @@
-//! Putting a local cluster together, as an administrator does it: `cluster init`, then one line for each node.
+//! Creates a local cluster as an administrator would: `cluster init`, then a join token for each node.
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
@@ -27,7 +27,7 @@ impl LocalCluster {
     ) -> Result<LocalCluster, CliError> {
         if !(1..=NODES_MAX).contains(&nodes) {
             return Err(CliError::Local(format!(
-                "{nodes} nodes: use 1 to {NODES_MAX}"
+                "cannot start {nodes} nodes: use 1 to {NODES_MAX}"
             )));
         }
         if plan.folder.join("cluster.json").exists() {
@@ -40,7 +40,7 @@ impl LocalCluster {
         // Its usual place is open to everybody: whoever made the folder first could change what runs in it.
         if fs::metadata(&plan.folder)?.uid() != nix::unistd::geteuid().as_raw() {
             return Err(CliError::Local(format!(
-                "{} is another user's; use --folder",
+                "{} belongs to another user; choose another directory with --folder",
                 plan.folder.display()
             )));
         }
@@ -84,7 +84,7 @@ impl LocalCluster {
     async fn assemble(&mut self, tell: &mut impl FnMut(&str)) -> Result<(), CliError> {
         if self.plan.volume.is_none() {
             tell(&format!(
-                "NFS server on {} (embedded; keeps owner, group and mode itself)",
+                "NFS server on {} (embedded; stores file ownership and modes itself)",
                 self.nfs.address
             ));
             self.start_nfs()?;
@@ -111,7 +111,7 @@ impl LocalCluster {
         // The secrets cannot be asked for again.
         self.save()?;
         tell(&format!(
-            "cluster `local` made on n1 ({}), with a certificate authority of its own",
+            "cluster `local` created on n1 ({}), with its own certificate authority",
             self.nodes[0].address
         ));
         for at in 1..self.nodes.len() {
@@ -132,7 +132,7 @@ impl LocalCluster {
                 .node_join(request)
                 .await?;
             tell(&format!(
-                "{} joined ({}) with a line that is good once",
+                "{} joined ({}) with a single-use join token",
                 self.nodes[at].name, self.nodes[at].address
             ));
         }

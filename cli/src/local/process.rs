@@ -1,4 +1,4 @@
-//! The processes of a local cluster: found, started, known by their folder, gone.
+//! Starts, finds and kills the processes of a local cluster.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::process::CommandExt;

@@ -1,9 +1,7 @@
-//! Relays between loopback addresses: connections of a local cluster go through them, so that a link can be cut, one way or
-//! both, and healed, as a switch would do it. The demo cuts one; tests cut them all.
+//! Relays a local cluster's connections, so that the demo and tests can cut and restore a link in either direction.
 //!
-//! A cut link loses nothing and resets nothing: bytes wait, as they would in TCP's retransmissions, and
-//! new connections are accepted but carry nothing. Each party connects from its own loopback address; that
-//! is how the relay knows who talks to whom.
+//! A cut link neither drops data nor resets connections: bytes wait, as they would during TCP retransmission, and new
+//! connections are accepted but carry nothing. The relay identifies each party by its loopback source address.
 
 use std::collections::HashMap;
 use std::io;

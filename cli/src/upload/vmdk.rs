@@ -1,7 +1,7 @@
-//! Whether a VMDK is all of its disk, by its header (VMware's "Virtual Disk Format 5.0", `SparseExtentHeader`).
+//! Checks that a VMDK is self-contained, from its header (VMware's "Virtual Disk Format 5.0", `SparseExtentHeader`).
 //!
-//! `qemu-img` can be told not to follow a VMDK to its parent, but not to leave its extents alone: one whose header has no capacity
-//! is made of whatever files of this host the descriptor in it names.
+//! `qemu-img` can be told to ignore a VMDK's parent, but not its extents. If the header has no capacity, the disk consists of
+//! whichever files on this host the descriptor names.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -18,17 +18,17 @@ pub(super) fn is_whole(path: &Path) -> io::Result<()> {
     let mut head = Vec::new();
     File::open(path)?.take(HEAD_BYTES).read_to_end(&mut head)?;
     let Some(rest) = head.get(DESCRIPTOR_AT..) else {
-        return Err(io::Error::other("it is cut short"));
+        return Err(io::Error::other("the VMDK is truncated"));
     };
     let descriptor = rest.split(|byte| *byte == 0).next().unwrap_or_default();
     let why = if head[CAPACITY] == [0; 8] {
-        "its content lies in other files"
+        "the VMDK's data is in other files"
     } else if String::from_utf8_lossy(descriptor).contains("parentFileNameHint") {
-        "it is based on another disk, and holds only what was changed"
+        "the VMDK is based on another disk, and contains only the changes"
     } else {
         return Ok(());
     };
     Err(io::Error::other(format!(
-        "{why}; if you trust it, make one file of them all: qemu-img convert -O qcow2"
+        "{why}; if you trust it, merge the files first: qemu-img convert -O qcow2"
     )))
 }

@@ -1,4 +1,4 @@
-//! The name in a certificate: a member of a cluster, as a URI among the subject's alternative names.
+//! The identity of a node, stored in its certificate as a URI subject alternative name.
 
 use std::fmt;
 
@@ -25,7 +25,7 @@ pub struct Identity {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
     /// It has no such URI.
-    #[error("the certificate names no member of a cluster")]
+    #[error("the certificate does not identify a cluster member")]
     NoName,
     /// It cannot be read.
     #[error("the certificate cannot be read: {0}")]

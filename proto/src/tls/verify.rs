@@ -1,7 +1,7 @@
-//! Whose certificate is good: the checks of both sides of a handshake.
+//! Verifies the peer's certificate, on both sides of a handshake.
 //!
-//! A chain is checked against the roots of one cluster at a time, and the name in it must be of that same
-//! cluster: another cluster's CA, trusted for its own machines, cannot name a node of ours.
+//! A chain is verified against one cluster's roots at a time, and must name a node of that same cluster. A trusted foreign
+//! CA therefore cannot impersonate one of this cluster's nodes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -163,11 +163,11 @@ impl Expect {
                 match anchors.member(leaf, above, Usage::Server, now)? {
                     Member::Ours(identity) if meant(&identity) => Ok(()),
                     Member::Ours(identity) => Err(wrong(format!(
-                        "{} answers where another node should",
+                        "{} answered instead of the expected node",
                         identity.node
                     ))),
                     Member::Foreign(name, _) => {
-                        Err(wrong(format!("a node of the cluster {name} answers")))
+                        Err(wrong(format!("a node of the cluster {name} answered")))
                     }
                 }
             }
@@ -176,7 +176,7 @@ impl Expect {
                     .iter()
                     .find(|certificate| fingerprint(certificate) == *pinned)
                     .ok_or_else(|| {
-                        wrong("its certificate does not lead to the root that the token names")
+                        wrong("its certificate does not chain to the root that the token pins")
                     })?;
                 let mut roots = RootCertStore::empty();
                 roots.add(root.clone().into_owned())?;
@@ -226,7 +226,7 @@ impl ServerCertVerifier for Servers {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is not spoken here".into()))
+        Err(Error::General("TLS 1.2 is not supported".into()))
     }
 
     fn verify_tls13_signature(
@@ -291,7 +291,7 @@ impl ClientCertVerifier for Clients {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is not spoken here".into()))
+        Err(Error::General("TLS 1.2 is not supported".into()))
     }
 
     fn verify_tls13_signature(

@@ -1,4 +1,4 @@
-//! `clusterctl cluster backup`: copies of the cluster's state, and a cluster made of one.
+//! `clusterctl cluster backup`: backs up and restores the cluster state.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -18,6 +18,8 @@ use crate::output::{self, Format};
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Back up the cluster's state on the connected node.
+    #[command(after_help = "Examples:
+  clusterctl cluster backup create --to lab.backup")]
     Create {
         /// Also save the backup to this local file.
         #[arg(long, value_name = "FILE")]
@@ -47,10 +49,10 @@ pub enum Command {
     },
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Create { to } => {
@@ -76,7 +78,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 ))?,
             }
             if !written.not_on_volume.is_empty() {
-                eprintln!("not on the volume for backups: {}", written.not_on_volume);
+                eprintln!("cannot copy the backup to the backup volume: {}", written.not_on_volume);
                 return Ok(ExitCode::FAILURE);
             }
         }
@@ -95,21 +97,21 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                             listed.node.clone(),
                         ]
                     });
-                    output::table(&["NAME", "WRITTEN", "SIZE", "ON"], rows.collect())?;
+                    output::table(&["NAME", "CREATED", "SIZE", "NODE"], rows.collect())?;
                 }
             }
         }
         Command::Verify { name } => {
             let request = BackupVerifyRequest { name: name.clone() };
             let verified = c.connect().await?.api.backup_verify(request).await?;
-            said(c, &name, "is whole", &verified.into_inner())?;
+            said(c, &name, "is intact", &verified.into_inner())?;
         }
         Command::Restore {
             file,
             recovery_key_file,
             hosts_are_off,
         } => {
-            let question = "Every machine of the backup begins anew here, and no other node of that cluster may ever be started again. Restore?";
+            let question = "All VMs in the backup will restart on this node, and no other node of the old cluster may ever be started again. Restore?";
             if !output::confirm(c.yes, question)? {
                 return Ok(ExitCode::FAILURE);
             }
@@ -124,15 +126,15 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             };
             if c.output == Format::Table && !hosts_are_off {
                 eprintln!(
-                    "for one to two minutes a machine may still run on a host that is out of reach: waiting (not with --hosts-are-off)"
+                    "waiting one to two minutes, because a VM may still be running on an unreachable host (--hosts-are-off skips this)"
                 );
             }
             let mut connection = Connection::open(&c.given.socket()?).await?;
             let restored = connection.api.backup_restore(request).await?.into_inner();
-            said(c, &restored.cluster_name, "is back on this node", &restored)?;
+            said(c, &restored.cluster_name, "is restored on this node", &restored)?;
             if c.output == Format::Table {
                 output::text(
-                    "  look: clusterctl status; for each other host: clusterctl node add NAME",
+                    "  next: clusterctl status; for each other host: clusterctl node add NAME",
                 )?;
             }
         }
@@ -148,7 +150,7 @@ fn said(c: &Context, what: &str, how: &str, found: &BackupVerifyReply) -> Result
             found.cluster_name,
             found.applied_index,
             output::counted(found.nodes, "node"),
-            output::counted(found.vms, "machine"),
+            output::counted(found.vms, "VM"),
             output::counted(found.volumes, "volume"),
         )),
     }

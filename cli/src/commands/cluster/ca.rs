@@ -1,4 +1,4 @@
-//! `clusterctl cluster ca`: the authority that certifies this cluster's nodes.
+//! `clusterctl cluster ca`: shows and rotates the certificate authority.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -36,10 +36,10 @@ pub enum Command {
     },
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Show => {
@@ -60,9 +60,9 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             recovery_key_file,
         } => {
             let question = if root {
-                "Make a new root? Every access token names the old one and has to be made again, the recovery key is a new one."
+                "Create a new root? All access tokens must be recreated, and the recovery key changes."
             } else {
-                "Make a new issuing key? Every node gets a new certificate."
+                "Create a new issuing key? Every node gets a new certificate."
             };
             if !output::confirm(c.yes, question)? {
                 return Ok(ExitCode::FAILURE);
@@ -114,7 +114,7 @@ fn screen(reply: &CaShowReply) -> String {
         })
         .collect();
     lines.push(format!(
-        "issuing key  generation {}, made by {}, replaced by itself before {}",
+        "issuing key  generation {}, created by {}, renewed automatically before {}",
         reply.generation,
         reply.issuing_made_by,
         output::utc(reply.issuing_ends_at_ms)
@@ -125,10 +125,10 @@ fn screen(reply: &CaShowReply) -> String {
         output::utc(reply.certificate_ends_at_ms)
     ));
     lines.push(if reply.behind.is_empty() {
-        "nodes        every certificate is of this generation".into()
+        "nodes        all certificates are from this generation".into()
     } else {
         format!(
-            "nodes        with an older certificate, or none known: {}",
+            "nodes        with an older or unknown certificate: {}",
             reply.behind.join(", ")
         )
     });
@@ -139,12 +139,12 @@ fn rotated(reply: &CaRotateReply) -> String {
     let watch = "watch: clusterctl cluster ca show";
     if reply.recovery_key.is_empty() {
         return format!(
-            "✔ issuing key of generation {} made; nodes take new certificates, {watch}\n  root  {}",
+            "✔ created the issuing key of generation {}; nodes are renewing their certificates, {watch}\n  root  {}",
             reply.generation, reply.ca_sha256
         );
     }
     format!(
-        "✔ new root made; every node learns of it, then takes a certificate under it, {watch}\n  root  {}\n\n  NEW RECOVERY KEY — shown now and NEVER AGAIN; the old one opens nothing any more:\n\n      {}\n\n  every token names the old root: make new ones while both are trusted: clusterctl token create USER --role ROLE",
+        "✔ created a new root; each node will trust it and then renew its certificate, {watch}\n  root  {}\n\n  NEW RECOVERY KEY — shown now and NEVER AGAIN; it replaces the old one:\n\n      {}\n\n  existing access tokens pin the old root; replace them while both roots are trusted: clusterctl token create USER --role ROLE",
         reply.ca_sha256, reply.recovery_key
     )
 }

@@ -1,4 +1,4 @@
-//! `clusterctl cluster init`: a cluster of the node on this host, and its first secrets, shown once.
+//! `clusterctl cluster init`: creates a cluster on this host, and prints its secrets once.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -32,14 +32,14 @@ pub struct Args {
     tls_ca: Option<PathBuf>,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     if let Some(url) = &args.takes_over {
         let question = format!(
-            "Are all hosts of the cluster that had {url} switched off for good, or empty? Of two clusters that share disks each takes the other's."
+            "Are all hosts of the cluster that used {url} permanently powered off or wiped? Two clusters that share a volume take over each other's disks."
         );
         if !output::confirm(c.yes, &question)? {
             return Ok(ExitCode::FAILURE);
@@ -68,9 +68,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             output::text(screen(&args.name, &reply, &address))?;
             if let Some(url) = &args.takes_over {
                 output::text(format!(
-                    "\nThe machines of the cluster whose place this one takes:\n\
-                     \x20 clusterctl volume add NAME {url}\n\
-                     \x20 clusterctl cluster recover --scan NAME"
+                    "\nTo recover the VMs of the replaced cluster:\n  clusterctl volume add NAME {url}\n  clusterctl cluster recover --scan NAME"
                 ))?;
             }
         }
@@ -105,17 +103,17 @@ const RULE: &str =
 
 fn screen(name: &str, reply: &ClusterInitReply, address: &str) -> String {
     format!(
-        "✔ cluster {name} ({id}) has its first node, {node}\n\n\
+        "✔ cluster {name} ({id}) created, with its first node {node}\n\n\
          {RULE}\n\
          \x20 RECOVERY KEY — shown now and NEVER AGAIN. Write it down and keep it away from the nodes.\n\n\
          \x20     {recovery}\n\n\
-         \x20 It opens the key of this cluster's root: without it the root can never be changed\n\
-         \x20 (clusterctl cluster ca rotate). Whoever has it and a node's files can make themselves a member.\n\
+         \x20 It decrypts the root CA's key, which you need to restore a backup or rotate the CA\n\
+         \x20 (clusterctl cluster ca rotate). Anyone with it and a node's files can join the cluster.\n\
          {RULE}\n\n\
          The first administrator's access token is also shown only once. It expires in 90 days;\n\
          create another before then with `clusterctl token create`.\n\n\
          {token}\n\n\
-         On your own machine (it asks for the token):\n\
+         On your workstation (it prompts for the token):\n\
          \x20 clusterctl context add {name} {address}\n\
          Next (on this node with sudo; three nodes survive the loss of one):\n\
          \x20 clusterctl node add n2\n\

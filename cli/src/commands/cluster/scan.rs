@@ -36,7 +36,7 @@ pub struct Args {
     only: Vec<String>,
     /// Boot from disk with this firmware: bios, uefi or uefi-secure. Default: uefi for a VM with an
     /// NVRAM file, otherwise bios.
-    #[arg(long, conflicts_with_all = ["kernel", "self_check"], value_parser = |word: &str| Firmware::of_word(word).ok_or("write bios, uefi or uefi-secure"))]
+    #[arg(long, conflicts_with_all = ["kernel", "self_check"], value_parser = |word: &str| Firmware::of_word(word).ok_or("expected bios, uefi or uefi-secure"))]
     firmware: Option<Firmware>,
     /// Give each VM a TPM, with the state from its NVRAM file.
     #[arg(long, conflicts_with_all = ["kernel", "self_check"])]
@@ -160,7 +160,7 @@ async fn scan(
 /// Creates stopped VMs for the volume's unowned files.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let mut found = scan(&mut connection, &args).await?;
@@ -190,15 +190,15 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     };
     if c.output == Format::Table {
         if found.is_empty() {
-            output::text(format!("every file on {} belongs to a machine", args.scan))?;
+            output::text(format!("every file on {} belongs to a VM", args.scan))?;
             return Ok(ExitCode::SUCCESS);
         }
         output::table(
-            &["MACHINE", "DISKS", "SIZE", "BOOT"],
+            &["VM", "DISKS", "SIZE", "BOOT"],
             found.iter().map(row).collect(),
         )?;
     }
-    if !output::confirm(c.yes, "Make these machines again? They are not started.")? {
+    if !output::confirm(c.yes, "Recreate these VMs? They will not be started.")? {
         return Ok(ExitCode::FAILURE);
     }
     let (mut made, mut refused) = (Vec::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! `clusterctl cluster trust`: other clusters whose nodes may hand machines over to this one.
+//! `clusterctl cluster trust`: manages the other clusters whose certificates this one trusts.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -34,16 +34,16 @@ pub enum Command {
     },
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Add { name, ca } => {
             let (root_pem, sha256) = root(&ca)?;
             let question = format!(
-                "Trust cluster {name} with the root {sha256}? Compare it with what its administrator sees."
+                "Trust cluster {name} with the root {sha256}? Confirm this fingerprint with its administrator."
             );
             if !output::confirm(c.yes, &question)? {
                 return Ok(ExitCode::FAILURE);
@@ -82,7 +82,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             }
         }
         Command::Remove { name } => {
-            if !output::confirm(c.yes, &format!("Trust cluster {name} no more?"))? {
+            if !output::confirm(c.yes, &format!("Stop trusting cluster {name}?"))? {
                 return Ok(ExitCode::FAILURE);
             }
             let request = TrustRemoveRequest {
@@ -98,7 +98,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 .into_inner();
             match c.output {
                 Format::Json => output::json(&done)?,
-                Format::Table => output::text(format!("✔ cluster {name} is trusted no more"))?,
+                Format::Table => output::text(format!("✔ cluster {name} is no longer trusted"))?,
             }
         }
     }
@@ -119,13 +119,13 @@ fn root(path: &PathBuf) -> Result<(String, String), CliError> {
         .map_err(|error| bad(error.to_string()))?;
     if pem.contains("PRIVATE KEY") {
         return Err(bad(
-            "there is a private key in it; give the certificate alone".into(),
+            "the file contains a private key; provide only the certificate".into(),
         ));
     }
     let certificates = proto::tls::certificates(&pem).map_err(|error| bad(error.to_string()))?;
     let [certificate] = certificates.as_slice() else {
         return Err(bad(format!(
-            "{} certificates are in it; give the root's alone",
+            "the file contains {} certificates; provide only the root certificate",
             certificates.len()
         )));
     };

@@ -1,4 +1,4 @@
-//! `clusterctl cluster upgrade`: from one version to the next, a node at a time.
+//! `clusterctl cluster upgrade`: checks and finalizes a rolling upgrade.
 
 use std::process::ExitCode;
 
@@ -19,10 +19,10 @@ pub enum Command {
     Finalize,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let reply = match command {
         Command::Status => {
@@ -30,7 +30,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             c.connect().await?.api.upgrade_status(asked).await?
         }
         Command::Finalize => {
-            let question = "Finalize? No node can go back to an older version after that.";
+            let question = "Finalize the upgrade? Nodes cannot be downgraded afterwards.";
             if !output::confirm(c.yes, question)? {
                 return Ok(ExitCode::FAILURE);
             }
@@ -61,7 +61,7 @@ fn verdict(reply: &UpgradeStatusReply) -> String {
     let UpgradeStatusReply { level, common, .. } = reply;
     if common > level {
         return format!(
-            "the cluster works at level {level}; every node can do {common}: clusterctl cluster upgrade finalize"
+            "the cluster is at level {level}; all nodes support level {common}: clusterctl cluster upgrade finalize"
         );
     }
     let newer: Vec<&str> = reply
@@ -71,9 +71,9 @@ fn verdict(reply: &UpgradeStatusReply) -> String {
         .map(|node| node.node.as_str())
         .collect();
     match newer.is_empty() {
-        true => format!("the cluster works at level {level}, as all of its nodes do"),
+        true => format!("the cluster is at level {level}, the highest that its nodes support"),
         false => format!(
-            "the cluster works at level {level}; {} can do more, and the others are to be upgraded next",
+            "the cluster is at level {level}; a higher level is supported only by {}, so upgrade the other nodes next",
             newer.join(", ")
         ),
     }

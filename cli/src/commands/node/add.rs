@@ -1,4 +1,4 @@
-//! `clusterctl node add`: one line that lets one node in, once.
+//! `clusterctl node add`: prints a single-use join command for a new node.
 
 use std::process::ExitCode;
 
@@ -35,10 +35,10 @@ pub enum Role {
     Witness,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub(super) async fn run(c: &Context, args: AddArgs) -> Result<ExitCode, CliError> {
     let role = match args.role {
         Role::Voter => "voter",
@@ -85,8 +85,7 @@ fn join_line(reply: &NodeAddReply) -> Result<String, CliError> {
 
 fn talk(reply: &NodeAddReply, name: &str, role: &str) -> String {
     format!(
-        "On {name}, where clusterd is installed and runs, paste this line. It lets in one node, which must be called {name},\n\
-         once, as {role}, until {}. To take it back: clusterctl node join-tokens revoke {}",
+        "Run this command on {name}, where clusterd must be running. It works once, only for a node named {name},\nwhich joins as {role}. It expires at {}. To revoke it: clusterctl node join-tokens revoke {}",
         output::utc(reply.expires_at_ms),
         reply.id
     )

@@ -1,4 +1,4 @@
-//! `clusterctl node check`: whether nodes' hosts are as they should be, and what confines their monitors.
+//! `clusterctl node check`: runs host health checks, and reports each VM's sandbox.
 
 use std::process::ExitCode;
 
@@ -19,10 +19,10 @@ pub struct CheckArgs {
     all: bool,
 }
 
-/// Does it. The exit code is 1 when a check failed or a node could not be asked; warnings do not count.
+/// Runs the command. The exit code is 1 when a check failed or a node could not be asked; warnings do not count.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, args: CheckArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let names = if args.all {
@@ -84,7 +84,7 @@ fn text(reply: &NodeCheckReply) -> String {
         of_it.count() as u64
     };
     let verdict = match (count(FindingState::Failed), count(FindingState::Warning)) {
-        (0, 0) => "everything as it should be".to_owned(),
+        (0, 0) => "all checks passed".to_owned(),
         (0, warnings) => output::counted(warnings, "warning"),
         (failed, warnings) => format!("{failed} failed, {}", output::counted(warnings, "warning")),
     };
@@ -138,7 +138,7 @@ fn monitor_rows(monitor: &MonitorCheck) -> Vec<Vec<String>> {
     ]];
     rows.extend(children.iter().map(|(child, applied)| {
         vec![
-            format!("  its {child}"),
+            format!("  {child}"),
             String::new(),
             applied.join(" "),
             String::new(),

@@ -1,4 +1,4 @@
-//! `clusterctl drain` and `uncordon`: emptying a node, and giving it work again.
+//! `clusterctl drain` and `uncordon`: empty a node for maintenance, and return it to service.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -73,7 +73,7 @@ fn node_name(first: &str, second: Option<String>) -> Result<String, CliError> {
 /// `clusterctl drain`.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn drain(c: &Context, mut args: DrainArgs) -> Result<ExitCode, CliError> {
     args.node = node_name(&args.node, args.name.take())?;
     let mut connection = c.connect().await?;
@@ -105,7 +105,7 @@ pub async fn drain(c: &Context, mut args: DrainArgs) -> Result<ExitCode, CliErro
         && !output::confirm(
             c.yes,
             &format!(
-                "{} of its machines cannot move. Drain {} all the same?",
+                "{} of its VMs cannot move. Drain {} anyway?",
                 plan.cannot_move, args.node
             ),
         )?
@@ -149,7 +149,7 @@ pub async fn watch_drain(
     };
     bar.set_style(
         ProgressStyle::with_template(
-            "{prefix} draining  {bar:20}  {pos} of {len} gone  {elapsed}  {wide_msg}",
+            "{prefix} draining  {bar:20}  {pos} of {len} moved  {elapsed}  {wide_msg}",
         )
         .unwrap_or_else(|_| ProgressStyle::default_bar()),
     );
@@ -178,7 +178,7 @@ pub async fn watch_drain(
             for migration in status.moving.iter().filter(|_| !interactive) {
                 if told.insert(migration.id.clone()) {
                     eprintln!(
-                        "{node} draining: {} of {} gone, {} → {}",
+                        "{node} draining: {} of {} moved, {} → {}",
                         status.gone, status.machines, migration.vm, migration.to
                     );
                 }
@@ -196,14 +196,14 @@ pub async fn watch_drain(
     };
     let watching = output::unless_interrupted(watching, || {
         format!(
-            "the drain goes on; look: clusterctl node show {node}; end it: clusterctl uncordon {node}"
+            "the drain continues; see: clusterctl node show {node}; cancel it: clusterctl uncordon {node}"
         )
     });
     let outcome = tokio::time::timeout(timeout, watching).await;
     bar.finish_and_clear();
     outcome.unwrap_or_else(|_| {
         Err(CliError::timed_out(format!(
-            "{node} is still being drained after {} s; look: clusterctl node show {node}",
+            "{node} is still draining after {} s; see: clusterctl node show {node}",
             timeout.as_secs()
         )))
     })
@@ -240,9 +240,9 @@ fn moves_text(plan: &DrainPlan) -> String {
     if plan.moves.is_empty() {
         return format!("Plan for {}: no VM is running on it", plan.node);
     }
-    let leave = output::counted(moves as u64, "machine");
+    let leave = output::counted(moves as u64, "VM");
     let mut text = format!(
-        "Plan for {}: {leave} to leave, {} cannot · predicted {} ({})",
+        "Plan for {}: {leave} to migrate, {} cannot move · predicted {} ({})",
         plan.node,
         plan.cannot_move,
         output::millis(plan.predicted_ms),
@@ -281,7 +281,7 @@ fn moves_table(moves: &[DrainMove]) -> String {
         })
         .collect();
     output::table_string(
-        &["VM", "HOW", "TO", "PREDICTED", "BLACKOUT MAX", "WHY"],
+        &["VM", "HOW", "TO", "PREDICTED", "DOWNTIME TARGET", "WHY"],
         rows,
     )
 }
@@ -303,16 +303,16 @@ fn drain_summary(status: &DrainStatus) -> String {
     let node = &status.node;
     match status.state() {
         DrainState::Drained => format!(
-            "✔ {node} is drained{} · {} left it{}{}\n  to bring it back: clusterctl uncordon {node} --failback",
+            "✔ {node} is drained{} · {} migrated{}{}\n  to return it to service: clusterctl uncordon {node} --failback",
             match status.power_off.is_empty() {
                 true => " and safe to power off",
                 false => "",
             },
-            output::counted(status.gone, "machine"),
+            output::counted(status.gone, "VM"),
             match status.gone {
                 0 => String::new(),
                 _ => format!(
-                    " in {} · longest blackout {}",
+                    " in {} · longest downtime {}",
                     output::millis(status.elapsed_ms),
                     output::micros(status.longest_blackout_us)
                 ),
@@ -323,12 +323,12 @@ fn drain_summary(status: &DrainStatus) -> String {
             }
         ),
         DrainState::Incomplete => format!(
-            "✘ {node} keeps {}; it takes no others until: clusterctl uncordon {node}\n{}",
-            output::counted(status.stuck.len() as u64, "machine"),
+            "✘ {node} still runs {}; it accepts no others until you run: clusterctl uncordon {node}\n{}",
+            output::counted(status.stuck.len() as u64, "VM"),
             moves_table(&status.stuck)
         ),
         DrainState::Draining => format!(
-            "drain        {} of {} gone, {}",
+            "drain        {} of {} moved, {}",
             status.gone,
             status.machines,
             moving_words(status)
@@ -340,7 +340,7 @@ fn drain_summary(status: &DrainStatus) -> String {
 /// `clusterctl uncordon`.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn uncordon(c: &Context, mut args: UncordonArgs) -> Result<ExitCode, CliError> {
     args.node = node_name(&args.node, args.name.take())?;
     let request = NodeUncordonRequest {
@@ -358,11 +358,11 @@ pub async fn uncordon(c: &Context, mut args: UncordonArgs) -> Result<ExitCode, C
     match c.output {
         Format::Json => output::json(&reply)?,
         Format::Table => {
-            output::text(format!("✔ {} takes machines again", args.node))?;
+            output::text(format!("✔ {} accepts VMs again", args.node))?;
             if !reply.failback.is_empty() {
                 output::text(moves_table(&reply.failback))?;
                 output::text(format!(
-                    "they return a few at a time, those of high priority first; watch: clusterctl why node/{}",
+                    "the VMs return a few at a time, highest priority first; watch: clusterctl why node/{}",
                     args.node
                 ))?;
             }

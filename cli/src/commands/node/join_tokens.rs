@@ -1,4 +1,4 @@
-//! `clusterctl node join-tokens`: the lines that `node add` printed.
+//! `clusterctl node join-tokens`: lists and revokes join tokens.
 
 use std::process::ExitCode;
 
@@ -21,10 +21,10 @@ pub enum Command {
     },
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::List => {
@@ -39,13 +39,13 @@ pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
             match c.output {
                 Format::Json => output::json(&tokens)?,
                 Format::Table => output::table(
-                    &["ID", "NODE", "ROLE", "STATE", "VALID UNTIL", "MADE BY"],
+                    &["ID", "NODE", "ROLE", "STATE", "VALID UNTIL", "CREATED BY"],
                     tokens.iter().map(row).collect(),
                 )?,
             }
         }
         Command::Revoke { id } => {
-            if !output::confirm(c.yes, &format!("Make join token {id} worthless?"))? {
+            if !output::confirm(c.yes, &format!("Revoke join token {id}?"))? {
                 return Ok(ExitCode::FAILURE);
             }
             let request = JoinTokenRevokeRequest {
@@ -61,7 +61,7 @@ pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
                 .into_inner();
             match c.output {
                 Format::Json => output::json(&done)?,
-                Format::Table => output::text(format!("✔ join token {id} lets nobody in"))?,
+                Format::Table => output::text(format!("✔ revoked join token {id}"))?,
             }
         }
     }

@@ -1,4 +1,4 @@
-//! `clusterctl vm apply`: a machine is to be what a file says, whether it is there or not.
+//! `clusterctl vm apply`: creates or updates a VM from a YAML or JSON file.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -60,7 +60,7 @@ impl Document {
         match read.map_err(|error| error.to_string())? as u64 {
             ..=FILE_BYTES_MAX => Document::parse(&text),
             _ => Err(format!(
-                "it has more than {}",
+                "the file is larger than {}",
                 output::bytes(FILE_BYTES_MAX)
             )),
         }
@@ -97,7 +97,7 @@ impl Document {
 pub(super) async fn run(c: &Context, args: ApplyArgs) -> Result<ExitCode, CliError> {
     let Document { name, mut spec } = Document::read(&args.file).map_err(|why| {
         CliError::Local(format!(
-            "{} describes no machine: {why}; see how one does: clusterctl vm show NAME -o yaml",
+            "cannot read a VM definition from {}: {why}; for an example, run: clusterctl vm show NAME -o yaml",
             args.file.display()
         ))
     })?;

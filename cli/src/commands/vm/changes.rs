@@ -1,4 +1,4 @@
-//! How a machine differs from what it was, and from when on.
+//! Lists the differences between two VM configurations, and when each takes effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -137,7 +137,7 @@ pub fn of(before: &VmView, after: &VmView) -> Vec<Change> {
 /// As a table, and what there is left to do.
 pub fn in_words(vm: &VmView, changes: &[Change]) -> String {
     if changes.is_empty() {
-        return format!("{} is so already", vm.name);
+        return format!("{} needs no changes", vm.name);
     }
     let row = |change: &Change| {
         vec![
@@ -152,10 +152,10 @@ pub fn in_words(vm: &VmView, changes: &[Change]) -> String {
     };
     let mut words = output::table_string(&["WHEN", "CHANGE"], changes.iter().map(row).collect());
     if changes.iter().any(Change::detaches) {
-        words.push_str("\nThe file of a disk that goes is kept: clusterctl volume files VOLUME");
+        words.push_str("\nThe file of a removed disk is kept: clusterctl volume files VOLUME");
     }
     if !vm.node.is_empty() && changes.iter().any(|change| change.at_next_start) {
-        words.push_str("\nA start is `vm reboot`, or `vm stop` and `vm start`; a reboot from inside, a move or a failover is none.");
+        words.push_str("\nTo apply pending changes, run `vm reboot`, or `vm stop` and `vm start`. A reboot inside the guest, a migration or a failover does not apply them.");
     }
     words
 }

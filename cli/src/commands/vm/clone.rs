@@ -92,7 +92,7 @@ async fn clone_in_steps(
     create::for_another(&mut spec);
     if find(&mut connection, &args.name).await.is_ok() {
         return Err(CliError::Local(format!(
-            "there is a machine {} already",
+            "a VM named {} already exists",
             args.name
         )));
     }
@@ -119,7 +119,7 @@ async fn clone_in_steps(
             biased;
             copied = copying => copied,
             told = output::told_to_end() => {
-                told.and(Err(CliError::Interrupted("the copy is given up".into())))
+                told.and(Err(CliError::Interrupted("cancelled the clone".into())))
             }
         };
         let known = find(&mut connection, &vm.name).await.map(|vm| vm.snapshots);
@@ -161,7 +161,7 @@ pub fn take_disks(spec: &mut proto::admin::VmSpec, disks: &[ImageView]) {
 /// Makes a machine of disks that were brought in, which go if it cannot be.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn make(
     c: &Context,
     connection: &mut Connection,

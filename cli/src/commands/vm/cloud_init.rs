@@ -1,4 +1,4 @@
-//! `vm create` for cloud images: what their cloud-init is told at the first boot.
+//! The cloud-init options of `vm create`.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -48,7 +48,7 @@ fn keys(argument: &str) -> Result<Vec<String>, CliError> {
     let keys: Vec<String> = lines.map(str::to_owned).collect();
     match keys.is_empty() || !keys.iter().all(|line| is_public_key(line)) {
         true => Err(CliError::Local(format!(
-            "{argument} does not hold public keys, one a line: use the file that ends in .pub"
+            "{argument} does not contain public keys, one per line; use the file that ends in .pub"
         ))),
         false => Ok(keys),
     }
@@ -59,15 +59,15 @@ fn user_data(path: &Path) -> Result<String, CliError> {
     let refused = |why: &str| CliError::Local(format!("--user-data {}: {why}", path.display()));
     let bytes = std::fs::read(path).map_err(|error| refused(&error.to_string()))?;
     if bytes.starts_with(&[0x1f, 0x8b]) {
-        return Err(refused("it is packed; gunzip it first"));
+        return Err(refused("the file is compressed; gunzip it first"));
     }
-    let text = String::from_utf8(bytes).map_err(|_| refused("it is no text"))?;
+    let text = String::from_utf8(bytes).map_err(|_| refused("the file is not UTF-8 text"))?;
     let text = text.trim_start_matches('\u{feff}');
     let known = ["#", "Content-Type:", "MIME-Version:"];
     match known.iter().any(|begins| text.starts_with(begins)) {
         true => Ok(text.to_owned()),
         false => Err(refused(
-            "cloud-init would pass over it: its first line has to be #cloud-config, #!/bin/sh or the like",
+            "cloud-init would ignore the file; its first line must be a header such as #cloud-config or #!/bin/sh",
         )),
     }
 }

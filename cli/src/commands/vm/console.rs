@@ -1,4 +1,4 @@
-//! `clusterctl vm console`: a machine's serial console on this terminal, wherever the machine goes.
+//! `clusterctl vm console`: connects this terminal to a VM's serial console, and follows the VM between nodes.
 
 mod typeahead;
 
@@ -66,7 +66,7 @@ impl Typing {
             Some(Typed::Bytes(data)) => {
                 let lost = self.ahead.push(&data);
                 if lost > 0 {
-                    eprint!("\r\n[the guest does not read; {lost} bytes typed are lost]\r\n");
+                    eprint!("\r\n[the guest is not reading its console; dropped {lost} bytes of input]\r\n");
                 }
                 false
             }
@@ -98,12 +98,12 @@ enum End {
 /// `vm console`.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub(super) async fn run(c: &Context, name: String) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let mut session = Session::open(&mut connection, &name).await?;
     let mut seen = look(&mut connection, &name).await?;
-    eprintln!("console of {name}; Ctrl-] leaves");
+    eprintln!("console of {name}; press Ctrl-] to disconnect");
     let raw = RawTerminal::enter();
     let mut typing = Typing {
         keys: keyboard(),
@@ -129,7 +129,7 @@ pub(super) async fn run(c: &Context, name: String) -> Result<ExitCode, CliError>
                 let lost = typing.ahead.anew(went_on);
                 if lost > 0 {
                     eprint!(
-                        "\r\n[{name} was started anew; {lost} bytes typed before did not reach it]\r\n"
+                        "\r\n[{name} was restarted; {lost} bytes of earlier input did not reach it]\r\n"
                     );
                 }
                 seen = vm;
@@ -237,7 +237,7 @@ async fn look(connection: &mut Connection, name: &str) -> Result<VmView, CliErro
     let vms = connection.api.vm_list(request).await?.into_inner().vms;
     vms.into_iter()
         .next()
-        .ok_or_else(|| CliError::Local(format!("there is no machine {name} any more")))
+        .ok_or_else(|| CliError::Local(format!("VM {name} no longer exists")))
 }
 
 /// What has become of a machine whose console ended.

@@ -1,4 +1,4 @@
-//! `clusterctl vm create`: what a machine is made of.
+//! `clusterctl vm create`: builds a VM's configuration from options, and creates the VM.
 
 use std::process::ExitCode;
 
@@ -87,10 +87,10 @@ pub struct CreateArgs {
     #[arg(long)]
     run_until_fenced: bool,
     /// Action when the guest reboots: restart or stop.
-    #[arg(long, value_name = "WHAT", default_value = "restart", value_parser = on_end)]
+    #[arg(long, value_name = "ACTION", default_value = "restart", value_parser = on_end)]
     on_reboot: OnEnd,
     /// Action when the guest or its VMM process crashes: restart or stop.
-    #[arg(long, value_name = "WHAT", default_value = "restart", value_parser = on_end)]
+    #[arg(long, value_name = "ACTION", default_value = "restart", value_parser = on_end)]
     on_crash: OnEnd,
     /// Maximum downtime during live migration, in milliseconds. Default: the cluster setting.
     #[arg(long)]
@@ -101,11 +101,11 @@ pub struct CreateArgs {
     /// `slow` throttles the guest. `leave` abandons the migration. `stop` pauses the guest for up
     /// to a minute. `post-copy` switches over immediately and fetches the remaining memory on
     /// demand; until that completes, a failure of either node loses the running VM.
-    #[arg(long, value_name = "WHAT", value_parser = hot_guest)]
+    #[arg(long, value_name = "POLICY", value_parser = hot_guest)]
     hot_guest: Option<HotGuest>,
     /// Memory transport for live migration: tcp, compression, multichannel or rdma. Default: the
     /// source node's setting, then the cluster's.
-    #[arg(long, value_name = "HOW", value_parser = transport)]
+    #[arg(long, value_name = "TRANSPORT", value_parser = transport)]
     migration_transport: Option<Transport>,
     /// The guest's CPU model: common, host or, for a VM with firmware, a QEMU model such as
     /// EPYC-Rome-v2.
@@ -164,7 +164,7 @@ fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
     let boot =
         match (is_pc, &args.kernel) {
             (true, Some(_)) => return Err(CliError::Local(
-                "a machine boots a kernel (--kernel), or by a firmware from its disks, not both"
+                "--kernel cannot be combined with --image, firmware or cloud-init options"
                     .into(),
             )),
             (true, None) => Boot::Disk(DiskBoot {
@@ -296,7 +296,7 @@ async fn equip(
         .is_some_and(|first| first.existing || !first.image.is_empty())
     {
         return Err(CliError::Local(
-            "--image fills the first disk, and --disk says already what is on that".into(),
+            "--image fills the first disk, but --disk already specifies its contents".into(),
         ));
     }
     let image = image::meant(c, connection, (text, ImageKind::Disk), volume.as_deref()).await?;
@@ -317,23 +317,23 @@ async fn equip(
 
 pub(super) fn transport(word: &str) -> Result<Transport, String> {
     let known = Transport::of_word(word).filter(|how| *how != Transport::Usual);
-    known.ok_or_else(|| "write tcp, compression, multichannel or rdma".into())
+    known.ok_or_else(|| "expected tcp, compression, multichannel or rdma".into())
 }
 
 pub(super) fn hot_guest(word: &str) -> Result<HotGuest, String> {
     let known = HotGuest::of_word(word).filter(|what| *what != HotGuest::Usual);
-    known.ok_or_else(|| "write slow, leave, stop or post-copy".into())
+    known.ok_or_else(|| "expected slow, leave, stop or post-copy".into())
 }
 
 /// What `--on-reboot` and `--on-crash` take.
 pub(super) fn on_end(word: &str) -> Result<OnEnd, String> {
-    OnEnd::of_word(word).ok_or_else(|| "write restart or stop".into())
+    OnEnd::of_word(word).ok_or_else(|| "expected restart or stop".into())
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let on_device = has_device(&mut connection, args).await?;
@@ -354,7 +354,7 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
         match c.output {
             Format::Json => output::json(&reply.vm)?,
             Format::Table => output::text(format!(
-                "✔ {} is recorded and not started: clusterctl vm start {}",
+                "✔ created {}; to start it: clusterctl vm start {}",
                 args.name, args.name
             ))?,
         }

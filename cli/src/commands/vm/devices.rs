@@ -1,4 +1,4 @@
-//! Disks, network interfaces and what else a PC has, as `vm create` and `vm set` take them and as they are shown.
+//! Parses and formats the disk, NIC and virtual hardware options of `vm create` and `vm set`.
 
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
@@ -14,7 +14,7 @@ use crate::commands::image;
 use crate::output;
 
 /// Where these options stand in the help.
-const PC: &str = "Machines with a firmware (on QEMU)";
+const PC: &str = "Virtual hardware (QEMU guests)";
 
 /// Virtual hardware options for VMs that boot with firmware.
 #[derive(Debug, Default, PartialEq, clap::Args)]
@@ -23,11 +23,11 @@ pub struct PcArgs {
     ///
     /// Selects the defaults of a new VM. Windows gets Secure Boot, a TPM, local time, Hyper-V
     /// enlightenments and devices that its installer supports.
-    #[arg(long, help_heading = PC, value_parser = |word: &str| Os::of_word(word).ok_or("write linux, windows-11, windows-2025 or other"))]
+    #[arg(long, help_heading = PC, value_parser = |word: &str| Os::of_word(word).ok_or("expected linux, windows-11, windows-2025 or other"))]
     pub os: Option<Os>,
     /// Boot from disk with this firmware: bios, uefi or uefi-secure (Secure Boot with Microsoft's
     /// keys).
-    #[arg(long, help_heading = PC, value_name = "KIND", value_parser = |word: &str| Firmware::of_word(word).ok_or("write bios, uefi or uefi-secure"))]
+    #[arg(long, help_heading = PC, value_name = "KIND", value_parser = |word: &str| Firmware::of_word(word).ok_or("expected bios, uefi or uefi-secure"))]
     firmware: Option<Firmware>,
     /// Use custom firmware, from a cluster image or a local file, instead of the nodes' firmware.
     #[arg(long, help_heading = PC, value_name = "IMAGE|FILE")]
@@ -138,7 +138,7 @@ pub fn pc_of(spec: &mut VmSpec) -> Result<&mut DiskBoot, CliError> {
     match &mut spec.boot {
         Some(Boot::Disk(pc)) => Ok(pc),
         _ => Err(CliError::Local(
-            "that is for machines with a firmware (vm create --firmware), and this one has none"
+            "this option needs a VM that boots through firmware (vm create --firmware), and this VM does not"
                 .into(),
         )),
     }
@@ -156,7 +156,7 @@ pub fn set_cpu_model(spec: &mut VmSpec, word: &str) -> Result<(), CliError> {
         (Err(_), Some(_)) => {}
         (Err(_), None) => {
             return Err(CliError::Local(
-                "--cpu-model: write common or host; QEMU's models are for machines with a firmware"
+                "--cpu-model: expected common or host; QEMU models need a VM that boots through firmware"
                     .into(),
             ));
         }
@@ -182,7 +182,7 @@ impl Disk {
 }
 
 pub(super) fn bus(word: &str) -> Result<Bus, String> {
-    Bus::of_word(word).ok_or_else(|| "a bus is virtio, scsi or sata".into())
+    Bus::of_word(word).ok_or_else(|| "the bus must be virtio, scsi or sata".into())
 }
 
 pub(super) fn disk(text: &str) -> Result<Disk, String> {
@@ -193,7 +193,7 @@ pub(super) fn disk(text: &str) -> Result<Disk, String> {
     let mut parts = text.splitn(3, ':');
     let volume = parts.next().filter(|volume| !volume.is_empty());
     let volume = volume
-        .ok_or("write VOLUME:SIZE, for example vol-a:40GiB")?
+        .ok_or("expected VOLUME:SIZE, for example vol-a:40GiB")?
         .to_owned();
     // A new one gets the name of its file from the cluster.
     let mut spec = DiskSpec {
@@ -204,7 +204,7 @@ pub(super) fn disk(text: &str) -> Result<Disk, String> {
         // A device has a size of its own; the cluster says where the volume is none.
         (None, _) => {}
         (Some("existing"), None) => {
-            return Err("write VOLUME:existing:FILE; look: clusterctl volume files VOLUME".into());
+            return Err("expected VOLUME:existing:FILE; see: clusterctl volume files VOLUME".into());
         }
         (Some("existing"), Some(file)) => (spec.existing, spec.path) = (true, file.to_owned()),
         (Some(size), image) => {
@@ -251,16 +251,16 @@ pub(super) fn nic(text: &str) -> Result<Nic, String> {
                 spec.vlan = Some(
                     number
                         .parse()
-                        .map_err(|_| "a VLAN is a number from 1 to 4094")?,
+                        .map_err(|_| "the VLAN must be a number from 1 to 4094")?,
                 )
             }
             ("mtu", bytes) => {
-                spec.mtu = Some(bytes.parse().map_err(|_| "an MTU is a number of bytes")?)
+                spec.mtu = Some(bytes.parse().map_err(|_| "the MTU must be a number of bytes")?)
             }
             ("model", word) => {
-                model = Some(NicModel::of_word(word).ok_or("a model is virtio or e1000e")?)
+                model = Some(NicModel::of_word(word).ok_or("the model must be virtio or e1000e")?)
             }
-            (other, _) => return Err(format!("`{other}` is none of mac, vlan, mtu and model")),
+            (other, _) => return Err(format!("unknown option `{other}`; expected mac, vlan, mtu or model")),
         }
     }
     Ok(Nic { spec, model })

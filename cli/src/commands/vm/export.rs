@@ -1,9 +1,9 @@
-//! `clusterctl vm export`: a machine's disks for programs here, under the cluster's lease.
+//! `clusterctl vm export`: serves a stopped VM's disks to local programs over NBD, under a storage lease.
 //!
 //! ```text
-//!  export ─► started on a node, without its guest ─► socket here, NBD ─► Ctrl-C, or the program has ended ─► stopped
+//!  export ─► started on a node, without its guest ─► local NBD socket ─► Ctrl-C, or the command exits ─► stopped
 //! ```
-//! Whoever stops it waits until everything that was written is on stable storage.
+//! Ending the export waits until all writes are on stable storage.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -64,7 +64,7 @@ enum End {
     Theirs(CliError),
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// What the node refused, and when the disks are not served any more.
@@ -73,7 +73,7 @@ pub async fn run(c: &Context, args: ExportArgs) -> Result<ExitCode, CliError> {
     let socket = args.socket.clone();
     let socket = Socket(socket.unwrap_or_else(|| folder.path().join("disks.nbd")));
     let programs = proto::unix::listen(&socket.0).await.map_err(|error| {
-        CliError::Local(format!("cannot serve on {}: {error}", socket.0.display()))
+        CliError::Local(format!("cannot listen on {}: {error}", socket.0.display()))
     })?;
     let mut connection = c.connect().await?;
     let request = VmExportRequest {
@@ -106,7 +106,7 @@ pub async fn run(c: &Context, args: ExportArgs) -> Result<ExitCode, CliError> {
     wait_for(&mut connection, &args.name, VmState::Stopped, c.timeout).await?;
     if matches!(c.output, Format::Table) && ended.is_ok() {
         eprintln!(
-            "✔ {} is off; all that was written is on its disks",
+            "✔ ended the export of {}; all writes are on its disks",
             args.name
         );
     }
@@ -136,7 +136,7 @@ fn say(c: &Context, vm: &VmView, addresses: &[String]) -> Result<(), CliError> {
         return output::json(&json!({ "node": vm.node, "disks": addresses }));
     }
     eprintln!(
-        "✔ {} serves the disks of {} under t{}",
+        "✔ {} serves the disks of {} with fencing token t{}",
         vm.node, vm.name, vm.token
     );
     let lines = vm.disks.iter().zip(addresses);
@@ -148,7 +148,7 @@ fn say(c: &Context, vm: &VmView, addresses: &[String]) -> Result<(), CliError> {
 /// Returns when the program has ended, or somebody has had enough.
 async fn ends(program: Option<&str>, addresses: &[String]) -> Result<ExitCode, CliError> {
     let Some(program) = program else {
-        eprintln!("Ctrl-C ends it");
+        eprintln!("press Ctrl-C to end the export");
         output::told_to_end().await?;
         return Ok(ExitCode::SUCCESS);
     };
@@ -164,7 +164,7 @@ async fn ends(program: Option<&str>, addresses: &[String]) -> Result<ExitCode, C
             Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
         }
         told = output::told_to_end() => {
-            told.and(Err(CliError::Interrupted("the program was ended".into())))
+            told.and(Err(CliError::Interrupted("the command was terminated".into())))
         }
     }
 }
@@ -177,10 +177,10 @@ async fn carry_all(api: Api, name: &str, mut programs: UnixListenerStream) -> Cl
             program = programs.next() => match program {
                 Some(Ok(program)) => drop(served.spawn(carry(api.clone(), (name.to_owned(), Served::Disks), program))),
                 Some(Err(error)) => return error.into(),
-                None => return CliError::Local("the socket has closed".into()),
+                None => return CliError::Local("the export's socket was closed".into()),
             },
             Some(ended) = served.join_next() => if let Ok(Err(error)) = ended {
-                eprintln!("a program has lost the disks: {error}");
+                eprintln!("an NBD client was disconnected: {error}");
             },
         }
     }
@@ -241,7 +241,7 @@ async fn is_over(connection: &mut Connection, name: &str, export: Option<u64>) -
                     || matches!(vm.state(), VmState::Running | VmState::Migrating) =>
             {
                 return CliError::Local(format!(
-                    "the disks of {name} are not served any more; see: clusterctl why {name}"
+                    "the export of {name} has ended; see: clusterctl why {name}"
                 ));
             }
             Err(error) if !error.is_about_the_connection() => return error,

@@ -1,8 +1,8 @@
-//! `clusterctl vm import`: machines of libvirt, Proxmox VE, VMware and VirtualBox, by the files that describe them.
+//! `clusterctl vm import`: imports VMs from libvirt, Proxmox VE, VMware and VirtualBox.
 //!
 //! ```text
 //!  libvirt ───────────────┐
-//!  proxmox ───────────────┼─► Found ─► what is kept, changed and dropped ─► disks go to a volume ─► the machine
+//!  proxmox ───────────────┼─► SourceVm ─► report of kept, changed and dropped settings ─► upload disks ─► create VM
 //!  ova (its files) ─► ovf ┘
 //! ```
 
@@ -49,7 +49,7 @@ pub struct ImportArgs {
     volume: Option<String>,
     /// A directory with copies of the disks, under their original file names. Default: the paths in
     /// the definition, on this host.
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIRECTORY")]
     disks: Option<PathBuf>,
     /// Map a bridge or network of the old host to one in this cluster, such as vmbr0=lan. Can be
     /// repeated. Default: the same name.
@@ -80,7 +80,7 @@ fn pair(text: &str) -> Result<(String, String), String> {
     let pair = text
         .split_once('=')
         .filter(|(old, new)| !old.is_empty() && !new.is_empty());
-    let (old, new) = pair.ok_or("write OLD=NEW, as vmbr0=lan")?;
+    let (old, new) = pair.ok_or("expected OLD=NEW, such as vmbr0=lan")?;
     Ok((old.to_owned(), new.to_owned()))
 }
 
@@ -91,10 +91,10 @@ fn text_of(from: impl Read) -> Result<String, String> {
     if read.map_err(|error| error.to_string())? as u64 > DESCRIPTION_BYTES_MAX {
         let most = output::bytes(DESCRIPTION_BYTES_MAX);
         return Err(format!(
-            "it is larger than any description of a machine ({most})"
+            "the file is too large for a VM definition (limit: {most})"
         ));
     }
-    String::from_utf8(bytes).map_err(|_| "it is no text in UTF-8".into())
+    String::from_utf8(bytes).map_err(|_| "the file is not UTF-8 text".into())
 }
 
 /// The machine that a file describes, and the package that has its disks, if it is one.
@@ -123,7 +123,7 @@ fn files(found: &Found, mut package: Option<&mut Package>) -> Result<Vec<PathBuf
                 files.push(file.clone());
             }
             Content::Packed(packed) => {
-                let package = package.as_mut().ok_or("it is no package")?;
+                let package = package.as_mut().ok_or("the disk is not part of an OVA or OVF package")?;
                 files.push(package.unpack(packed)?);
             }
             Content::Empty { .. } => {}
@@ -207,7 +207,7 @@ fn plain(name: &str) -> String {
     upload::name_of(Path::new(&name.replace(['.', '/'], "-")))
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// When the description or a disk cannot be read, or what the node refused.
@@ -227,7 +227,7 @@ pub async fn run(c: &Context, args: ImportArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     if find(&mut connection, &found.name).await.is_ok() {
         return Err(CliError::Local(format!(
-            "there is a machine {}; give this one another name: --name",
+            "a VM named {} already exists; choose another name with --name",
             found.name
         )));
     }

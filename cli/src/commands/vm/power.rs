@@ -37,20 +37,20 @@ pub(super) async fn run(
     if c.no_wait {
         return c.tell(
             &asked,
-            format!("{name} is being told; look: clusterctl vm show {name}"),
+            format!("sent the request to {name}; see: clusterctl vm show {name}"),
         );
     }
     let (vm, words) = match wish {
         Wish::Pause => (
             carried_out(c, &mut connection, name).await?,
-            "stands still, until: clusterctl vm resume",
+            "is paused; to continue: clusterctl vm resume",
         ),
         Wish::Resume | Wish::Unknown => (carried_out(c, &mut connection, name).await?, "runs"),
         Wish::Reset => (carried_out(c, &mut connection, name).await?, "was reset"),
         Wish::Shutdown => match shut_down(c, &mut connection, &before, wish).await {
             Err(CliError::Refused { code, .. }) if force && code == "E-TIMEOUT" => {
                 let off = stop::power_off(c, &mut connection, name);
-                (off.await?, "did not shut down, and was switched off")
+                (off.await?, "did not shut down, and was powered off")
             }
             down => (down?, "has shut down"),
         },
@@ -58,12 +58,12 @@ pub(super) async fn run(
             shut_down(c, &mut connection, &before, wish).await?;
             (
                 wait_for(&mut connection, name, VmState::Running, c.timeout).await?,
-                "has shut down, and is started again",
+                "was shut down and restarted",
             )
         }
     };
     if wish == Wish::Reboot && vm.next.is_some() {
-        eprintln!("its changes still wait; see: clusterctl why vm/{name}");
+        eprintln!("changes are still pending; see: clusterctl why vm/{name}");
     }
     c.tell(&vm, format!("✔ {name} {words}"))
 }
@@ -104,7 +104,7 @@ async fn shut_down(
     wish: Wish,
 ) -> Result<VmView, CliError> {
     let name = &before.name;
-    eprintln!("the guest of {name} is asked to shut down");
+    eprintln!("asked the guest of {name} to shut down");
     let is_gone = |vm: &VmView| match wish {
         // One that crashes meanwhile is started again.
         Wish::Shutdown => vm.state() == VmState::Stopped,
@@ -115,7 +115,7 @@ async fn shut_down(
         return Ok(vm);
     }
     Err(CliError::timed_out(format!(
-        "the guest of {name} has not shut down within {} s, and runs on; look: clusterctl vm screenshot {name}, or switch it off: clusterctl vm stop {name} --force",
+        "the guest of {name} has not shut down within {} s, and keeps running; see its screen: clusterctl vm screenshot {name}, or power it off: clusterctl vm stop {name} --force",
         c.timeout.as_secs()
     )))
 }
@@ -135,7 +135,7 @@ pub(super) async fn carried_out(
         (false, "") => Ok(vm),
         (false, why) => Err(CliError::Local(format!("{name}: {why}"))),
         (true, _) => Err(CliError::timed_out(format!(
-            "{name} is {}, and does it when it runs; see: clusterctl why vm/{name}",
+            "{name} is {}; the request applies once it is running; see: clusterctl why vm/{name}",
             vm.state()
         ))),
     }

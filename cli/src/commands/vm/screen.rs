@@ -1,4 +1,4 @@
-//! `clusterctl vm vnc` and `vm screenshot`: a machine's screen, over the connection and under the token of any other call.
+//! `clusterctl vm vnc` and `vm screenshot`: access a VM's screen through the authenticated API connection.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -34,13 +34,13 @@ pub(super) async fn vnc(c: &Context, name: &str, port: Option<u16>) -> Result<Ex
     let listener = TcpListener::bind(&places[..]).await;
     let listener = listener.map_err(|error| {
         CliError::Local(format!(
-            "no port for viewers: {error}; name another: --port"
+            "cannot listen for VNC viewers: {error}; choose another port with --port"
         ))
     })?;
     let here = listener.local_addr()?;
     c.tell(&json!({ "address": here }), format!("vnc://{here}"))?;
     eprintln!(
-        "Open that with a VNC viewer, as the same user; after a move of {name} open it again. Ctrl-C ends it"
+        "Open this address in a VNC viewer, as the same user. Reconnect after {name} migrates. Press Ctrl-C to stop."
     );
     let mut ended = std::pin::pin!(output::told_to_end());
     loop {
@@ -52,7 +52,7 @@ pub(super) async fn vnc(c: &Context, name: &str, port: Option<u16>) -> Result<Ex
         let sockets = ["tcp", "tcp6"]
             .map(|table| std::fs::read_to_string(format!("/proc/net/{table}")).unwrap_or_default());
         if user_of(&sockets.concat(), from, here) != Some(nix::unistd::geteuid().as_raw()) {
-            eprintln!("a viewer of another user was turned away");
+            eprintln!("rejected a VNC connection from another user");
             continue;
         }
         viewer.set_nodelay(true)?;
@@ -60,7 +60,7 @@ pub(super) async fn vnc(c: &Context, name: &str, port: Option<u16>) -> Result<Ex
         tokio::spawn(async {
             carried
                 .await
-                .inspect_err(|error| eprintln!("a viewer has lost the screen: {error}"))
+                .inspect_err(|error| eprintln!("a VNC viewer was disconnected: {error}"))
         });
     }
 }
@@ -115,7 +115,7 @@ async fn picture(api: Api, name: &str) -> Result<Picture, CliError> {
     let seen = tokio::time::timeout(PATIENCE, Picture::ask(&mut near)).await;
     let seen = seen.map_err(|_| {
         CliError::timed_out(format!(
-            "the screen of {name} does not come; look: clusterctl vm show {name}"
+            "timed out reading the screen of {name}; see: clusterctl vm show {name}"
         ))
     })?;
     if seen
@@ -125,7 +125,7 @@ async fn picture(api: Api, name: &str) -> Result<Picture, CliError> {
         // The connection has ended, and the node says why.
         carried.await.map_err(io::Error::other)??;
     }
-    seen.map_err(|error| CliError::Local(format!("the screen of {name} broke off: {error}")))
+    seen.map_err(|error| CliError::Local(format!("cannot read the screen of {name}: {error}")))
 }
 
 /// A screen: red, green and blue of each pixel, row by row.
@@ -160,7 +160,7 @@ impl Picture {
                 height,
                 pixels: vec![0; 3 * pixels],
             }),
-            _ => nonsense("no screen has that size"),
+            _ => nonsense("invalid screen size"),
         }
     }
 
@@ -178,7 +178,7 @@ impl Picture {
         // No password; and other viewers stay.
         server.write_all(&[1, 1]).await?;
         if server.read_u32().await? != 0 {
-            return nonsense("it wants a password");
+            return nonsense("the VNC server requires a password");
         }
         let mut picture = Picture::blank(pair(server).await?)?;
         // Its own format, and its name, which is shorter than 64 KiB.
@@ -204,7 +204,7 @@ impl Picture {
         const RAW: i32 = 0;
         const DESKTOP_SIZE: i32 = -223;
         let (0, rectangles) = pair(server).await? else {
-            return nonsense("it sends what was not asked for");
+            return nonsense("the VNC server sent an unexpected message");
         };
         let mut brought = 0;
         for _ in 0..rectangles {
@@ -217,7 +217,7 @@ impl Picture {
                     }
                     brought += width * height;
                 }
-                _ => return nonsense("it draws in a way that was not asked for"),
+                _ => return nonsense("the VNC server used an unexpected encoding"),
             }
         }
         Ok(brought >= self.width * self.height)

@@ -1,4 +1,4 @@
-//! `clusterctl vm set`: a machine that is to be otherwise.
+//! `clusterctl vm set` and `vm rename`: change an existing VM.
 
 use std::process::ExitCode;
 
@@ -26,13 +26,13 @@ pub struct SetArgs {
     #[arg(long)]
     priority: Option<u16>,
     /// Restart the VM on another node when its node is lost (high availability): true or false.
-    #[arg(long, value_name = "WHETHER")]
+    #[arg(long, value_name = "BOOL")]
     failover: Option<bool>,
     /// Action when the guest reboots: restart or stop.
-    #[arg(long, value_name = "WHAT", value_parser = on_end)]
+    #[arg(long, value_name = "ACTION", value_parser = on_end)]
     on_reboot: Option<OnEnd>,
     /// Action when the guest or its VMM process crashes: restart or stop.
-    #[arg(long, value_name = "WHAT", value_parser = on_end)]
+    #[arg(long, value_name = "ACTION", value_parser = on_end)]
     on_crash: Option<OnEnd>,
     /// Maximum downtime during live migration, in milliseconds.
     #[arg(long)]
@@ -43,16 +43,16 @@ pub struct SetArgs {
     /// `slow` throttles the guest. `leave` abandons the migration. `stop` pauses the guest for up
     /// to a minute. `post-copy` switches over immediately and fetches the remaining memory on
     /// demand; until that completes, a failure of either node loses the running VM.
-    #[arg(long, value_name = "WHAT", value_parser = hot_guest)]
+    #[arg(long, value_name = "POLICY", value_parser = hot_guest)]
     hot_guest: Option<HotGuest>,
     /// Memory transport for live migration: tcp, compression, multichannel or rdma.
-    #[arg(long, value_name = "HOW", value_parser = transport)]
+    #[arg(long, value_name = "TRANSPORT", value_parser = transport)]
     migration_transport: Option<Transport>,
     /// The guest's CPU model: common, host or, for a VM with firmware, a QEMU model.
     #[arg(long, value_name = "MODEL")]
     cpu_model: Option<String>,
     /// Action when the VM's node loses its lease: freeze or run-until-fenced.
-    #[arg(long, value_name = "WHAT", value_parser = |word: &str| OnIsolation::of_word(word).ok_or("write freeze or run-until-fenced"))]
+    #[arg(long, value_name = "ACTION", value_parser = |word: &str| OnIsolation::of_word(word).ok_or("expected freeze or run-until-fenced"))]
     on_isolation: Option<OnIsolation>,
     /// Add a disk, in the format of `vm create --disk`.
     #[arg(long, value_name = "DISK", value_parser = devices::disk)]
@@ -99,7 +99,7 @@ pub struct SetArgs {
 fn disk_bus(text: &str) -> Result<(String, Bus), String> {
     let (disk, word) = text
         .split_once('=')
-        .ok_or("write NUMBER=BUS, as 0=virtio")?;
+        .ok_or("expected NUMBER=BUS, such as 0=virtio")?;
     Ok((disk.to_owned(), devices::bus(word)?))
 }
 
@@ -117,11 +117,11 @@ fn place<T>(
     let is_meant = |one: &T| numbered.map_or(name(one).1 == text, |it| name(it) == name(one));
     if wanted.iter().filter(|one| is_meant(one)).count() > 1 {
         return Err(CliError::Local(format!(
-            "several are called `{text}`; give its number: clusterctl vm show"
+            "several devices match `{text}`; use the number from: clusterctl vm show"
         )));
     }
     let found = wanted.iter().position(is_meant);
-    found.ok_or_else(|| CliError::Local(format!("it has no such disk or interface as `{text}`, or that goes already; look: clusterctl vm show")))
+    found.ok_or_else(|| CliError::Local(format!("the VM has no disk or interface `{text}`, or its removal is already pending; see: clusterctl vm show")))
 }
 
 impl SetArgs {
@@ -171,7 +171,7 @@ impl SetArgs {
                 && self.add_disk.is_empty()
             {
                 return Err(CliError::Local(
-                    "a machine keeps its NVRAM; for a new one: --new-nvram".into(),
+                    "the NVRAM cannot be removed; to reset it, use --new-nvram".into(),
                 ));
             }
         }
@@ -219,7 +219,7 @@ pub(super) async fn rename(
     rename: String,
 ) -> Result<ExitCode, CliError> {
     let words = format!(
-        "✔ {name} is called {rename} now; its files keep their names, and a guest with cloud-init hears the new one at its next start"
+        "✔ renamed {name} to {rename}; its files keep their names, and cloud-init gets the new name at the next start"
     );
     let request = VmSetRequest {
         change: c.change(),
@@ -235,10 +235,10 @@ pub(super) async fn rename(
     )
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let before = find(&mut connection, &name).await?;
@@ -284,7 +284,7 @@ pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<Exi
         .vm
         .unwrap_or_default();
     let words = match args.accept_disks {
-        true => format!("✔ {name} takes these files as its own"),
+        true => format!("✔ accepted the disk files of {name}"),
         false => changes::in_words(&after, &changes::of(&before, &after)),
     };
     for mac in removed_static_nics(&changes::wanted(&before), &changes::wanted(&after)) {

@@ -1,4 +1,4 @@
-//! Machines in words: a row of `vm list`, and all of `vm show`.
+//! Formats VMs for `vm list` and `vm show`.
 
 use proto::admin::VmView;
 use proto::admin::vm_spec::Boot;
@@ -61,18 +61,18 @@ pub(super) fn describe(vm: &VmView) -> String {
     }
     if !vm.memory_on.is_empty() {
         lines.push(format!(
-            "needs        {}: a part of its memory is still there",
+            "post-copy    part of its memory is still on {}",
             vm.memory_on
         ));
     }
     if !vm.storage_says.is_empty() {
-        lines.push(format!("waits        {}", vm.storage_says));
+        lines.push(format!("storage      {}", vm.storage_says));
     }
     if !vm.retrying.is_empty() {
         lines.push(format!("retrying     {}", vm.retrying));
     }
     if !vm.could_not.is_empty() {
-        lines.push(format!("not done     {}", vm.could_not));
+        lines.push(format!("failed       {}", vm.could_not));
     }
     lines.extend(hardware(vm));
     if let (Some(now), Some(next)) = (&vm.spec, &vm.next) {
@@ -81,7 +81,7 @@ pub(super) fn describe(vm: &VmView) -> String {
     }
     if !vm.resumes_from.is_empty() {
         lines.push(format!(
-            "goes on      with the memory of snapshot {} when it starts",
+            "resumes      from the memory of snapshot {} at the next start",
             vm.resumes_from
         ));
     }
@@ -92,7 +92,7 @@ pub(super) fn describe(vm: &VmView) -> String {
     }
     if !vm.reverts_to.is_empty() {
         lines.push(format!(
-            "goes back    to snapshot {} when it starts",
+            "reverts      to snapshot {} at the next start",
             vm.reverts_to
         ));
     }
@@ -107,7 +107,7 @@ pub(super) fn describe(vm: &VmView) -> String {
     }
     if let Some(guest) = &vm.guest {
         lines.push(format!(
-            "guest says   {} steps, {} memory and {} disk checks, {} errors{}, flushed block {}, longest gap {}",
+            "test guest   {} steps, {} memory and {} disk checks, {} errors{}, flushed block {}, longest gap {}",
             guest.steps,
             guest.memory_checks,
             guest.disk_checks,
@@ -117,7 +117,7 @@ pub(super) fn describe(vm: &VmView) -> String {
             output::micros(guest.longest_gap_us),
         ));
     }
-    lines.push(format!("why here     clusterctl why vm/{}", vm.name));
+    lines.push(format!("placement    clusterctl why vm/{}", vm.name));
     lines.join("\n")
 }
 
@@ -140,7 +140,7 @@ fn hardware(vm: &VmView) -> Vec<String> {
                 .map(|(_, what)| (*what).to_owned()),
         );
         has.extend(pc.vsock.then(|| format!("vsock {}", vm.id)));
-        has.extend((vm.balloon_mib != 0).then(|| format!("balloon leaves {} MiB", vm.balloon_mib)));
+        has.extend((vm.balloon_mib != 0).then(|| format!("balloon target {} MiB", vm.balloon_mib)));
         lines.push(format!("on QEMU      {}", has.join(", ")));
         let mut details = vec![format!("revision {}", pc.hardware_revision.unwrap_or(1))];
         details.extend(pc.flash_kib.map(|kib| format!("{kib} KiB flash")));
@@ -176,7 +176,7 @@ fn hardware(vm: &VmView) -> Vec<String> {
         nics.map(|(number, nic)| format!("nic {number}        {} {}", nic.mac, nic_in_words(nic))),
     );
     lines.extend(vm.agent.then(|| match vm.addresses.is_empty() {
-        true => "agent        answers, and tells of no address".to_owned(),
+        true => "agent        running, reports no address".to_owned(),
         false => format!("addresses    {}", vm.addresses.join(", ")),
     }));
     lines

@@ -1,4 +1,4 @@
-//! Sizes as people write them.
+//! Parses sizes such as `40GiB`.
 
 /// Bytes from `512`, `64KiB`, `40GiB`, `1T`.
 ///
@@ -10,7 +10,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
         .find(|c: char| !c.is_ascii_digit() && c != '.')
         .unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
-    let no_size = || format!("`{text}` is not a size; write 512MiB or 40GiB");
+    let no_size = || format!("`{text}` is not a size; use a value such as 512MiB or 40GiB");
     if number.is_empty() {
         return Err(no_size());
     }

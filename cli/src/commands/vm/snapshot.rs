@@ -1,4 +1,4 @@
-//! `clusterctl vm snapshot`: what a machine's disks held at some moments.
+//! `clusterctl vm snapshot`: creates, lists, deletes and reverts to snapshots.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -11,13 +11,16 @@ use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
 
-/// What can be done with snapshots.
+/// Subcommands of `vm snapshot`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Take one of all its disks, at one moment, while it runs.
+    /// Take a snapshot of all of a VM's disks, even while it runs.
     #[command(alias = "take")]
+    #[command(after_help = "Examples:
+  clusterctl vm snapshot create web before-upgrade
+  clusterctl vm snapshot create web before-upgrade --memory")]
     Create {
-        /// The machine.
+        /// The VM's name.
         vm: String,
         /// The snapshot's name, such as before-upgrade.
         name: String,
@@ -28,7 +31,7 @@ pub enum Command {
     /// List a VM's snapshots and the space that they use.
     #[command(alias = "ls")]
     List {
-        /// The machine.
+        /// The VM's name.
         vm: String,
         /// Include snapshots that are being deleted in JSON and YAML output too.
         #[arg(long)]
@@ -37,32 +40,35 @@ pub enum Command {
     /// Delete a snapshot. Its space is freed in the background.
     #[command(alias = "rm")]
     Delete {
-        /// The machine.
+        /// The VM's name.
         vm: String,
-        /// The snapshot.
+        /// The snapshot's name.
         name: String,
     },
-    /// Have a machine that is off go back to one: what was written since is lost, unless another snapshot has it.
+    /// Revert a stopped VM to a snapshot. Later writes are lost, unless another snapshot has them.
     #[command(visible_aliases = ["rollback", "restore"])]
+    #[command(after_help = "Examples:
+  clusterctl vm snapshot revert web before-upgrade
+  clusterctl vm snapshot revert web --cancel")]
     Revert {
-        /// The machine.
+        /// The VM's name.
         vm: String,
-        /// The snapshot.
+        /// The snapshot's name.
         #[arg(required_unless_present = "cancel", default_value = "")]
         name: String,
-        /// It is to stay as it is, after all.
+        /// Cancel a pending revert.
         #[arg(long, conflicts_with = "name")]
         cancel: bool,
-        /// It boots, though the snapshot has its memory.
+        /// Boot from the reverted disks, instead of resuming from the snapshot's memory.
         #[arg(long)]
         disks_only: bool,
     },
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     match command {
@@ -74,7 +80,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             match c.output {
                 Format::Json => output::json(&taken)?,
                 Format::Table if !taken.taken => output::text(format!(
-                    "{name} is taken as soon as it can be; look: clusterctl vm snapshot list {vm}"
+                    "snapshot {name} is pending; see: clusterctl vm snapshot list {vm}"
                 ))?,
                 Format::Table => output::text(format!(
                     "✔ snapshot {name} of {vm}{}",
@@ -115,7 +121,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         } => {
             let changed = ask(c, &mut connection, &vm, SnapshotAction::Stay, "").await?;
             let words = format!(
-                "✔ {vm} stays as it is; where it had begun to go back, have it go back to a snapshot before it runs"
+                "✔ cancelled the revert of {vm}; if it had already begun, revert to a snapshot before you start the VM"
             );
             c.tell(&changed, words)?;
         }
@@ -126,7 +132,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             ..
         } => {
             let question = format!(
-                "Have the disks of {vm} go back to {name}? What was written since is lost, unless another snapshot has it."
+                "Revert the disks of {vm} to {name}? Later writes are lost, unless another snapshot has them."
             );
             if !output::confirm(c.yes, &question)? {
                 return Ok(ExitCode::FAILURE);
@@ -141,11 +147,11 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let changed = ask(c, &mut connection, &vm, action, &name).await?;
             let words = match changed.reverts_to.is_empty() {
                 _ if resumes => format!(
-                    "✔ {vm} goes on from {name}, with its memory, when it starts: clusterctl vm start {vm}"
+                    "✔ {vm} will resume from {name}, with its memory, at the next start: clusterctl vm start {vm}"
                 ),
-                true => format!("✔ {vm} is still as it was at {name}"),
+                true => format!("✔ {vm} is unchanged since {name}"),
                 false => {
-                    format!("✔ {vm} goes back to {name} when it starts: clusterctl vm start {vm}")
+                    format!("✔ {vm} will revert to {name} at the next start: clusterctl vm start {vm}")
                 }
             };
             c.tell(&changed, words)?;
@@ -175,7 +181,7 @@ fn row(snapshot: &SnapshotView) -> Vec<String> {
         snapshot.name.clone(),
         match snapshot.taken {
             true => output::utc(snapshot.at_ms),
-            false => "not yet".into(),
+            false => "pending".into(),
         },
         snapshot
             .used_bytes
@@ -195,7 +201,7 @@ fn change(c: &Context, action: SnapshotAction, name: &str) -> Option<Change> {
 /// Changes a machine's snapshots.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn ask(
     c: &Context,
     connection: &mut Connection,
@@ -273,14 +279,14 @@ async fn take_with_memory(
 ) -> Result<SnapshotView, CliError> {
     let asked = ask(c, connection, vm, SnapshotAction::TakeWithMemory, name).await?;
     eprintln!(
-        "{vm} stands still while up to {} MiB of memory are saved",
+        "{vm} is paused while up to {} MiB of memory are saved",
         asked.memory_mib
     );
     let snapshot = taken(c, connection, asked, name).await?;
     match snapshot.memory {
         true => Ok(snapshot),
         false => Err(CliError::Local(format!(
-            "snapshot {name} has the disks of {vm} and not its memory; why: clusterctl vm show {vm}"
+            "snapshot {name} has the disks of {vm}, but its memory was not saved; see: clusterctl vm show {vm}"
         ))),
     }
 }
@@ -303,7 +309,7 @@ async fn taken(
         }
         if Instant::now() > deadline {
             return Err(CliError::timed_out(format!(
-                "snapshot {name} of {vm} is not taken after {} s: a machine that moves, or whose storage does not answer, has it afterwards; look: clusterctl vm snapshot list {vm}",
+                "snapshot {name} of {vm} is still pending after {} s; it waits for a migration to end or for the storage to respond; see: clusterctl vm snapshot list {vm}",
                 c.timeout.as_secs()
             )));
         }

@@ -1,4 +1,4 @@
-//! What was typed and has not reached the guest: where its machine moves, it is typed again there.
+//! Buffers console input until the guest has read it, so that it can be sent again after a migration.
 
 use std::collections::VecDeque;
 

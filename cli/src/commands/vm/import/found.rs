@@ -1,4 +1,4 @@
-//! A machine as another system describes it, in the terms of this one: what is kept of it, what is changed and what is dropped.
+//! A VM definition from another system, with the settings that an import keeps, changes and drops.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -120,7 +120,7 @@ impl Found {
         self.os = os;
         if !is_that {
             self.changed.push(format!(
-                "it runs {system}, and gets the nearest profile: {}",
+                "the guest OS {system} gets the closest profile: {}",
                 word(os)
             ));
         }
@@ -134,7 +134,7 @@ impl Found {
             name if name.contains("sata") || name.contains("ahci") => Bus::Sata,
             _ => {
                 self.changed.push(format!(
-                    "{disk} was on {controller}, for which there is sata here"
+                    "{disk} moves from {controller} to sata"
                 ));
                 Bus::Sata
             }
@@ -148,7 +148,7 @@ impl Found {
             "e1000e" => NicModel::E1000e,
             _ => {
                 self.changed.push(format!(
-                    "the interface on {bridge} was {card} and is e1000e: its guest sees a new card"
+                    "the interface on {bridge} changes from {card} to e1000e; the guest sees a new device"
                 ));
                 NicModel::E1000e
             }
@@ -158,16 +158,16 @@ impl Found {
     /// It has a CD drive, with that in it.
     pub fn has_cd_drive(&mut self, medium: Option<&str>) {
         if std::mem::replace(&mut self.cd_drive, true) {
-            self.dropped.push("a further CD drive".into());
+            self.dropped.push("an additional CD drive".into());
         }
         self.dropped
-            .extend(medium.map(|medium| format!("what was in its CD drive: {medium}")));
+            .extend(medium.map(|medium| format!("the medium in the CD drive: {medium}")));
     }
 
     /// It has an interface in several VLANs. Without them that would be in a network where it never was.
     pub fn has_trunk(&mut self, bridge: &str) {
         self.dropped.push(format!(
-            "an interface on {bridge} that is a trunk: add one for each of its VLANs"
+            "the trunk interface on {bridge}: add one interface for each of its VLANs"
         ));
     }
 
@@ -182,7 +182,7 @@ impl Found {
                 None => plain(&nic.bridge),
             };
             self.changed.push(format!(
-                "the network {} is the bridge {new} (--bridge OLD=NEW)",
+                "network {} maps to the bridge {new} (--bridge OLD=NEW)",
                 nic.bridge
             ));
             nic.bridge = new;
@@ -197,13 +197,13 @@ impl Found {
         }
         if self.uefi {
             self.changed.push(
-                "what its UEFI remembered is not taken along: it boots by \\EFI\\BOOT\\BOOTX64.EFI"
+                "UEFI variables are not imported: the VM boots from \\EFI\\BOOT\\BOOTX64.EFI"
                     .into(),
             );
         }
         if self.tpm {
             self.changed.push(
-                "its TPM is a new one: have the recovery keys of encrypted disks at hand".into(),
+                "the TPM state is not imported: have the recovery keys of encrypted disks ready".into(),
             );
         }
     }
@@ -241,7 +241,7 @@ impl Found {
             .filter_map(|(has, part)| has.then_some(part));
         let mut kept = vec![
             format!(
-                "{} processor{more}, {memory}, system {}",
+                "{} vCPU{more}, {memory}, OS {}",
                 self.vcpus,
                 word(self.os)
             ),
@@ -251,7 +251,7 @@ impl Found {
             let remark = match &disk.content {
                 Content::File(file) => is_there(file).err(),
                 Content::Packed(packed) if !packed.has_checksum => {
-                    Some("it comes without a checksum")
+                    Some("no checksum")
                 }
                 Content::Packed(_) | Content::Empty { .. } => None,
             };
@@ -303,7 +303,7 @@ pub(super) fn uuid(text: &str) -> Option<String> {
 /// The number of a VLAN.
 pub(super) fn vlan(text: &str) -> Result<u16, String> {
     let number = text.parse().ok().filter(|vlan| (1..=4094).contains(vlan));
-    number.ok_or_else(|| format!("`{text}` is no VLAN: they have the numbers 1 to 4094"))
+    number.ok_or_else(|| format!("invalid VLAN `{text}`: expected 1 to 4094"))
 }
 
 /// Whether a disk can be read here.
@@ -311,9 +311,9 @@ pub(super) fn is_there(disk: &Path) -> Result<(), &'static str> {
     match std::fs::metadata(disk) {
         Ok(metadata) if metadata.is_file() => Ok(()),
         Ok(_) => Err(
-            "no file: copy it into one with qemu-img convert -O qcow2, and say where it is with --disks",
+            "not a regular file: convert it with qemu-img convert -O qcow2, and give its directory with --disks",
         ),
-        Err(_) => Err("not on this host: copy it here, and say where it is with --disks"),
+        Err(_) => Err("not on this host: copy it here, and give its directory with --disks"),
     }
 }
 

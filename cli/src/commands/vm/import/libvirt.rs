@@ -1,4 +1,4 @@
-//! Domains of libvirt (<https://libvirt.org/formatdomain.html>).
+//! Parses libvirt domain XML (<https://libvirt.org/formatdomain.html>).
 
 use roxmltree::Node;
 
@@ -41,20 +41,20 @@ pub(super) fn parse(description: &str) -> Result<Found, String> {
     let document = xml::parse(description)?;
     let domain = document.root_element();
     if !domain.has_tag_name("domain") {
-        return Err("it describes no machine: use what `virsh dumpxml VM` prints".into());
+        return Err("not a libvirt domain; use the output of `virsh dumpxml VM`".into());
     }
-    let os = child(domain, "os").ok_or("it does not say what it boots")?;
+    let os = child(domain, "os").ok_or("the domain has no <os> element")?;
     if child(os, "kernel").is_some() {
-        return Err("it boots a kernel of its host: vm create --kernel makes such machines".into());
+        return Err("the domain boots a kernel from its host; use vm create --kernel instead".into());
     }
     let mut found = Found {
-        name: text(domain, "name").ok_or("it has no name")?.to_owned(),
+        name: text(domain, "name").ok_or("the definition has no name")?.to_owned(),
         vcpus: text(domain, "vcpu")
             .and_then(|count| count.parse().ok())
             .unwrap_or(1),
         memory_mib: child(domain, "memory")
             .and_then(mib)
-            .ok_or("it does not say how much memory it has")?,
+            .ok_or("the definition has no valid memory size")?,
         uefi: os.attribute("firmware") == Some("efi")
             || of_child(os, "loader", "type") == Some("pflash"),
         secure_boot: secure_boot(os),
@@ -69,7 +69,7 @@ pub(super) fn parse(description: &str) -> Result<Found, String> {
         None if below(domain, "hyperv").is_some() => found.runs("Windows"),
         None => {}
     }
-    let devices = child(domain, "devices").ok_or("it has no devices")?;
+    let devices = child(domain, "devices").ok_or("the domain has no devices")?;
     let mut disks = Vec::new();
     for device in devices.children().filter(Node::is_element) {
         match device.tag_name().name() {
@@ -110,7 +110,7 @@ fn disk(found: &mut Found, devices: Node<'_, '_>, disk: Node<'_, '_>) -> Option<
     let Some(path) = source(disk) else {
         let kind = disk.attribute("type").unwrap_or_default();
         found.dropped.push(format!(
-            "a disk of the type {kind}: copy it into a file, and add it by hand"
+            "a disk of type {kind}: copy it to a file, and add it manually"
         ));
         return None;
     };
@@ -144,7 +144,7 @@ fn interface(found: &mut Found, device: Node<'_, '_>) -> Result<(), String> {
     let Some(bridge) = of_source("bridge").or(of_source("network")) else {
         let kind = device.attribute("type").unwrap_or_default();
         found.dropped.push(format!(
-            "a network interface of the type {kind}: add it by hand"
+            "a network interface of type {kind}: add it manually"
         ));
         return Ok(());
     };

@@ -1,7 +1,7 @@
-//! The files that come with a description in OVF: in one tar archive (an OVA), or beside it in a folder.
+//! Reads the files of an OVF package, from a tar archive (OVA) or a directory.
 //!
-//! A package is somebody else's. Its names are looked up and never written to: what is unpacked gets a folder of its own and a name
-//! of ours, and is no larger than its disk can make it.
+//! Packages are untrusted. Their file names are only looked up, never written to. Each extracted file gets its own directory
+//! and a generated name, and its size is limited by that of its disk.
 
 mod archive;
 mod manifest;
@@ -61,13 +61,13 @@ impl Package {
         if files.has(&beside("cert")) {
             found
                 .dropped
-                .push("its signature, which is not checked".into());
+                .push("the package's signature, which is not verified".into());
         }
         match (&mut files, disks) {
             (_, None) => {}
             (Files::Folder(folder), Some(disks)) => *folder = disks.to_owned(),
             (Files::Archive(..), Some(_)) => {
-                return Err("it has its disks in it: leave out --disks".into());
+                return Err("the archive contains its disks; omit --disks".into());
             }
         }
         for disk in &mut found.disks {
@@ -78,7 +78,7 @@ impl Package {
                     .limit();
                 if let Some(said) = packed.file_bytes.filter(|said| there < *said) {
                     return Err(format!(
-                        "{} is cut short: {there} of {said} bytes; copy it again",
+                        "{} is truncated: {there} of {said} bytes; copy it again",
                         packed.name
                     ));
                 }
@@ -121,7 +121,7 @@ impl Package {
         let mut sign = [0; VMDK_SIGN.len()];
         if disk.vmdk && (File::open(&file)?.read_exact(&mut sign).is_err() || sign != VMDK_SIGN) {
             return Err(io::Error::other(
-                "it is no VMDK that has its content in itself, and other files are not followed",
+                "not a self-contained VMDK; references to other files are not followed",
             ));
         }
         Ok(file)
@@ -144,7 +144,7 @@ impl Files {
             .filter(|name| is_ovf(name) && !name.starts_with("._"));
         let [name] = descriptions.collect::<Vec<_>>()[..] else {
             return Err(io::Error::other(
-                "it is no OVA: that has one .ovf file in it",
+                "not an OVA: the archive must contain exactly one .ovf file",
             ));
         };
         let name = name.clone();
@@ -164,7 +164,7 @@ impl Files {
     fn open(&self, name: &str) -> io::Result<Take<File>> {
         if matches!(name, "" | "." | "..") || name.contains(['/', '\\']) {
             return Err(io::Error::other(
-                "a package names its own files alone: no paths and no URLs are followed",
+                "a package may refer only to its own files; paths and URLs are not followed",
             ));
         }
         match self {
@@ -172,7 +172,7 @@ impl Files {
                 let missing = || {
                     io::Error::new(
                         io::ErrorKind::NotFound,
-                        "the archive has no such file; is it cut short?",
+                        "the archive has no such file; it may be truncated",
                     )
                 };
                 let member = members.get(name).ok_or_else(missing)?;
@@ -193,7 +193,7 @@ fn open_regular(path: &Path) -> io::Result<File> {
     match path.symlink_metadata()?.is_file() {
         true => File::open(path),
         false => Err(io::Error::other(
-            "it is no regular file, and links are not followed",
+            "not a regular file; links are not followed",
         )),
     }
 }
@@ -202,7 +202,7 @@ fn open_regular(path: &Path) -> io::Result<File> {
 fn about(name: &str) -> impl Fn(io::Error) -> String {
     move |error| match error.kind() {
         io::ErrorKind::StorageFull => {
-            format!("{name}: there is no room to unpack it; name a larger folder in TMPDIR")
+            format!("{name}: not enough space to extract it; set TMPDIR to a larger directory")
         }
         _ => format!("{name}: {error}"),
     }
@@ -220,12 +220,12 @@ fn gunzip(file: &Path, bytes_max: u64) -> io::Result<()> {
         .stdout(pipe)
         .stderr(Stdio::piped())
         .spawn();
-    let gzip = gzip.map_err(|error| io::Error::other(format!("it takes gzip to read: {error}")))?;
+    let gzip = gzip.map_err(|error| io::Error::other(format!("cannot run gzip to decompress it: {error}")))?;
     // The pipe is closed with this, which ends a gzip that has more.
     let copied = io::copy(&mut from.take(bytes_max), &mut to);
     let ended = gzip.wait_with_output()?;
     if copied? == bytes_max {
-        return Err(io::Error::other("it unpacks to more than its disk holds"));
+        return Err(io::Error::other("it decompresses to more than the size of its disk"));
     }
     match ended.status.success() {
         true => Ok(()),

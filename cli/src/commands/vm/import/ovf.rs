@@ -1,4 +1,4 @@
-//! Descriptions in the Open Virtualization Format (DMTF DSP0243, versions 1 and 2), with what VMware and VirtualBox add to them.
+//! Parses the Open Virtualization Format (DMTF DSP0243, versions 1 and 2), with VMware's and VirtualBox's extensions.
 //!
 //! ```text
 //!  Item (a disk) ─ HostResource ─► DiskSection/Disk ─ fileRef ─► References/File ─ href ─► a file of the package
@@ -28,13 +28,13 @@ pub(super) fn parse(description: &str) -> Result<Found, String> {
     let envelope = document.root_element();
     let system = match all_below(envelope, "VirtualSystem").collect::<Vec<_>>()[..] {
         [system] => system,
-        [] => return Err("it describes no machine in OVF 1 or 2".into()),
-        _ => return Err("it describes several machines: export each by itself".into()),
+        [] => return Err("the file describes no VM in OVF 1 or 2".into()),
+        _ => return Err("the file describes several VMs; export each one separately".into()),
     };
-    let hardware = child(system, "VirtualHardwareSection").ok_or("it has no hardware")?;
+    let hardware = child(system, "VirtualHardwareSection").ok_or("the definition has no hardware section")?;
     let name = text(system, "Name").or(attribute(system, "id"));
     let mut found = Found {
-        name: name.ok_or("it has no name")?.to_owned(),
+        name: name.ok_or("the definition has no name")?.to_owned(),
         vcpus: 1,
         ..Found::default()
     };
@@ -59,7 +59,7 @@ pub(super) fn parse(description: &str) -> Result<Found, String> {
             PROCESSORS => {
                 found.vcpus = quantity
                     .parse()
-                    .map_err(|_| format!("`{quantity}` is no number of processors"))?;
+                    .map_err(|_| format!("invalid number of processors `{quantity}`"))?;
             }
             MEMORY => {
                 let unit = text(item, "AllocationUnits").unwrap_or("MegaBytes");
@@ -80,12 +80,12 @@ pub(super) fn parse(description: &str) -> Result<Found, String> {
                 let name = text(item, "ElementName").or(text(item, "Caption"));
                 found
                     .dropped
-                    .push(name.map_or(format!("a device of the type {other}"), str::to_owned));
+                    .push(name.map_or(format!("a device of type {other}"), str::to_owned));
             }
         }
     }
     if found.memory_mib == 0 {
-        return Err("it does not say how much memory it has".into());
+        return Err("the definition has no valid memory size".into());
     }
     disks.sort_by_cached_key(|&disk| {
         let id = text(disk, "InstanceID");
@@ -104,7 +104,7 @@ pub(super) fn parse(description: &str) -> Result<Found, String> {
     if all_below(system, "ProductSection").any(|product| child(product, "Property").is_some()) {
         found
             .dropped
-            .push("its properties: its guest is told none of them".into());
+            .push("OVF properties, which are not passed to the guest".into());
     }
     Ok(found)
 }
@@ -122,7 +122,7 @@ fn items<'a>(
     });
     found
         .dropped
-        .extend(size.map(|size| format!("its configurations other than {size}")));
+        .extend(size.map(|size| format!("configurations other than {size}")));
     let counts = |item: &Node<'a, 'a>| {
         item.tag_name().name().ends_with("Item")
             && attribute(*item, "bound").is_none_or(|bound| bound == "normal")
@@ -157,7 +157,7 @@ fn virtualbox(found: &mut Found, settings: Node<'_, '_>) {
     if found.uefi {
         found
             .changed
-            .push("Secure Boot is off: VirtualBox does not say whether it was on".into());
+            .push("Secure Boot is off: VirtualBox does not export that setting".into());
     }
     for adapter in
         all_below(settings, "Adapter").filter(|one| attribute(*one, "enabled") == Some("true"))
@@ -178,7 +178,7 @@ fn interface(found: &mut Found, network: Option<&str>, address: Option<&str>, ca
     let Some(network) = network else {
         found
             .dropped
-            .push("an interface that is on no network".into());
+            .push("an interface without a network".into());
         return;
     };
     let nic = Nic {
@@ -214,14 +214,14 @@ fn content(envelope: Node<'_, '_>, item: Node<'_, '_>) -> Result<Content, String
     let listed = |section, key, id: &str| {
         let all = child(envelope, section);
         let one = all.and_then(|all| all.children().find(|one| attribute(*one, key) == Some(id)));
-        one.ok_or_else(|| format!("a disk is made of `{id}`, which is not in its {section}"))
+        one.ok_or_else(|| format!("a disk refers to `{id}`, which is not in the {section}"))
     };
     let resource = text(item, "HostResource").unwrap_or_default();
     let id = resource.rsplit('/').next().unwrap_or_default();
     let disk = listed("DiskSection", "diskId", id)?;
     if attribute(disk, "parentRef").is_some_and(|parent| !parent.is_empty()) {
         return Err(format!(
-            "the disk {id} is based on another: export the machine with whole disks"
+            "disk {id} is based on another disk; export the VM with complete disks"
         ));
     }
     let unit = attribute(disk, "capacityAllocationUnits").unwrap_or("byte");
@@ -233,7 +233,7 @@ fn content(envelope: Node<'_, '_>, item: Node<'_, '_>) -> Result<Content, String
     let name = attribute(file, "href").unwrap_or_default();
     if attribute(file, "chunkSize").is_some() {
         return Err(format!(
-            "{name} is cut into chunks: export the machine with whole disks"
+            "{name} is split into chunks; export the VM with complete disks"
         ));
     }
     Ok(Content::Packed(Packed {
@@ -245,7 +245,7 @@ fn content(envelope: Node<'_, '_>, item: Node<'_, '_>) -> Result<Content, String
             "gzip" => true,
             other => {
                 return Err(format!(
-                    "{name} is packed by {other}, and only gzip is read"
+                    "{name} is compressed with {other}; only gzip is supported"
                 ));
             }
         },
@@ -270,7 +270,7 @@ fn bytes(quantity: &str, unit: &str) -> Result<u64, String> {
         other => power(other),
     };
     let all = each.and_then(|each| each.checked_mul(quantity.parse().ok()?));
-    all.ok_or_else(|| format!("`{quantity}` of `{unit}` is no size"))
+    all.ok_or_else(|| format!("invalid size `{quantity}` in units of `{unit}`"))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Machines of Proxmox VE (qm.conf(5)).
+//! Parses Proxmox VE VM configurations (qm.conf(5)).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -70,20 +70,20 @@ pub(super) fn parse(text: &str) -> Result<Found, String> {
     let mut all = BTreeMap::new();
     for line in lines {
         let (key, value) = line.split_once(':').ok_or_else(|| {
-            format!("`{line}` is no line of a machine's file: use /etc/pve/qemu-server/ID.conf")
+            format!("invalid configuration line `{line}`; use /etc/pve/qemu-server/ID.conf")
         })?;
         all.insert(key.trim(), value.trim());
     }
     let number = |key: &str, usual: u64| match all.get(key) {
         Some(text) => text
             .parse()
-            .map_err(|_| format!("`{key}: {text}` is no number")),
+            .map_err(|_| format!("`{key}: {text}` is not a number")),
         None => Ok(usual),
     };
     let vcpus = number("cores", 1)?.saturating_mul(number("sockets", 1)?);
     let mut found = Found {
-        name: (*all.get("name").ok_or("it has no name")?).to_owned(),
-        vcpus: u32::try_from(vcpus).map_err(|_| "it has too many processors")?,
+        name: (*all.get("name").ok_or("the definition has no name")?).to_owned(),
+        vcpus: u32::try_from(vcpus).map_err(|_| "the definition has too many processors")?,
         memory_mib: number("memory", 512)?,
         uefi: all.get("bios") == Some(&"ovmf"),
         uuid: all
@@ -146,7 +146,7 @@ fn interface(found: &mut Found, key: &str, value: &str) -> Result<(), String> {
     let (first, options) = parts(value);
     let (model, mac) = first.split_once('=').unzip();
     match options.get("bridge") {
-        None => found.dropped.push(format!("{key}: it is on no bridge")),
+        None => found.dropped.push(format!("{key}: an interface without a bridge")),
         Some(bridge) if options.contains_key("trunks") => found.has_trunk(bridge),
         Some(bridge) => {
             let nic = Nic {
@@ -159,7 +159,7 @@ fn interface(found: &mut Found, key: &str, value: &str) -> Result<(), String> {
         }
     }
     if options.get("firewall") == Some(&"1") {
-        found.dropped.push(format!("{key}: its firewall"));
+        found.dropped.push(format!("{key}: firewall"));
     }
     Ok(())
 }

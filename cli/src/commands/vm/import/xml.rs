@@ -1,4 +1,4 @@
-//! XML that others wrote: read within bounds, and looked into by names without their namespaces.
+//! Parses untrusted XML within limits, and looks up elements without regard to namespaces.
 
 use roxmltree::{Document, Error, Node};
 
@@ -17,7 +17,7 @@ pub(super) fn parse(text: &str) -> Result<Document<'_>, String> {
     for (mark, what, most) in MARKS_MAX {
         if text.matches(mark).nth(most).is_some() {
             return Err(format!(
-                "it has more {what} than any description of a machine ({most})"
+                "the file has too many {what} for a VM definition (limit: {most})"
             ));
         }
     }
@@ -27,10 +27,10 @@ pub(super) fn parse(text: &str) -> Result<Document<'_>, String> {
         match parser.map_err(|error| error.to_string())?.join() {
             Ok(Ok(document)) => Ok(document),
             Ok(Err(Error::DtdDetected)) => {
-                Err("it has a DOCTYPE, as no description of a machine has".into())
+                Err("the file has a DOCTYPE, which is not allowed in a VM definition".into())
             }
-            Ok(Err(error)) => Err(format!("it is no XML: {error}")),
-            Err(_) => Err("it cannot be read as XML".into()),
+            Ok(Err(error)) => Err(format!("invalid XML: {error}")),
+            Err(_) => Err("the file cannot be parsed as XML".into()),
         }
     })
 }

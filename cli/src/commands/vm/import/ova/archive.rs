@@ -1,4 +1,4 @@
-//! Where the files of a tar archive lie in it.
+//! Locates the files in a tar archive.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,7 +20,7 @@ struct Rationed(Take<File>);
 impl Read for Rationed {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.0.limit() {
-            0 => Err(io::Error::other("its headers have no end")),
+            0 => Err(io::Error::other("the archive's headers are too large")),
             _ => self.0.read(buffer),
         }
     }
@@ -40,7 +40,7 @@ pub(super) fn members(file: File) -> io::Result<BTreeMap<String, Member>> {
     for entry in archive.entries_with_seek()? {
         let entry = entry.map_err(|error| {
             io::Error::other(format!(
-                "it is no tar archive as an OVA is, or is cut short: {error}"
+                "not a tar archive, or truncated: {error}"
             ))
         })?;
         if !entry.header().entry_type().is_file() {
@@ -55,11 +55,11 @@ pub(super) fn members(file: File) -> io::Result<BTreeMap<String, Member>> {
         };
         if member.offset.saturating_add(member.size_bytes) > archive_bytes {
             return Err(io::Error::other(format!(
-                "it is cut short within {name}; copy it again"
+                "the archive is truncated within {name}; copy it again"
             )));
         }
         if members.insert(name.clone(), member).is_some() {
-            return Err(io::Error::other(format!("it has {name} twice")));
+            return Err(io::Error::other(format!("the archive contains {name} twice")));
         }
     }
     Ok(members)

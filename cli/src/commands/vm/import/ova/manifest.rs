@@ -1,4 +1,4 @@
-//! The checksums of a package's files, a line each: `SHA256(disk.vmdk)= 9f86…`. They show damage, and not who made it.
+//! Verifies an OVF manifest, whose lines look like `SHA256(disk.vmdk)= 9f86…`. It detects damage, but not forgery.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -30,7 +30,7 @@ impl Manifest {
         let lines = text.lines().filter(|line| !line.trim().is_empty());
         let entries = lines.map(|line| {
             entry(line).ok_or_else(|| {
-                format!("its manifest has a line that is no SHA1, SHA256 or SHA512: {line}")
+                format!("the manifest has a line that is not a SHA1, SHA256 or SHA512 checksum: {line}")
             })
         });
         entries.collect::<Result<_, _>>().map(Manifest)
@@ -53,7 +53,7 @@ impl Manifest {
         match hex(sum.finish()) == *expected {
             true => Ok(()),
             false => Err(io::Error::other(
-                "its checksum is not the manifest's: it was damaged or changed; copy it again",
+                "the checksum does not match the manifest: the file was damaged or changed; copy it again",
             )),
         }
     }
