@@ -1,10 +1,10 @@
 //! Connects to a node: with TLS and an access token over the network, or without either on its Unix socket.
 
-mod confirmed;
 mod credentials;
-mod door;
 mod error;
+mod quorum;
 mod tls;
+mod tls_error;
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ use proto::token::AccessToken;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
-pub use confirmed::{Noted, ask as ask_confirmed, unconfirmed_since};
 pub use credentials::{Bearer, TOKEN_BYTES_MAX, token, token_file};
 pub use error::{CliError, exit};
+pub use quorum::{Noted, ask as ask_confirmed, unconfirmed_since};
 
 /// The socket of the node on this host, as its package sets it up.
 pub const LOCAL_SOCKET: &str = "/var/lib/baton/clusterd.sock";

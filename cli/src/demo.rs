@@ -5,7 +5,7 @@
 
 mod guests;
 mod image;
-mod life;
+mod liveness;
 mod report;
 
 use std::path::PathBuf;
@@ -263,7 +263,9 @@ async fn redirected(
             return Ok(way);
         }
         if Instant::now() > deadline {
-            return Err(CliError::Local("the storage path did not change in time".into()));
+            return Err(CliError::Local(
+                "the storage path did not change in time".into(),
+            ));
         }
         tokio::time::sleep(LOOK).await;
     }
@@ -320,7 +322,9 @@ async fn detour(
         verified: guest.is_ok() && after.node == before.node,
     });
     if after.token != before.token {
-        report.tenures.push(Tenure::of(&after, "its storage path was cut"));
+        report
+            .tenures
+            .push(Tenure::of(&after, "its storage path was cut"));
     }
     Ok(())
 }

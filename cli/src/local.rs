@@ -3,7 +3,7 @@
 //! `cluster.json` in the cluster's directory records the processes, so that later commands find them. Programs are looked
 //! up beside this one, then in `PATH`.
 
-mod assemble;
+mod bootstrap;
 mod process;
 pub mod relay;
 

@@ -14,7 +14,9 @@ const OF_OTHERS: u32 = 0o077;
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// Others may read or write it.
-    #[error("{path} contains secrets, but other users can access it (mode {mode:04o}); try: chmod 600 {path}")]
+    #[error(
+        "{path} contains secrets, but other users can access it (mode {mode:04o}); try: chmod 600 {path}"
+    )]
     Open {
         /// The file.
         path: String,

@@ -26,7 +26,9 @@ pub fn millis(text: &str) -> Result<u64, String> {
 /// Says what would be right.
 pub fn life_s(text: &str) -> Result<u64, String> {
     match millis(text)? {
-        0 => Err(format!("`{text}` is zero; use a duration such as 30m, 1h or 7d")),
+        0 => Err(format!(
+            "`{text}` is zero; use a duration such as 30m, 1h or 7d"
+        )),
         ms => Ok(ms / 1_000),
     }
 }

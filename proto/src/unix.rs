@@ -77,7 +77,10 @@ pub fn only_from(
         match stream.peer_cred() {
             Ok(peer) if users.contains(&peer.uid()) => Some(accepted),
             Ok(peer) => {
-                tracing::warn!(uid = peer.uid(), "rejected an unauthorized user on the control socket");
+                tracing::warn!(
+                    uid = peer.uid(),
+                    "rejected an unauthorized user on the control socket"
+                );
                 None
             }
             Err(error) => {

@@ -59,8 +59,9 @@ impl Bearer {
         let Some(token) = token else {
             return Ok(Bearer(None));
         };
-        let mut value = MetadataValue::try_from(token.bearer())
-            .map_err(|_| CliError::BadToken("the access token contains invalid characters".into()))?;
+        let mut value = MetadataValue::try_from(token.bearer()).map_err(|_| {
+            CliError::BadToken("the access token contains invalid characters".into())
+        })?;
         // Kept out of debug output and out of HPACK's table (RFC 7541 section 7.1.3).
         value.set_sensitive(true);
         Ok(Bearer(Some(value)))
@@ -74,7 +75,7 @@ impl Interceptor for Bearer {
                 .metadata_mut()
                 .insert("authorization", value.clone());
         }
-        if super::confirmed::asked() {
+        if super::quorum::asked() {
             let asks = MetadataValue::from_static("1");
             request.metadata_mut().insert(proto::confirm::ASKS, asks);
         }

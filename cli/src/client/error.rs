@@ -3,7 +3,7 @@
 use tonic::{Code, Status};
 
 use super::LOCAL_SOCKET;
-use super::door::{DoorError, door, innermost};
+use super::tls_error::{TlsError, find_tls_error, innermost};
 
 /// What the program ends with.
 pub mod exit {
@@ -194,13 +194,13 @@ impl From<Status> for CliError {
 
 /// The connection broke, or was made again with somebody else.
 fn of_the_transport(source: &(dyn std::error::Error + 'static)) -> CliError {
-    match door(source) {
-        Some(DoorError::Untrusted(why)) => CliError::Trust {
+    match find_tls_error(source) {
+        Some(TlsError::Untrusted(why)) => CliError::Trust {
             server: "the node's address".into(),
             why: why.clone(),
         },
-        Some(DoorError::Stranger(why)) => CliError::Stranger((*why).to_owned()),
-        Some(DoorError::Network(error)) => CliError::Broken(error.to_string()),
+        Some(TlsError::WrongProtocol(why)) => CliError::Stranger((*why).to_owned()),
+        Some(TlsError::Network(error)) => CliError::Broken(error.to_string()),
         None => {
             let cause = innermost(source);
             if cause.contains("frame with invalid size") || cause.contains("PROTOCOL") {

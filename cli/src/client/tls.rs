@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::CliError;
-use super::door::{DoorError, door, innermost};
+use super::tls_error::{TlsError, find_tls_error, innermost};
 
 /// How long a connect may take; the handshake after it has a bound of its own.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -37,7 +37,7 @@ pub(super) async fn channel(address: &str, token: &AccessToken) -> Result<Channe
     let host_and_port = address.to_owned();
     let connector = tower::service_fn(move |_: Uri| {
         let (address, config) = (host_and_port.clone(), config.clone());
-        async move { shake_hands(&address, config).await.map(TokioIo::new) }
+        async move { handshake(&address, config).await.map(TokioIo::new) }
     });
     // The connector does TLS itself, so tonic must not see `https`; the requests say it.
     Endpoint::from(uri("http")?)
@@ -49,33 +49,37 @@ pub(super) async fn channel(address: &str, token: &AccessToken) -> Result<Channe
         .map_err(|error| refused(address, &error))
 }
 
-async fn shake_hands(
+async fn handshake(
     address: &str,
     config: Arc<ClientConfig>,
-) -> Result<ClientStream<TcpStream>, DoorError> {
+) -> Result<ClientStream<TcpStream>, TlsError> {
     let late = |_| {
         let words = format!("no connection within {} s", CONNECT_TIMEOUT.as_secs());
-        DoorError::Network(io::Error::new(io::ErrorKind::TimedOut, words))
+        TlsError::Network(io::Error::new(io::ErrorKind::TimedOut, words))
     };
     let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
         .await
         .map_err(late)?
-        .map_err(DoorError::Network)?;
-    stream.set_nodelay(true).map_err(DoorError::Network)?;
-    let stream = proto::tls::connect(config, stream).await.map_err(judged)?;
+        .map_err(TlsError::Network)?;
+    stream.set_nodelay(true).map_err(TlsError::Network)?;
+    let stream = proto::tls::connect(config, stream)
+        .await
+        .map_err(classify)?;
     match stream.get_ref().1.alpn_protocol() {
         Some(b"h2") => Ok(stream),
-        _ => Err(DoorError::Stranger("it does not speak HTTP/2 inside TLS")),
+        _ => Err(TlsError::WrongProtocol(
+            "it does not speak HTTP/2 inside TLS",
+        )),
     }
 }
 
-/// What a failed handshake says about the other side.
-fn judged(error: io::Error) -> DoorError {
+/// Classifies a failed handshake.
+fn classify(error: io::Error) -> TlsError {
     let tls = error
         .get_ref()
         .and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match tls {
-        Some(rustls::Error::InvalidCertificate(why)) => DoorError::Untrusted(match why {
+        Some(rustls::Error::InvalidCertificate(why)) => TlsError::Untrusted(match why {
             CertificateError::Expired => {
                 "its certificate has expired; check the clocks of both hosts".into()
             }
@@ -85,24 +89,24 @@ fn judged(error: io::Error) -> DoorError {
             CertificateError::Other(other) => other.0.to_string(),
             _ => "its certificate was not issued by that cluster".into(),
         }),
-        Some(rustls::Error::InvalidMessage(_)) => DoorError::Stranger("it does not speak TLS"),
-        Some(_) => DoorError::Stranger("it does not speak TLS 1.3 with a node's parameters"),
-        None if error.kind() == io::ErrorKind::UnexpectedEof => DoorError::Network(io::Error::new(
+        Some(rustls::Error::InvalidMessage(_)) => TlsError::WrongProtocol("it does not speak TLS"),
+        Some(_) => TlsError::WrongProtocol("it does not speak TLS 1.3 with a node's parameters"),
+        None if error.kind() == io::ErrorKind::UnexpectedEof => TlsError::Network(io::Error::new(
             io::ErrorKind::UnexpectedEof,
             "the server closed the connection during the TLS handshake; it is not a clusterd, or has too many connections",
         )),
-        None => DoorError::Network(error),
+        None => TlsError::Network(error),
     }
 }
 
 fn refused(address: &str, error: &(dyn Error + 'static)) -> CliError {
-    match door(error) {
-        Some(DoorError::Untrusted(why)) => CliError::Trust {
+    match find_tls_error(error) {
+        Some(TlsError::Untrusted(why)) => CliError::Trust {
             server: address.to_owned(),
             why: why.clone(),
         },
-        Some(DoorError::Stranger(why)) => CliError::Stranger((*why).to_owned()),
-        Some(DoorError::Network(network)) => CliError::Connect {
+        Some(TlsError::WrongProtocol(why)) => CliError::Stranger((*why).to_owned()),
+        Some(TlsError::Network(network)) => CliError::Connect {
             server: address.to_owned(),
             cause: network.to_string(),
         },

@@ -189,7 +189,10 @@ async fn add(
         .iter()
         .any(|server| matches!(server, Server::Network(_)));
     if known.contexts.contains_key(name)
-        && !output::confirm(c.yes, &format!("Context {name} already exists. Replace it?"))?
+        && !output::confirm(
+            c.yes,
+            &format!("Context {name} already exists. Replace it?"),
+        )?
     {
         return Ok(ExitCode::FAILURE);
     }
@@ -214,7 +217,9 @@ async fn add(
     let usage = if contexts.current.as_deref() == Some(name) {
         "it is the current context; try: clusterctl status".to_owned()
     } else {
-        format!("try: clusterctl -C {name} status; to make it the default: clusterctl context use {name}")
+        format!(
+            "try: clusterctl -C {name} status; to make it the default: clusterctl context use {name}"
+        )
     };
     let text = format!("✔ saved context {name} ({found})\n  {usage}");
     say(c, &contexts, name, &text)

@@ -187,7 +187,9 @@ fn screen(nodes: u8, cluster: &LocalCluster, ask: Result<String, CliError>) -> S
     };
     let guests = match proto::guests::kvm() {
         Ok(_) => "",
-        Err(_) => "\n  /dev/kvm cannot be opened: test guests run in user mode, which is only for evaluation",
+        Err(_) => {
+            "\n  /dev/kvm cannot be opened: test guests run in user mode, which is only for evaluation"
+        }
     };
     format!(
         "✔ {nodes} nodes are up; all connections use TLS 1.3{guests}\n  {how}\n  clusterctl{with} vm create web-1 --disk vol-a:64MiB\n  clusterctl{with} migrate web-1\n  clusterctl dev kill n2{folder}      (then: clusterctl{with} events -f)\n  clusterctl dev down{folder}"

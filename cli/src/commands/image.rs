@@ -202,7 +202,9 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let image = upload::follow(answers.into_inner(), &name, bytes).await?;
             match c.output {
                 Format::Json => output::json(&image)?,
-                Format::Table => output::text(format!("✔ image {name} is unchanged since its import"))?,
+                Format::Table => {
+                    output::text(format!("✔ image {name} is unchanged since its import"))?
+                }
             }
         }
         Command::Delete { name } => {

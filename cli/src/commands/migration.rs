@@ -261,7 +261,9 @@ pub async fn follow(
             timeout.as_secs()
         ))),
         Ok(Err(error)) => Err(error),
-        Ok(Ok(())) => last.ok_or_else(|| CliError::Local(format!("the node returned no status for {id}"))),
+        Ok(Ok(())) => {
+            last.ok_or_else(|| CliError::Local(format!("the node returned no status for {id}")))
+        }
     }
 }
 
@@ -413,7 +415,10 @@ pub fn describe(m: &MigrationView) -> String {
             progress_words(m)
         )),
     }
-    lines.push(format!("  {} · {} · requested by {}", m.id, m.cause, m.actor));
+    lines.push(format!(
+        "  {} · {} · requested by {}",
+        m.id, m.cause, m.actor
+    ));
     if !m.rounds.is_empty() {
         let rows = m
             .rounds
@@ -430,7 +435,14 @@ pub fn describe(m: &MigrationView) -> String {
             })
             .collect();
         lines.push(output::table_string(
-            &["  ROUND", "PAGES", "ZERO", "BYTES", "DURATION", "DIRTY AFTER"],
+            &[
+                "  ROUND",
+                "PAGES",
+                "ZERO",
+                "BYTES",
+                "DURATION",
+                "DIRTY AFTER",
+            ],
             rows,
         ));
     }

@@ -44,7 +44,9 @@ Examples:
 }
 
 fn on_node(text: &str) -> Result<(String, String), String> {
-    let (node, bridge) = text.split_once('=').ok_or("expected NODE=BRIDGE, such as n2=br1")?;
+    let (node, bridge) = text
+        .split_once('=')
+        .ok_or("expected NODE=BRIDGE, such as n2=br1")?;
     Ok((node.to_owned(), bridge.to_owned()))
 }
 

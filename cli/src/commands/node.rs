@@ -119,7 +119,9 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let done = connection.api.node_confirm_off(request).await?.into_inner();
             match c.output {
                 Format::Json => output::json(&done)?,
-                Format::Table => output::text(format!("✔ {name} is confirmed off; its VMs can fail over"))?,
+                Format::Table => {
+                    output::text(format!("✔ {name} is confirmed off; its VMs can fail over"))?
+                }
             }
             Ok(ExitCode::SUCCESS)
         }
@@ -193,7 +195,10 @@ async fn show(c: &Context, name: &str) -> Result<ExitCode, CliError> {
         let known: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
         return Err(CliError::Refused {
             code: "E-NOTFOUND".into(),
-            message: format!("there is no node {name}; the nodes are: {}", known.join(", ")),
+            message: format!(
+                "there is no node {name}; the nodes are: {}",
+                known.join(", ")
+            ),
         });
     };
     let drain = connection

@@ -116,8 +116,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             }
         }
         Command::Revoke { id } => {
-            let question =
-                format!("Revoke token {id}? Its users lose access immediately.");
+            let question = format!("Revoke token {id}? Its users lose access immediately.");
             if !output::confirm(c.yes, &question)? {
                 return Ok(ExitCode::FAILURE);
             }

@@ -519,7 +519,10 @@ async fn settle(
             vm.state()
         ))?,
         Format::Table if state == VmState::Running => {
-            output::text(format!("✔ {name} runs on {} with fencing token t{}", vm.node, vm.token))?;
+            output::text(format!(
+                "✔ {name} runs on {} with fencing token t{}",
+                vm.node, vm.token
+            ))?;
         }
         Format::Table => output::text(format!("✔ {name} is {state}"))?,
     }

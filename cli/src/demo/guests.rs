@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use proto::admin::{GuestView, NodeListRequest, NodeState, VmListRequest, VmState, VmView};
 
-use super::life::Signs;
+use super::liveness::Signs;
 use super::{LOOK, STEP_TIMEOUT, say};
 use crate::client::{CliError, Connection};
 use crate::commands::vm;

@@ -7,7 +7,7 @@ use proto::admin::vm_spec::Boot;
 use proto::admin::{DiskBoot, DiskSpec, Firmware, VmCreateRequest, VmSpec, VmState};
 
 use super::guests::{self, Check};
-use super::life::Signs;
+use super::liveness::Signs;
 use super::report::{Evidence, Failover, Report, Restarted, Tenure};
 use super::{FIRST, STEP_TIMEOUT, drain, heading, kill, migrate, other_node, say};
 use crate::Context;

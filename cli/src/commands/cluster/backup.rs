@@ -78,7 +78,10 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 ))?,
             }
             if !written.not_on_volume.is_empty() {
-                eprintln!("cannot copy the backup to the backup volume: {}", written.not_on_volume);
+                eprintln!(
+                    "cannot copy the backup to the backup volume: {}",
+                    written.not_on_volume
+                );
                 return Ok(ExitCode::FAILURE);
             }
         }
@@ -131,7 +134,12 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             }
             let mut connection = Connection::open(&c.given.socket()?).await?;
             let restored = connection.api.backup_restore(request).await?.into_inner();
-            said(c, &restored.cluster_name, "is restored on this node", &restored)?;
+            said(
+                c,
+                &restored.cluster_name,
+                "is restored on this node",
+                &restored,
+            )?;
             if c.output == Format::Table {
                 output::text(
                     "  next: clusterctl status; for each other host: clusterctl node add NAME",

@@ -66,7 +66,9 @@ impl Typing {
             Some(Typed::Bytes(data)) => {
                 let lost = self.ahead.push(&data);
                 if lost > 0 {
-                    eprint!("\r\n[the guest is not reading its console; dropped {lost} bytes of input]\r\n");
+                    eprint!(
+                        "\r\n[the guest is not reading its console; dropped {lost} bytes of input]\r\n"
+                    );
                 }
                 false
             }

@@ -161,32 +161,32 @@ fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
     let is_pc = asks_for_pc || (has_contents && args.kernel.is_none() && !asks_for_test_guest);
     let (vcpus, memory_mib) = if is_pc { profile.size } else { (1, 256) };
     let memory_mib = args.memory.unwrap_or(memory_mib);
-    let boot =
-        match (is_pc, &args.kernel) {
-            (true, Some(_)) => return Err(CliError::Local(
-                "--kernel cannot be combined with --image, firmware or cloud-init options"
-                    .into(),
-            )),
-            (true, None) => Boot::Disk(DiskBoot {
-                firmware: profile.firmware.into(),
-                tpm: profile.is_windows,
-                local_time: profile.is_windows,
-                cloud_init,
-                ..DiskBoot::default()
-            }),
-            (false, Some(kernel)) => Boot::Linux(LinuxBoot {
-                kernel: kernel.clone(),
-                initrd: args.initrd.clone(),
-                cmdline: args.cmdline.clone(),
-            }),
-            (false, None) => Boot::SelfCheck(SelfCheckBoot {
-                working_set_mib: args
-                    .working_set
-                    .unwrap_or((memory_mib / 2).clamp(1, 64) as u32),
-                dirty_mib_s: args.dirty_rate,
-                overwrite_disks: asks_for_test_guest,
-            }),
-        };
+    let boot = match (is_pc, &args.kernel) {
+        (true, Some(_)) => {
+            return Err(CliError::Local(
+                "--kernel cannot be combined with --image, firmware or cloud-init options".into(),
+            ));
+        }
+        (true, None) => Boot::Disk(DiskBoot {
+            firmware: profile.firmware.into(),
+            tpm: profile.is_windows,
+            local_time: profile.is_windows,
+            cloud_init,
+            ..DiskBoot::default()
+        }),
+        (false, Some(kernel)) => Boot::Linux(LinuxBoot {
+            kernel: kernel.clone(),
+            initrd: args.initrd.clone(),
+            cmdline: args.cmdline.clone(),
+        }),
+        (false, None) => Boot::SelfCheck(SelfCheckBoot {
+            working_set_mib: args
+                .working_set
+                .unwrap_or((memory_mib / 2).clamp(1, 64) as u32),
+            dirty_mib_s: args.dirty_rate,
+            overwrite_disks: asks_for_test_guest,
+        }),
+    };
     let on_isolation = match args.run_until_fenced {
         true => OnIsolation::RunUntilFenced,
         false => OnIsolation::Freeze,

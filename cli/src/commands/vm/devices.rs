@@ -204,7 +204,9 @@ pub(super) fn disk(text: &str) -> Result<Disk, String> {
         // A device has a size of its own; the cluster says where the volume is none.
         (None, _) => {}
         (Some("existing"), None) => {
-            return Err("expected VOLUME:existing:FILE; see: clusterctl volume files VOLUME".into());
+            return Err(
+                "expected VOLUME:existing:FILE; see: clusterctl volume files VOLUME".into(),
+            );
         }
         (Some("existing"), Some(file)) => (spec.existing, spec.path) = (true, file.to_owned()),
         (Some(size), image) => {
@@ -255,12 +257,20 @@ pub(super) fn nic(text: &str) -> Result<Nic, String> {
                 )
             }
             ("mtu", bytes) => {
-                spec.mtu = Some(bytes.parse().map_err(|_| "the MTU must be a number of bytes")?)
+                spec.mtu = Some(
+                    bytes
+                        .parse()
+                        .map_err(|_| "the MTU must be a number of bytes")?,
+                )
             }
             ("model", word) => {
                 model = Some(NicModel::of_word(word).ok_or("the model must be virtio or e1000e")?)
             }
-            (other, _) => return Err(format!("unknown option `{other}`; expected mac, vlan, mtu or model")),
+            (other, _) => {
+                return Err(format!(
+                    "unknown option `{other}`; expected mac, vlan, mtu or model"
+                ));
+            }
         }
     }
     Ok(Nic { spec, model })

@@ -6,11 +6,11 @@
 //!  ova (its files) ─► ovf ┘
 //! ```
 
-mod found;
 mod libvirt;
 mod ova;
 mod ovf;
 mod proxmox;
+mod source_vm;
 mod xml;
 
 use std::fs::File;
@@ -21,8 +21,8 @@ use std::process::ExitCode;
 use proto::admin::vm_spec::Boot;
 use proto::admin::{DiskBoot, DiskSpec, Firmware, ImageView, NicSpec, Os, VmSpec, VmView};
 
-use self::found::{Content, Found, Nic, is_there, printable};
 use self::ova::Package;
+use self::source_vm::{Content, Nic, SourceVm, is_there, printable};
 use super::{clone, devices, find};
 use crate::Context;
 use crate::client::{CliError, Connection};
@@ -98,7 +98,7 @@ fn text_of(from: impl Read) -> Result<String, String> {
 }
 
 /// The machine that a file describes, and the package that has its disks, if it is one.
-fn read(args: &ImportArgs) -> Result<(Found, Option<Package>), String> {
+fn read(args: &ImportArgs) -> Result<(SourceVm, Option<Package>), String> {
     let text = || text_of(File::open(&args.file).map_err(|error| error.to_string())?);
     let (mut found, package) = match args.from {
         System::Libvirt => (libvirt::parse(&text()?)?, None),
@@ -114,7 +114,7 @@ fn read(args: &ImportArgs) -> Result<(Found, Option<Package>), String> {
 }
 
 /// The files that its disks are filled from, in their order. Those of a package last as long as it does.
-fn files(found: &Found, mut package: Option<&mut Package>) -> Result<Vec<PathBuf>, String> {
+fn files(found: &SourceVm, mut package: Option<&mut Package>) -> Result<Vec<PathBuf>, String> {
     let mut files = Vec::new();
     for disk in &found.disks {
         match &disk.content {
@@ -123,7 +123,9 @@ fn files(found: &Found, mut package: Option<&mut Package>) -> Result<Vec<PathBuf
                 files.push(file.clone());
             }
             Content::Packed(packed) => {
-                let package = package.as_mut().ok_or("the disk is not part of an OVA or OVF package")?;
+                let package = package
+                    .as_mut()
+                    .ok_or("the disk is not part of an OVA or OVF package")?;
                 files.push(package.unpack(packed)?);
             }
             Content::Empty { .. } => {}
@@ -135,7 +137,7 @@ fn files(found: &Found, mut package: Option<&mut Package>) -> Result<Vec<PathBuf
 /// The source's UUID, unless the cluster cannot record it or another VM has it.
 async fn usable_uuid(
     connection: &mut Connection,
-    found: &Found,
+    found: &SourceVm,
 ) -> Result<Option<String>, CliError> {
     if found.uuid.is_none() || !crate::operations::are_available(connection).await? {
         return Ok(None);
@@ -152,17 +154,17 @@ async fn usable_uuid(
 }
 
 /// What the cluster is asked for: the machine that was found, with the disks that were brought in from its [`files`].
-fn spec(found: &Found, volume: &str, brought: &[ImageView]) -> VmSpec {
+fn spec(found: &SourceVm, volume: &str, brought: &[ImageView]) -> VmSpec {
     let firmware = match (found.uefi, found.secure_boot) {
         (true, true) => Firmware::UefiSecure,
         (true, false) => Firmware::Uefi,
         (false, _) => Firmware::Bios,
     };
     let os = match found.os {
-        found::Os::Linux => Os::Linux,
-        found::Os::Windows11 => Os::Windows11,
-        found::Os::Windows2025 => Os::Windows2025,
-        found::Os::Other => Os::Other,
+        source_vm::Os::Linux => Os::Linux,
+        source_vm::Os::Windows11 => Os::Windows11,
+        source_vm::Os::Windows2025 => Os::Windows2025,
+        source_vm::Os::Other => Os::Other,
     };
     let nic = |nic: &Nic| NicSpec {
         bridge: nic.bridge.clone(),

@@ -151,7 +151,9 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 ),
                 true => format!("✔ {vm} is unchanged since {name}"),
                 false => {
-                    format!("✔ {vm} will revert to {name} at the next start: clusterctl vm start {vm}")
+                    format!(
+                        "✔ {vm} will revert to {name} at the next start: clusterctl vm start {vm}"
+                    )
                 }
             };
             c.tell(&changed, words)?;

@@ -2,7 +2,7 @@
 
 use roxmltree::Node;
 
-use super::found::{Content, Disk, Found, Nic, uuid, vlan};
+use super::source_vm::{Content, Disk, Nic, SourceVm, uuid, vlan};
 use super::xml::{self, below, child, children, of_child, text};
 
 /// Devices that every machine has here in some form.
@@ -37,7 +37,7 @@ fn mib(memory: Node<'_, '_>) -> Option<u64> {
 }
 
 /// Reads what `virsh dumpxml` prints.
-pub(super) fn parse(description: &str) -> Result<Found, String> {
+pub(super) fn parse(description: &str) -> Result<SourceVm, String> {
     let document = xml::parse(description)?;
     let domain = document.root_element();
     if !domain.has_tag_name("domain") {
@@ -45,10 +45,14 @@ pub(super) fn parse(description: &str) -> Result<Found, String> {
     }
     let os = child(domain, "os").ok_or("the domain has no <os> element")?;
     if child(os, "kernel").is_some() {
-        return Err("the domain boots a kernel from its host; use vm create --kernel instead".into());
+        return Err(
+            "the domain boots a kernel from its host; use vm create --kernel instead".into(),
+        );
     }
-    let mut found = Found {
-        name: text(domain, "name").ok_or("the definition has no name")?.to_owned(),
+    let mut found = SourceVm {
+        name: text(domain, "name")
+            .ok_or("the definition has no name")?
+            .to_owned(),
         vcpus: text(domain, "vcpu")
             .and_then(|count| count.parse().ok())
             .unwrap_or(1),
@@ -60,7 +64,7 @@ pub(super) fn parse(description: &str) -> Result<Found, String> {
         secure_boot: secure_boot(os),
         uuid: text(domain, "uuid").and_then(uuid),
         rtc_local: of_child(domain, "clock", "offset") == Some("localtime"),
-        ..Found::default()
+        ..SourceVm::default()
     };
     // As libosinfo names it: http://microsoft.com/win/11, http://debian.org/debian/12.
     let system = below(domain, "libosinfo").and_then(|info| of_child(info, "os", "id"));
@@ -106,7 +110,7 @@ fn source<'a>(drive: Node<'a, 'a>) -> Option<&'a str> {
 }
 
 /// A disk that can be read as a file, and its place in the order of booting.
-fn disk(found: &mut Found, devices: Node<'_, '_>, disk: Node<'_, '_>) -> Option<(u32, Disk)> {
+fn disk(found: &mut SourceVm, devices: Node<'_, '_>, disk: Node<'_, '_>) -> Option<(u32, Disk)> {
     let Some(path) = source(disk) else {
         let kind = disk.attribute("type").unwrap_or_default();
         found.dropped.push(format!(
@@ -139,7 +143,7 @@ fn disk(found: &mut Found, devices: Node<'_, '_>, disk: Node<'_, '_>) -> Option<
     Some((order.unwrap_or(u32::MAX), disk))
 }
 
-fn interface(found: &mut Found, device: Node<'_, '_>) -> Result<(), String> {
+fn interface(found: &mut SourceVm, device: Node<'_, '_>) -> Result<(), String> {
     let of_source = |name| of_child(device, "source", name);
     let Some(bridge) = of_source("bridge").or(of_source("network")) else {
         let kind = device.attribute("type").unwrap_or_default();
@@ -173,7 +177,7 @@ fn interface(found: &mut Found, device: Node<'_, '_>) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::found::{Bus, NicModel, Os};
+    use super::super::source_vm::{Bus, NicModel, Os};
     use super::*;
 
     const WEB: &str = r#"

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 use self::archive::Member;
 use self::manifest::Manifest;
-use super::found::{Content, Found, Packed};
+use super::source_vm::{Content, Packed, SourceVm};
 use super::{ovf, text_of};
 
 /// An image is larger than its disk by its tables: by an eighth and this much at most.
@@ -41,7 +41,7 @@ enum Files {
 
 impl Package {
     /// Reads an OVA, or an .ovf whose disks lie beside it or in `disks`. All disks are there then, and none was read yet.
-    pub fn open(path: &Path, disks: Option<&Path>) -> Result<(Found, Package), String> {
+    pub fn open(path: &Path, disks: Option<&Path>) -> Result<(SourceVm, Package), String> {
         let (mut files, name) = Files::at(path).map_err(|error| error.to_string())?;
         let beside = |ending| {
             Path::new(&name)
@@ -220,12 +220,15 @@ fn gunzip(file: &Path, bytes_max: u64) -> io::Result<()> {
         .stdout(pipe)
         .stderr(Stdio::piped())
         .spawn();
-    let gzip = gzip.map_err(|error| io::Error::other(format!("cannot run gzip to decompress it: {error}")))?;
+    let gzip = gzip
+        .map_err(|error| io::Error::other(format!("cannot run gzip to decompress it: {error}")))?;
     // The pipe is closed with this, which ends a gzip that has more.
     let copied = io::copy(&mut from.take(bytes_max), &mut to);
     let ended = gzip.wait_with_output()?;
     if copied? == bytes_max {
-        return Err(io::Error::other("it decompresses to more than the size of its disk"));
+        return Err(io::Error::other(
+            "it decompresses to more than the size of its disk",
+        ));
     }
     match ended.status.success() {
         true => Ok(()),

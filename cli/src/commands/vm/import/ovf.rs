@@ -7,7 +7,7 @@
 
 use roxmltree::Node;
 
-use super::found::{Content, Disk, Found, Nic, Packed};
+use super::source_vm::{Content, Disk, Nic, Packed, SourceVm};
 use super::xml::{self, all_below, attribute, below, child, children, text};
 
 /// Kinds of items (`ResourceType` of CIM_ResourceAllocationSettingData).
@@ -23,7 +23,7 @@ const LOGICAL_DISK: &str = "31";
 const USUAL: [&str; 6] = [IDE, "6", "20", "21", "23", "24"];
 
 /// Reads the description of one machine.
-pub(super) fn parse(description: &str) -> Result<Found, String> {
+pub(super) fn parse(description: &str) -> Result<SourceVm, String> {
     let document = xml::parse(description)?;
     let envelope = document.root_element();
     let system = match all_below(envelope, "VirtualSystem").collect::<Vec<_>>()[..] {
@@ -31,12 +31,13 @@ pub(super) fn parse(description: &str) -> Result<Found, String> {
         [] => return Err("the file describes no VM in OVF 1 or 2".into()),
         _ => return Err("the file describes several VMs; export each one separately".into()),
     };
-    let hardware = child(system, "VirtualHardwareSection").ok_or("the definition has no hardware section")?;
+    let hardware =
+        child(system, "VirtualHardwareSection").ok_or("the definition has no hardware section")?;
     let name = text(system, "Name").or(attribute(system, "id"));
-    let mut found = Found {
+    let mut found = SourceVm {
         name: name.ok_or("the definition has no name")?.to_owned(),
         vcpus: 1,
-        ..Found::default()
+        ..SourceVm::default()
     };
     let os = child(system, "OperatingSystemSection");
     let os = os.and_then(|os| {
@@ -111,7 +112,7 @@ pub(super) fn parse(description: &str) -> Result<Found, String> {
 
 /// Its devices; where it comes in several sizes, those of the usual one.
 fn items<'a>(
-    found: &mut Found,
+    found: &mut SourceVm,
     envelope: Node<'a, 'a>,
     hardware: Node<'a, 'a>,
 ) -> Vec<Node<'a, 'a>> {
@@ -132,7 +133,7 @@ fn items<'a>(
     hardware.children().filter(counts).collect()
 }
 
-fn vmware(found: &mut Found, hardware: Node<'_, '_>) {
+fn vmware(found: &mut SourceVm, hardware: Node<'_, '_>) {
     let says = |key, value| {
         hardware.children().any(|setting| {
             attribute(setting, "key") == Some(key)
@@ -147,7 +148,7 @@ fn vmware(found: &mut Found, hardware: Node<'_, '_>) {
     found.rtc_local = found.os.is_windows();
 }
 
-fn virtualbox(found: &mut Found, settings: Node<'_, '_>) {
+fn virtualbox(found: &mut SourceVm, settings: Node<'_, '_>) {
     let said = |element, name| attribute(below(settings, element)?, name);
     found.uefi = said("Firmware", "type").is_some_and(|kind| kind.starts_with("EFI"));
     found.tpm = said("TrustedPlatformModule", "type").is_some_and(|kind| kind != "None");
@@ -174,11 +175,14 @@ fn virtualbox(found: &mut Found, settings: Node<'_, '_>) {
     }
 }
 
-fn interface(found: &mut Found, network: Option<&str>, address: Option<&str>, card: Option<&str>) {
+fn interface(
+    found: &mut SourceVm,
+    network: Option<&str>,
+    address: Option<&str>,
+    card: Option<&str>,
+) {
     let Some(network) = network else {
-        found
-            .dropped
-            .push("an interface without a network".into());
+        found.dropped.push("an interface without a network".into());
         return;
     };
     let nic = Nic {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::found::{Content, Disk, Found, Nic, uuid, vlan};
 use super::plain;
+use super::source_vm::{Content, Disk, Nic, SourceVm, uuid, vlan};
 
 /// Where the storage that every installation has keeps disks.
 const LOCAL: &str = "/var/lib/vz/images";
@@ -61,7 +61,7 @@ fn file(volume: &str) -> PathBuf {
 }
 
 /// Reads a `.conf` file; the sections behind the first are snapshots.
-pub(super) fn parse(text: &str) -> Result<Found, String> {
+pub(super) fn parse(text: &str) -> Result<SourceVm, String> {
     let lines = text
         .lines()
         .map(str::trim)
@@ -81,7 +81,7 @@ pub(super) fn parse(text: &str) -> Result<Found, String> {
         None => Ok(usual),
     };
     let vcpus = number("cores", 1)?.saturating_mul(number("sockets", 1)?);
-    let mut found = Found {
+    let mut found = SourceVm {
         name: (*all.get("name").ok_or("the definition has no name")?).to_owned(),
         vcpus: u32::try_from(vcpus).map_err(|_| "the definition has too many processors")?,
         memory_mib: number("memory", 512)?,
@@ -90,7 +90,7 @@ pub(super) fn parse(text: &str) -> Result<Found, String> {
             .get("smbios1")
             .and_then(|value| value.split(',').find_map(|part| part.strip_prefix("uuid=")))
             .and_then(uuid),
-        ..Found::default()
+        ..SourceVm::default()
     };
     if let Some(system) = all.get("ostype") {
         found.runs(system);
@@ -142,11 +142,13 @@ pub(super) fn parse(text: &str) -> Result<Found, String> {
     Ok(found)
 }
 
-fn interface(found: &mut Found, key: &str, value: &str) -> Result<(), String> {
+fn interface(found: &mut SourceVm, key: &str, value: &str) -> Result<(), String> {
     let (first, options) = parts(value);
     let (model, mac) = first.split_once('=').unzip();
     match options.get("bridge") {
-        None => found.dropped.push(format!("{key}: an interface without a bridge")),
+        None => found
+            .dropped
+            .push(format!("{key}: an interface without a bridge")),
         Some(bridge) if options.contains_key("trunks") => found.has_trunk(bridge),
         Some(bridge) => {
             let nic = Nic {
@@ -166,7 +168,7 @@ fn interface(found: &mut Found, key: &str, value: &str) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::found::{Bus, Os};
+    use super::super::source_vm::{Bus, Os};
     use super::*;
 
     const DB: &str = "\

@@ -39,9 +39,7 @@ pub(super) fn members(file: File) -> io::Result<BTreeMap<String, Member>> {
     let mut members = BTreeMap::new();
     for entry in archive.entries_with_seek()? {
         let entry = entry.map_err(|error| {
-            io::Error::other(format!(
-                "not a tar archive, or truncated: {error}"
-            ))
+            io::Error::other(format!("not a tar archive, or truncated: {error}"))
         })?;
         if !entry.header().entry_type().is_file() {
             continue;
@@ -59,7 +57,9 @@ pub(super) fn members(file: File) -> io::Result<BTreeMap<String, Member>> {
             )));
         }
         if members.insert(name.clone(), member).is_some() {
-            return Err(io::Error::other(format!("the archive contains {name} twice")));
+            return Err(io::Error::other(format!(
+                "the archive contains {name} twice"
+            )));
         }
     }
     Ok(members)

@@ -30,7 +30,9 @@ impl Manifest {
         let lines = text.lines().filter(|line| !line.trim().is_empty());
         let entries = lines.map(|line| {
             entry(line).ok_or_else(|| {
-                format!("the manifest has a line that is not a SHA1, SHA256 or SHA512 checksum: {line}")
+                format!(
+                    "the manifest has a line that is not a SHA1, SHA256 or SHA512 checksum: {line}"
+                )
             })
         });
         entries.collect::<Result<_, _>>().map(Manifest)

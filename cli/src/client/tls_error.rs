@@ -3,26 +3,26 @@
 use std::error::Error;
 use std::io;
 
-/// Why no connection through TLS came about.
+/// Why a TLS connection failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum DoorError {
-    /// The network's word.
+pub(super) enum TlsError {
+    /// The network failed.
     #[error(transparent)]
     Network(io::Error),
-    /// The certificate shown is not good.
+    /// The server's certificate is not trusted.
     #[error("{0}")]
     Untrusted(String),
-    /// Another protocol is spoken there.
+    /// The server speaks another protocol.
     #[error("{0}")]
-    Stranger(&'static str),
+    WrongProtocol(&'static str),
 }
 
-/// The door's own word among the causes of an error.
-pub(super) fn door<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a DoorError> {
+/// Finds a [`TlsError`] among the causes of an error.
+pub(super) fn find_tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a TlsError> {
     let mut cause = Some(error);
     while let Some(this) = cause {
-        if let Some(door) = this.downcast_ref() {
-            return Some(door);
+        if let Some(error) = this.downcast_ref() {
+            return Some(error);
         }
         cause = this.source();
     }

@@ -15,9 +15,9 @@ const LINE_CHARS_MAX: usize = 500;
 /// Words by which other systems name kinds of Linux.
 const LINUX: &str = "linux l24 l26 alma alpine centos coreos debian fedora gentoo oracle photon redhat rhel rocky sles suse ubuntu";
 
-/// A machine.
+/// A VM as its source system defines it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(super) struct Found {
+pub(super) struct SourceVm {
     pub name: String,
     pub vcpus: u32,
     pub memory_mib: u64,
@@ -105,7 +105,7 @@ pub(super) struct Nic {
     pub model: NicModel,
 }
 
-impl Found {
+impl SourceVm {
     /// It runs the system of that name, in anybody's spelling: `win11`, `win/2k22`, `windows2019srv_64Guest`, `Debian_64`.
     pub fn runs(&mut self, system: &str) {
         let name = system.to_ascii_lowercase();
@@ -133,9 +133,8 @@ impl Found {
             name if name.starts_with("virtio") => Bus::Scsi,
             name if name.contains("sata") || name.contains("ahci") => Bus::Sata,
             _ => {
-                self.changed.push(format!(
-                    "{disk} moves from {controller} to sata"
-                ));
+                self.changed
+                    .push(format!("{disk} moves from {controller} to sata"));
                 Bus::Sata
             }
         }
@@ -203,7 +202,8 @@ impl Found {
         }
         if self.tpm {
             self.changed.push(
-                "the TPM state is not imported: have the recovery keys of encrypted disks ready".into(),
+                "the TPM state is not imported: have the recovery keys of encrypted disks ready"
+                    .into(),
             );
         }
     }
@@ -240,19 +240,13 @@ impl Found {
             .into_iter()
             .filter_map(|(has, part)| has.then_some(part));
         let mut kept = vec![
-            format!(
-                "{} vCPU{more}, {memory}, OS {}",
-                self.vcpus,
-                word(self.os)
-            ),
+            format!("{} vCPU{more}, {memory}, OS {}", self.vcpus, word(self.os)),
             parts.collect::<Vec<_>>().join(", "),
         ];
         kept.extend(self.disks.iter().map(|disk| {
             let remark = match &disk.content {
                 Content::File(file) => is_there(file).err(),
-                Content::Packed(packed) if !packed.has_checksum => {
-                    Some("no checksum")
-                }
+                Content::Packed(packed) if !packed.has_checksum => Some("no checksum"),
                 Content::Packed(_) | Content::Empty { .. } => None,
             };
             let remark = remark
@@ -350,7 +344,7 @@ mod tests {
             ),
         ] {
             for name in names.split(' ') {
-                let mut found = Found::default();
+                let mut found = SourceVm::default();
                 found.runs(name);
                 assert_eq!(found.os, os, "{name}");
             }
