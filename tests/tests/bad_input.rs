@@ -79,7 +79,7 @@ async fn flags_and_files_that_cannot_be_are_refused_at_once() -> anyhow::Result<
     for (token, words) in [
         (
             token.line(),
-            ["E-CONNECT", "nothing answers at 127.0.0.1:1", "--server"].as_slice(),
+            ["E-CONNECT", "cannot connect to 127.0.0.1:1", "--server"].as_slice(),
         ),
         ("BT1.hidden".to_owned(), &["E-TOKEN", "BT1."]),
     ] {

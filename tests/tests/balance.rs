@@ -237,7 +237,7 @@ async fn nothing_moves_past_the_room_there_is_nor_before_it_has_rested() -> anyh
     }
     let printed = done(&cluster, &["balance", "status"]).await?;
     ensure!(
-        printed.contains("n1 is over 80 %") && printed.contains("Left alone"),
+        printed.contains("n1 is over 80 %") && printed.contains("Not moved"),
         "{printed}"
     );
     ensure!(migrations(&cluster).await?.is_empty());

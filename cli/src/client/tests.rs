@@ -198,7 +198,7 @@ async fn another_cluster_is_told_from_ours_before_it_sees_the_token() {
     let node = node(&other, (Code::NotFound, None)).await;
     let error = refusal(&node.address, Some(ours.token())).await;
     assert!(
-        error.contains("E-TRUST") && error.contains("in between"),
+        error.contains("E-TRUST") && error.contains("intercepted"),
         "{error}"
     );
     assert!(error.contains(&node.address), "{error}");
@@ -236,7 +236,7 @@ async fn who_hangs_up_in_the_handshake_is_told_as_such() {
     });
     let error = refusal(&address, Some(ours.token())).await;
     assert!(
-        error.contains("E-CONNECT") && error.contains("hung up"),
+        error.contains("E-CONNECT") && error.contains("closed the connection"),
         "{error}"
     );
 }

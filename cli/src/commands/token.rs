@@ -184,12 +184,12 @@ mod tests {
             expires_at_ms: 0,
         };
         let text = made(&reply, "ada", Role::Operator, &["web".into(), "db".into()]);
-        assert!(text.contains("operator of machines with the tag web or db"));
+        assert!(text.contains("operator of VMs with the tag web or db"));
         assert!(text.contains("1970-01-01T00:00:00Z"));
         assert!(text.contains("token revoke t7"));
         assert!(!text.contains("secret"));
         let all = made(&reply, "ada", Role::Admin, &[]);
-        assert!(all.contains("admin of all machines and the cluster"));
+        assert!(all.contains("admin of all VMs and the cluster"));
     }
 
     #[test]

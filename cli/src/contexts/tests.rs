@@ -66,10 +66,7 @@ fn a_broken_file_is_told_by_its_line_and_never_quoted() {
     ] {
         private_file::write(&path, broken.as_bytes()).expect("written");
         let error = Contexts::load(&path).expect_err("broken").to_string();
-        assert!(
-            error.contains("config.toml cannot be read: line"),
-            "{error}"
-        );
+        assert!(error.contains("config.toml: line"), "{error}");
         assert!(!error.contains("secret"), "{error}");
     }
 }

@@ -183,10 +183,10 @@ async fn a_disk_grows_while_its_machine_runs_and_where_it_has_moved_to() -> anyh
     cluster.migrate("db", to).await?;
     grow("48MiB").await?.ended(0)?;
     ensure!(file_mib().await? == 48);
-    // One that is off has it when it runs next.
+    // One that is off has it when the VM next runs.
     cluster.stop("db").await?;
     let later = grow("64MiB").await?.ended(0)?;
-    ensure!(later.out.contains("when it runs next"), "{later:?}");
+    ensure!(later.out.contains("when the VM next runs"), "{later:?}");
     cluster.ctl(&["vm", "start", "db"]).await?.ended(0)?;
     cluster
         .wait("the disk to grow", async || {

@@ -63,13 +63,13 @@ async fn an_ova_becomes_a_machine_with_its_disks_and_a_bad_one_leaves_nothing() 
     let told = import("good.ova", "--dry-run").await?.ended(0)?;
     for line in [
         "kept     disk a.vmdk, sata\n",
-        "changed  a.vmdk was on lsilogic",
+        "changed  a.vmdk moves from lsilogic",
         "dropped  Floppy",
     ] {
         ensure!(told.out.contains(line), "{told:?}");
     }
     for (name, words) in [
-        ("changed.ova", "c.gz: its checksum"),
+        ("changed.ova", "c.gz: the checksum"),
         ("prying.ova", "not beside it"),
     ] {
         let refused = import(name, "--no-start").await?;

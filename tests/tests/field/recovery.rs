@@ -180,7 +180,7 @@ async fn a_cluster_of_which_nothing_is_left_but_storage_and_a_backup_runs_again(
     };
     cluster.migrate("early", to).await?;
     let said = restore(&mut cluster, &backup).await?;
-    ensure!(said.out.contains("1 machine"), "{said:?}");
+    ensure!(said.out.contains("1 VM"), "{said:?}");
     cluster
         .wait("a question whose its disk is", async || {
             let held = cluster.vm("early").await?.held;

@@ -173,7 +173,7 @@ mod tests {
             behind: Vec::new(),
             ..reply
         };
-        assert!(screen(&level).contains("every certificate"));
+        assert!(screen(&level).contains("all certificates"));
     }
 
     #[test]

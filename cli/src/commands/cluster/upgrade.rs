@@ -96,8 +96,8 @@ mod tests {
             common,
             nodes: vec![node("n1", newest[0]), node("n2", newest[1])],
         };
-        assert!(verdict(&reply(1, 1, [1, 1])).contains("as all"));
-        assert!(verdict(&reply(1, 1, [2, 1])).contains("n1 can do more"));
+        assert!(verdict(&reply(1, 1, [1, 1])).contains("the highest"));
+        assert!(verdict(&reply(1, 1, [2, 1])).contains("supported only by n1"));
         assert!(verdict(&reply(1, 2, [2, 2])).contains("upgrade finalize"));
     }
 }

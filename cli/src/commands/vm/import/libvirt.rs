@@ -223,7 +223,7 @@ mod tests {
             "default, 52:54:00:6b:3c:58, e1000e"
         );
         assert!(found.cd_drive && !found.secure_boot && !found.tpm && !found.rtc_local);
-        for word in ["the type network", "the type user", "hostdev"] {
+        for word in ["of type network", "of type user", "hostdev"] {
             assert!(
                 found.dropped.iter().any(|what| what.contains(word)),
                 "{word}: {found:?}"
@@ -267,9 +267,12 @@ mod tests {
     #[test]
     fn what_is_no_machine_is_refused() {
         for (text, word) in [
-            ("memory: 512", "no XML"),
-            ("<network><name>default</name></network>", "no machine"),
-            ("<domain><name>a</name></domain>", "boots"),
+            ("memory: 512", "invalid XML"),
+            (
+                "<network><name>default</name></network>",
+                "not a libvirt domain",
+            ),
+            ("<domain><name>a</name></domain>", "no <os> element"),
             (
                 "<domain><name>a</name><os/><memory unit='stone'>1</memory></domain>",
                 "memory",

@@ -213,7 +213,7 @@ name: older
             "vmbr0, bc:24:11:2e:c1:01, virtio, VLAN 30"
         );
         assert_eq!(found.tags, ["prod", "db"]);
-        assert!(found.changed[0].contains("scsi0 was on lsi"));
+        assert!(found.changed[0].contains("scsi0 moves from lsi"));
         for word in ["agent", "firewall", "debian.iso"] {
             assert!(
                 found.dropped.iter().any(|what| what.contains(word)),
@@ -236,9 +236,9 @@ name: older
     fn what_is_no_such_file_is_refused_by_its_line() {
         for (text, word) in [
             ("<domain>", "<domain>"),
-            ("cores: many\nname: a", "no number"),
+            ("cores: many\nname: a", "not a number"),
             ("cores: 1", "no name"),
-            ("name: a\nnet0: virtio,bridge=b,tag=5000", "no VLAN"),
+            ("name: a\nnet0: virtio,bridge=b,tag=5000", "invalid VLAN"),
         ] {
             let refused = parse(text).unwrap_err();
             assert!(refused.contains(word), "{refused}");

@@ -87,13 +87,13 @@ mod tests {
                 r#"<!DOCTYPE a [<!ENTITY b SYSTEM "file:///etc/passwd">]><a>&b;</a>"#,
                 "DOCTYPE",
             ),
-            (&"<a>".repeat(20_000), "no XML"),
-            (&"<a>".repeat(20_001), "more tags"),
+            (&"<a>".repeat(20_000), "invalid XML"),
+            (&"<a>".repeat(20_001), "too many tags"),
             (
                 &format!("<a {}/>", "b='' ".repeat(20_001)),
-                "more attributes",
+                "too many attributes",
             ),
-            (&"<a xmlns:b='c'>".repeat(1_001), "more namespaces"),
+            (&"<a xmlns:b='c'>".repeat(1_001), "too many namespaces"),
         ] {
             let refused = parse(text).unwrap_err();
             assert!(refused.contains(word), "{refused}");

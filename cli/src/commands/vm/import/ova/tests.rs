@@ -66,13 +66,13 @@ fn description_and_disks_are_compared_with_the_manifest() {
     assert_eq!(check(OVF, &manifest, DISK).unwrap(), DISK);
     refused(
         check(OVF, &manifest, b"KDMV and the pest"),
-        "box.vmdk: its checksum",
+        "box.vmdk: the checksum",
     );
     refused(
         check(&format!("{OVF} "), &manifest, DISK),
-        "box.ovf: its checksum",
+        "box.ovf: the checksum",
     );
-    refused(check(OVF, "MD5(box.vmdk)= 00", DISK), "no SHA1");
+    refused(check(OVF, "MD5(box.vmdk)= 00", DISK), "not a SHA1");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn a_package_leads_to_no_other_file() {
     ] {
         refused(
             check(&OVF.replace("box.vmdk", href), "", DISK),
-            "no paths and no URLs",
+            "paths and URLs are not followed",
         );
     }
     let descriptor = b"version=1\nRW 8 FLAT \"/etc/passwd\" 0\n";
@@ -111,7 +111,7 @@ fn a_package_that_is_cut_short_anywhere_is_refused() {
     let whole = archive(&[("box.ovf", OVF.as_bytes()), ("box.vmdk", &DISK.repeat(512))]);
     // Two blocks of zeros end it.
     for length in (128..whole.len() - 1024).step_by(128) {
-        refused(disk_in(&whole[..length]), "cut short");
+        refused(disk_in(&whole[..length]), "truncated");
     }
     let longer = OVF.replace("<File ", "<File ovf:size='18' ");
     refused(check(&longer, "", DISK), "17 of 18 bytes");
@@ -119,13 +119,16 @@ fn a_package_that_is_cut_short_anywhere_is_refused() {
 
 #[test]
 fn what_is_no_package_or_has_no_end_is_refused() {
-    refused(disk_in(OVF.as_bytes()), "no tar archive");
-    refused(disk_in(&archive(&[("a", DISK)])), "no OVA");
+    refused(disk_in(OVF.as_bytes()), "not a tar archive");
+    refused(disk_in(&archive(&[("a", DISK)])), "not an OVA");
     refused(disk_in(&archive(&[("a", DISK), ("a", DISK)])), "twice");
-    refused(disk_in(&archive(&[(&"a".repeat(3 << 20), DISK)])), "no end");
+    refused(
+        disk_in(&archive(&[(&"a".repeat(3 << 20), DISK)])),
+        "headers are too large",
+    );
     let huge = tempfile::NamedTempFile::with_suffix(".ovf").unwrap();
     huge.as_file().set_len(100 << 20).unwrap();
-    refused(disk_at(huge.path()), "larger than any description");
+    refused(disk_at(huge.path()), "too large for a VM definition");
 }
 
 #[test]
@@ -144,5 +147,5 @@ fn a_packed_disk_is_unpacked_to_no_more_than_it_holds() {
     assert_eq!(check(&ovf, "", &gzip(DISK)).unwrap(), DISK);
     refused(check(&ovf, "", &gzip(DISK)[..30]), "gzip");
     let bomb = gzip(&vec![0; 1 << 20]).repeat(1_000);
-    refused(check(&ovf, "", &bomb), "more than its disk holds");
+    refused(check(&ovf, "", &bomb), "more than the size of its disk");
 }
