@@ -7,11 +7,13 @@ mod scan;
 mod trust;
 mod upgrade;
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Subcommand;
 use proto::admin::{
-    ClusterStatusReply, ClusterStatusRequest, Settings, SettingsGetRequest, SettingsSetRequest,
+    ClusterStatusReply, ClusterStatusRequest, NodeState, NodeView, Settings, SettingsGetRequest,
+    SettingsSetRequest,
 };
 
 use crate::Context;
@@ -161,16 +163,22 @@ fn print_settings(
 /// # Errors
 /// If the request fails.
 pub async fn status(c: &Context) -> Result<ExitCode, CliError> {
-    let status = c
-        .connect()
-        .await?
+    let mut connection = c.connect().await?;
+    let status = connection
         .api
         .cluster_status(ClusterStatusRequest {})
         .await?
         .into_inner();
     match c.output {
         Format::Json => output::json(&status)?,
-        Format::Table => output::text(screen(&status))?,
+        Format::Table => {
+            // Without a quorum, a second call would only add another wait. The summary is useful without it.
+            let nodes = match status.quorum {
+                true => super::node::list(&mut connection).await.unwrap_or_default(),
+                false => Vec::new(),
+            };
+            output::text(screen(&status, &nodes))?;
+        }
     }
     Ok(if status.quorum {
         ExitCode::SUCCESS
@@ -179,7 +187,20 @@ pub async fn status(c: &Context) -> Result<ExitCode, CliError> {
     })
 }
 
-fn screen(s: &ClusterStatusReply) -> String {
+/// Names the nodes that are not in normal service, by state: ` · drained: n2 n3 · lost: n4`.
+fn exceptional_nodes(nodes: &[NodeView]) -> String {
+    let mut by_state = BTreeMap::<_, Vec<&str>>::new();
+    for node in nodes.iter().filter(|node| node.state() != NodeState::Up) {
+        by_state.entry(node.state()).or_default().push(&node.name);
+    }
+    let groups = by_state
+        .iter()
+        .map(|(state, names)| format!(" · {state}: {}", names.join(" ")));
+    groups.collect::<Vec<_>>().concat()
+}
+
+fn screen(s: &ClusterStatusReply, nodes: &[NodeView]) -> String {
+    let exceptions = exceptional_nodes(nodes);
     let quorum = if s.quorum {
         format!(
             "OK · leader {} (term {}) · voters {}",
@@ -223,7 +244,7 @@ fn screen(s: &ClusterStatusReply) -> String {
         "Cluster   {} ({}) · clusterd {} · answered by {}\n\
          Quorum    {quorum}{learners} · log {} of {}\n\
          Capacity  vCPUs {} on {} CPUs · memory {} of {} MiB · {tolerates}\n\
-         Nodes     {} of {} up\n\
+         Nodes     {} of {} up{exceptions}\n\
          VMs       {} running of {}\n\
          Storage   {} · {} held · last token t{}\n\
          Work      {} active · {} queued\n\
@@ -253,6 +274,28 @@ fn screen(s: &ClusterStatusReply) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn status_names_the_nodes_that_are_out_of_service() {
+        let node = |name: &str, state: NodeState| NodeView {
+            name: name.into(),
+            state: state.into(),
+            ..NodeView::default()
+        };
+        let nodes = [
+            node("n1", NodeState::Up),
+            node("n2", NodeState::Drained),
+            node("n3", NodeState::Lost),
+            node("n4", NodeState::Drained),
+        ];
+        let status = ClusterStatusReply {
+            nodes_up: 3,
+            nodes_all: 4,
+            ..ClusterStatusReply::default()
+        };
+        assert!(screen(&status, &nodes).contains("3 of 4 up · drained: n2 n4 · lost: n3\n"));
+        assert!(screen(&status, &nodes[..1]).contains("3 of 4 up\n"));
+    }
 
     #[test]
     fn a_setting_that_cannot_be_is_named_with_what_could() {

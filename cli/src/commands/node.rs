@@ -151,7 +151,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     }
 }
 
-async fn list(connection: &mut Connection) -> Result<Vec<NodeView>, CliError> {
+pub(super) async fn list(connection: &mut Connection) -> Result<Vec<NodeView>, CliError> {
     Ok(connection
         .api
         .node_list(NodeListRequest {})

@@ -158,7 +158,10 @@ fn hardware(vm: &VmView) -> Vec<String> {
         );
     }
     for (number, (disk, known)) in vm.disks.iter().zip(&spec.disks).enumerate() {
-        let size = output::bytes(disk.size_bytes);
+        let mut size = output::bytes(disk.size_bytes);
+        if disk.grows_to > disk.size_bytes {
+            size = format!("{size}, resize to {} pending", output::bytes(disk.grows_to));
+        }
         lines.push(format!(
             "disk {number}       {}:{} {size} ({}), {}{}",
             disk.volume,
@@ -184,9 +187,27 @@ fn hardware(vm: &VmView) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use proto::admin::VmSpec;
+    use proto::admin::{DiskSpec, LeaseView, VmSpec};
 
     use super::*;
+
+    #[test]
+    fn a_pending_resize_is_shown() {
+        let vm = |grows_to| VmView {
+            disks: vec![LeaseView {
+                size_bytes: 1 << 30,
+                grows_to,
+                ..LeaseView::default()
+            }],
+            spec: Some(VmSpec {
+                disks: vec![DiskSpec::default()],
+                ..VmSpec::default()
+            }),
+            ..VmView::default()
+        };
+        assert!(describe(&vm(2 << 30)).contains("1 GiB, resize to 2 GiB pending"));
+        assert!(!describe(&vm(0)).contains("pending"));
+    }
 
     #[test]
     fn a_machines_tags_are_shown_and_none_are_not() {
