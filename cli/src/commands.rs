@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod context;
 pub mod dev;
 pub mod events;
+pub mod explain;
 pub mod image;
 pub mod lease;
 pub mod migration;

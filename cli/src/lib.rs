@@ -28,8 +28,8 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use client::{CliError, Connection, Endpoint, exit};
 use commands::{
-    audit, backup, balance, cluster, context, dev, events, image, lease, migration, network, node,
-    operation, rule, token, vm, volume, why,
+    audit, backup, balance, cluster, context, dev, events, explain, image, lease, migration,
+    network, node, operation, rule, token, vm, volume, why,
 };
 use contexts::{Contexts, Given};
 use output::Format;
@@ -47,6 +47,7 @@ Examples:
   clusterctl migrate web-1 --to n3                Live-migrate the VM
   clusterctl drain n1 --dry-run                   Show which VMs would migrate, where and why
   clusterctl why web-1                            Explain the VM's state and placement
+  clusterctl explain E-ROOM                       Describe an error code or a cluster setting
 
 Exit codes: 0 success, 1 refused or failed, 2 usage error, 3 not found, 4 permission denied,
 5 partial success, 6 no quorum, 7 timed out, 130 interrupted. After 7 and 130, the work continues.
@@ -198,6 +199,8 @@ enum Command {
   clusterctl why vm/web --not-on n3
   clusterctl why node/n2")]
     Why(why::Args),
+    /// Describe an error code or a cluster setting. Needs no cluster.
+    Explain(explain::Args),
     /// Show the cluster's status (same as `cluster status`).
     Status,
     /// Live-migrate all VMs off a node (same as `node drain`).
@@ -330,7 +333,12 @@ pub fn main() -> ExitCode {
         Err(error) => {
             match output {
                 Format::Json => eprintln!("{}", error.json()),
-                Format::Table => eprintln!("{error}"),
+                Format::Table => {
+                    eprintln!("{error}");
+                    if let Some(hint) = explain::hint(&error) {
+                        eprintln!("{hint}");
+                    }
+                }
             }
             ExitCode::from(error.exit_code())
         }
@@ -388,7 +396,11 @@ fn given(args: &Args) -> Result<Given, CliError> {
 
 async fn run(args: Args, output: Format) -> Result<ExitCode, CliError> {
     let context = Context {
-        given: given(&args)?,
+        // A malformed token must not prevent `explain E-TOKEN`.
+        given: match args.command {
+            Command::Explain(_) => Given::default(),
+            _ => given(&args)?,
+        },
         output,
         reason: args.reason,
         request_id: args.request_id,
@@ -420,6 +432,7 @@ async fn run(args: Args, output: Format) -> Result<ExitCode, CliError> {
         Command::Audit(args) => audit::run(c, args).await,
         Command::Events(args) => events::run(c, args).await,
         Command::Why(args) => why::run(c, args).await,
+        Command::Explain(args) => explain::run(output, &args).map(|()| ExitCode::SUCCESS),
         Command::Dev(command) => dev::run(c, command).await,
         Command::Demo(args) => demo::run(c, args).await,
         Command::Completion { shell } => {

@@ -1,5 +1,8 @@
 //! Checks the manual against the code: links resolve, examples parse, and the generated references are current.
 
+mod references;
+mod vm_spec;
+
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -11,7 +14,7 @@ use crate::Args;
 
 const REFERENCE: &str = "docs/cli.md";
 
-/// Set this to rewrite the reference instead of checking it.
+/// Set this to rewrite the references instead of checking them.
 const UPDATE: &str = "BATON_UPDATE_DOCS";
 
 fn root() -> PathBuf {
@@ -157,9 +160,7 @@ fn option_row(arg: &Arg) -> String {
 }
 
 fn reference() -> String {
-    let mut text = format!(
-        "# Command reference\n\n<!-- Generated from the help. To update: {UPDATE}=1 cargo xtask test manual:: -->\n"
-    );
+    let mut text = String::new();
     let mut root = Args::command();
     root.build();
     visit(&root, "clusterctl", &mut |command, path| {
@@ -197,14 +198,57 @@ fn reference() -> String {
     text
 }
 
-#[test]
-fn the_command_reference_is_current() {
-    let path = root().join(REFERENCE);
+/// Compares a generated page with its file, which it first rewrites if [`UPDATE`] is set.
+fn check_page(page: &str, title: &str, source: &str, body: &str) {
+    let command = format!("{UPDATE}=1 cargo xtask test manual::");
+    let text = format!(
+        "# {title}\n\n<!-- Generated from {source}. To update: {command} -->\n\n{}",
+        body.trim_start()
+    );
+    let path = root().join(page);
     if std::env::var_os(UPDATE).is_some() {
-        std::fs::write(&path, reference()).unwrap();
+        std::fs::write(&path, &text).unwrap();
     }
     assert!(
-        std::fs::read_to_string(path).unwrap() == reference(),
-        "{REFERENCE} is outdated; run: {UPDATE}=1 cargo xtask test manual::"
+        std::fs::read_to_string(path).unwrap() == text,
+        "{page} is outdated; run: {command}"
+    );
+}
+
+#[test]
+fn the_command_reference_is_current() {
+    check_page(REFERENCE, "Command reference", "the help", &reference());
+}
+
+#[test]
+fn the_error_reference_is_current() {
+    let source = "cli/src/commands/explain/errors.rs";
+    check_page(
+        "docs/errors.md",
+        "Error codes and exit codes",
+        source,
+        &references::errors(),
+    );
+}
+
+#[test]
+fn the_settings_reference_is_current() {
+    let source = "cli/src/commands/explain/settings.rs";
+    check_page(
+        "docs/settings.md",
+        "Cluster settings",
+        source,
+        &references::settings(),
+    );
+}
+
+#[test]
+fn the_vm_specification_is_current() {
+    let source = "proto/proto/admin.proto";
+    check_page(
+        "docs/vm-spec.md",
+        "VM specification",
+        source,
+        &vm_spec::reference(),
     );
 }

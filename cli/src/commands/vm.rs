@@ -1,6 +1,6 @@
 //! `clusterctl vm`: manages virtual machines.
 
-mod apply;
+pub(crate) mod apply;
 mod backup;
 mod changes;
 mod clone;
@@ -51,6 +51,8 @@ Examples:
   clusterctl vm create win --os windows-11 --cdrom Win11.iso --disk vol-a:80GiB --nic prod")]
     Create(Box<create::CreateArgs>),
     /// Create or update a VM from a YAML or JSON file.
+    ///
+    /// docs/vm-spec.md describes the file's fields.
     #[command(after_help = "\
 Examples:
   clusterctl vm show web -o yaml > web.yaml

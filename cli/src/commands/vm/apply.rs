@@ -67,7 +67,7 @@ impl Document {
     }
 
     /// Sizes may be written as on the command line.
-    fn parse(text: &str) -> Result<Document, String> {
+    pub(crate) fn parse(text: &str) -> Result<Document, String> {
         fn measure(
             value: Option<&mut Value>,
             parse: fn(&str) -> Result<u64, String>,
