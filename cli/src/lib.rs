@@ -1,6 +1,6 @@
-//! `clusterctl`: what a person types to run a Baton cluster.
+//! `clusterctl`, the command line of Baton.
 //!
-//! Data goes to stdout, talk and progress to stderr. Every noun is a file in [`commands`].
+//! Results go to stdout, and messages and progress to stderr. Each subcommand has a module in [`commands`].
 
 #![forbid(unsafe_code)]
 
@@ -28,8 +28,8 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use client::{CliError, Connection, Endpoint, exit};
 use commands::{
-    audit, backup, balance, cluster, context, dev, events, image, lease, migration, network, node,
-    operation, rule, token, vm, volume, why,
+    audit, backup, balance, cluster, context, dev, events, explain, image, lease, migration,
+    network, node, operation, rule, token, vm, volume, why,
 };
 use contexts::{Contexts, Given};
 use output::Format;
@@ -47,6 +47,7 @@ Examples:
   clusterctl migrate web-1 --to n3                Live-migrate the VM
   clusterctl drain n1 --dry-run                   Show which VMs would migrate, where and why
   clusterctl why web-1                            Explain the VM's state and placement
+  clusterctl explain E-ROOM                       Describe an error code or a cluster setting
 
 Exit codes: 0 success, 1 refused or failed, 2 usage error, 3 not found, 4 permission denied,
 5 partial success, 6 no quorum, 7 timed out, 130 interrupted. After 7 and 130, the work continues.
@@ -183,11 +184,23 @@ enum Command {
     #[command(subcommand)]
     Context(context::Command),
     /// Show the audit log: who changed what, from where and why.
+    #[command(after_help = "Examples:
+  clusterctl audit --since 7d --object vm/web")]
     Audit(audit::Args),
     /// Show cluster events.
+    #[command(after_help = "Examples:
+  clusterctl events -f
+  clusterctl events --since 1h --severity warn
+  clusterctl events --object vm/web")]
     Events(events::Args),
     /// Explain the state and placement of a VM, node or migration.
+    #[command(after_help = "Examples:
+  clusterctl why vm/web
+  clusterctl why vm/web --not-on n3
+  clusterctl why node/n2")]
     Why(why::Args),
+    /// Describe an error code or a cluster setting. Needs no cluster.
+    Explain(explain::Args),
     /// Show the cluster's status (same as `cluster status`).
     Status,
     /// Live-migrate all VMs off a node (same as `node drain`).
@@ -320,7 +333,12 @@ pub fn main() -> ExitCode {
         Err(error) => {
             match output {
                 Format::Json => eprintln!("{}", error.json()),
-                Format::Table => eprintln!("{error}"),
+                Format::Table => {
+                    eprintln!("{error}");
+                    if let Some(hint) = explain::hint(&error) {
+                        eprintln!("{hint}");
+                    }
+                }
             }
             ExitCode::from(error.exit_code())
         }
@@ -337,7 +355,7 @@ fn confirmed(output: Format) -> Option<ExitCode> {
             serde_json::json!({ "unconfirmed": { "code": "E-NOQUORUM", "majority_heard_at": since } })
         ),
         Format::Table => eprintln!(
-            "! not confirmed: most voters have not answered this node since {since}; this is what it knew then\n  try: another node (--server), or --stale-ok to take it so"
+            "! not confirmed: this node has had no quorum since {since}; this is its last known state\n  try: another node (--server), or --stale-ok to accept that state"
         ),
     }
     Some(ExitCode::from(exit::NO_QUORUM))
@@ -366,7 +384,7 @@ fn given(args: &Args) -> Result<Given, CliError> {
     let (server, context) = (said(&args.server), said(&args.context));
     if let (Some(server), Some(context)) = (&server, &context) {
         eprintln!(
-            "note: --server (or CLUSTERCTL_SERVER) says where: {server}; of context {context} only the token is used"
+            "note: connecting to {server} (--server or CLUSTERCTL_SERVER); only the token of context {context} is used"
         );
     }
     Ok(Given {
@@ -378,7 +396,11 @@ fn given(args: &Args) -> Result<Given, CliError> {
 
 async fn run(args: Args, output: Format) -> Result<ExitCode, CliError> {
     let context = Context {
-        given: given(&args)?,
+        // A malformed token must not prevent `explain E-TOKEN`.
+        given: match args.command {
+            Command::Explain(_) => Given::default(),
+            _ => given(&args)?,
+        },
         output,
         reason: args.reason,
         request_id: args.request_id,
@@ -410,6 +432,7 @@ async fn run(args: Args, output: Format) -> Result<ExitCode, CliError> {
         Command::Audit(args) => audit::run(c, args).await,
         Command::Events(args) => events::run(c, args).await,
         Command::Why(args) => why::run(c, args).await,
+        Command::Explain(args) => explain::run(output, &args).map(|()| ExitCode::SUCCESS),
         Command::Dev(command) => dev::run(c, command).await,
         Command::Demo(args) => demo::run(c, args).await,
         Command::Completion { shell } => {

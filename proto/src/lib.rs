@@ -1,4 +1,4 @@
-//! Baton's wire contracts: code generated from `proto/*.proto`, and how parties connect.
+//! Baton's wire protocols: the code generated from `proto/*.proto`, and helpers for connections.
 
 #![forbid(unsafe_code)]
 
@@ -36,11 +36,11 @@ pub mod confirm;
 pub mod core_dump;
 pub mod failpoint;
 pub mod guests;
+mod hardware;
 pub mod instant;
 pub mod machine_file;
 pub mod os_profile;
 pub mod pages;
-mod pc;
 pub mod pipe;
 pub mod testing;
 pub mod tls;

@@ -1,4 +1,4 @@
-//! `clusterctl cluster`: make it, look at it, set it.
+//! `clusterctl cluster`: creates the cluster, and shows its status and settings.
 
 mod backup;
 mod ca;
@@ -7,11 +7,13 @@ mod scan;
 mod trust;
 mod upgrade;
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Subcommand;
 use proto::admin::{
-    ClusterStatusReply, ClusterStatusRequest, Settings, SettingsGetRequest, SettingsSetRequest,
+    ClusterStatusReply, ClusterStatusRequest, NodeState, NodeView, Settings, SettingsGetRequest,
+    SettingsSetRequest,
 };
 
 use crate::Context;
@@ -44,10 +46,12 @@ Examples:
     Trust(trust::Command),
     /// Show quorum, capacity, work in progress and alerts.
     Status,
-    /// Show the cluster settings.
+    /// Show the cluster settings. `clusterctl explain SETTING` describes each one.
     Settings,
-    /// Change cluster settings, for example
-    /// `clusterctl cluster set migrations_out_max=4 downtime_max_ms=200`.
+    /// Change cluster settings.
+    #[command(after_help = "Examples:
+  clusterctl cluster set migrations_out_max=4 downtime_max_ms=200
+  clusterctl cluster set balance_auto=true")]
     Set {
         /// One or more `setting=value` pairs.
         #[arg(required = true)]
@@ -55,10 +59,10 @@ Examples:
     },
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Init(args) => init::run(c, args).await,
@@ -104,13 +108,13 @@ fn parse_settings(words: &[String]) -> Result<(Settings, Vec<String>), String> {
     for word in words {
         let Some((name, value)) = word.split_once('=') else {
             return Err(format!(
-                "`{word}`: write setting=value, for example downtime_max_ms=200"
+                "invalid argument `{word}`: expected setting=value, for example downtime_max_ms=200"
             ));
         };
         if !known.contains_key(name) {
             let known: Vec<&str> = known.keys().map(String::as_str).collect();
             return Err(format!(
-                "there is no setting `{name}`; there are: {}",
+                "there is no setting `{name}`; the settings are: {}",
                 known.join(", ")
             ));
         }
@@ -120,10 +124,10 @@ fn parse_settings(words: &[String]) -> Result<(Settings, Vec<String>), String> {
             let why = error.to_string();
             let right = match why.split("expected ").nth(1) {
                 Some(kind) if kind.starts_with("a boolean") => "true or false",
-                Some(kind) if kind.starts_with("a string") => "a word",
+                Some(kind) if kind.starts_with("a string") => "a string",
                 _ => "a whole number",
             };
-            format!("{name} = {value} cannot be: write {right}")
+            format!("invalid value `{value}` for {name}: expected {right}")
         })?;
     }
     Ok((settings, patch.keys().cloned().collect()))
@@ -157,18 +161,24 @@ fn print_settings(
 /// `clusterctl status`.
 ///
 /// # Errors
-/// What the node refused.
+/// If the request fails.
 pub async fn status(c: &Context) -> Result<ExitCode, CliError> {
-    let status = c
-        .connect()
-        .await?
+    let mut connection = c.connect().await?;
+    let status = connection
         .api
         .cluster_status(ClusterStatusRequest {})
         .await?
         .into_inner();
     match c.output {
         Format::Json => output::json(&status)?,
-        Format::Table => output::text(screen(&status))?,
+        Format::Table => {
+            // Without a quorum, a second call would only add another wait. The summary is useful without it.
+            let nodes = match status.quorum {
+                true => super::node::list(&mut connection).await.unwrap_or_default(),
+                false => Vec::new(),
+            };
+            output::text(screen(&status, &nodes))?;
+        }
     }
     Ok(if status.quorum {
         ExitCode::SUCCESS
@@ -177,7 +187,20 @@ pub async fn status(c: &Context) -> Result<ExitCode, CliError> {
     })
 }
 
-fn screen(s: &ClusterStatusReply) -> String {
+/// Names the nodes that are not in normal service, by state: ` · drained: n2 n3 · lost: n4`.
+fn exceptional_nodes(nodes: &[NodeView]) -> String {
+    let mut by_state = BTreeMap::<_, Vec<&str>>::new();
+    for node in nodes.iter().filter(|node| node.state() != NodeState::Up) {
+        by_state.entry(node.state()).or_default().push(&node.name);
+    }
+    let groups = by_state
+        .iter()
+        .map(|(state, names)| format!(" · {state}: {}", names.join(" ")));
+    groups.collect::<Vec<_>>().concat()
+}
+
+fn screen(s: &ClusterStatusReply, nodes: &[NodeView]) -> String {
+    let exceptions = exceptional_nodes(nodes);
     let quorum = if s.quorum {
         format!(
             "OK · leader {} (term {}) · voters {}",
@@ -187,7 +210,7 @@ fn screen(s: &ClusterStatusReply) -> String {
         )
     } else {
         format!(
-            "LOST · {} answers alone; nothing changes owner until a majority of {} is back",
+            "LOST · {} has no quorum; no VM can change its node until a majority of {} is back",
             s.node,
             s.voters.join(" ")
         )
@@ -198,7 +221,7 @@ fn screen(s: &ClusterStatusReply) -> String {
         format!(" · learners {}", s.learners.join(" "))
     };
     let tolerates = if s.tolerates_one_loss {
-        "any one node may be lost".to_owned()
+        "tolerates the loss of any one node".to_owned()
     } else {
         format!(
             "NOT safe against the loss of one node: {}",
@@ -221,10 +244,10 @@ fn screen(s: &ClusterStatusReply) -> String {
         "Cluster   {} ({}) · clusterd {} · answered by {}\n\
          Quorum    {quorum}{learners} · log {} of {}\n\
          Capacity  vCPUs {} on {} CPUs · memory {} of {} MiB · {tolerates}\n\
-         Nodes     {} of {} up\n\
+         Nodes     {} of {} up{exceptions}\n\
          VMs       {} running of {}\n\
          Storage   {} · {} held · last token t{}\n\
-         Work      {} under way · {} queued\n\
+         Work      {} active · {} queued\n\
          Alerts    {alerts}",
         s.name,
         s.cluster_id,
@@ -251,6 +274,28 @@ fn screen(s: &ClusterStatusReply) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn status_names_the_nodes_that_are_out_of_service() {
+        let node = |name: &str, state: NodeState| NodeView {
+            name: name.into(),
+            state: state.into(),
+            ..NodeView::default()
+        };
+        let nodes = [
+            node("n1", NodeState::Up),
+            node("n2", NodeState::Drained),
+            node("n3", NodeState::Lost),
+            node("n4", NodeState::Drained),
+        ];
+        let status = ClusterStatusReply {
+            nodes_up: 3,
+            nodes_all: 4,
+            ..ClusterStatusReply::default()
+        };
+        assert!(screen(&status, &nodes).contains("3 of 4 up · drained: n2 n4 · lost: n3\n"));
+        assert!(screen(&status, &nodes[..1]).contains("3 of 4 up\n"));
+    }
 
     #[test]
     fn a_setting_that_cannot_be_is_named_with_what_could() {

@@ -1,16 +1,16 @@
-//! `clusterctl vm import`: machines of libvirt, Proxmox VE, VMware and VirtualBox, by the files that describe them.
+//! `clusterctl vm import`: imports VMs from libvirt, Proxmox VE, VMware and VirtualBox.
 //!
 //! ```text
 //!  libvirt ───────────────┐
-//!  proxmox ───────────────┼─► Found ─► what is kept, changed and dropped ─► disks go to a volume ─► the machine
+//!  proxmox ───────────────┼─► SourceVm ─► report of kept, changed and dropped settings ─► upload disks ─► create VM
 //!  ova (its files) ─► ovf ┘
 //! ```
 
-mod found;
 mod libvirt;
 mod ova;
 mod ovf;
 mod proxmox;
+mod source_vm;
 mod xml;
 
 use std::fs::File;
@@ -21,8 +21,8 @@ use std::process::ExitCode;
 use proto::admin::vm_spec::Boot;
 use proto::admin::{DiskBoot, DiskSpec, Firmware, ImageView, NicSpec, Os, VmSpec, VmView};
 
-use self::found::{Content, Found, Nic, is_there, printable};
 use self::ova::Package;
+use self::source_vm::{Content, Nic, SourceVm, is_there, printable};
 use super::{clone, devices, find};
 use crate::Context;
 use crate::client::{CliError, Connection};
@@ -49,7 +49,7 @@ pub struct ImportArgs {
     volume: Option<String>,
     /// A directory with copies of the disks, under their original file names. Default: the paths in
     /// the definition, on this host.
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIRECTORY")]
     disks: Option<PathBuf>,
     /// Map a bridge or network of the old host to one in this cluster, such as vmbr0=lan. Can be
     /// repeated. Default: the same name.
@@ -80,7 +80,7 @@ fn pair(text: &str) -> Result<(String, String), String> {
     let pair = text
         .split_once('=')
         .filter(|(old, new)| !old.is_empty() && !new.is_empty());
-    let (old, new) = pair.ok_or("write OLD=NEW, as vmbr0=lan")?;
+    let (old, new) = pair.ok_or("expected OLD=NEW, such as vmbr0=lan")?;
     Ok((old.to_owned(), new.to_owned()))
 }
 
@@ -91,14 +91,14 @@ fn text_of(from: impl Read) -> Result<String, String> {
     if read.map_err(|error| error.to_string())? as u64 > DESCRIPTION_BYTES_MAX {
         let most = output::bytes(DESCRIPTION_BYTES_MAX);
         return Err(format!(
-            "it is larger than any description of a machine ({most})"
+            "the file is too large for a VM definition (limit: {most})"
         ));
     }
-    String::from_utf8(bytes).map_err(|_| "it is no text in UTF-8".into())
+    String::from_utf8(bytes).map_err(|_| "the file is not UTF-8 text".into())
 }
 
 /// The machine that a file describes, and the package that has its disks, if it is one.
-fn read(args: &ImportArgs) -> Result<(Found, Option<Package>), String> {
+fn read(args: &ImportArgs) -> Result<(SourceVm, Option<Package>), String> {
     let text = || text_of(File::open(&args.file).map_err(|error| error.to_string())?);
     let (mut found, package) = match args.from {
         System::Libvirt => (libvirt::parse(&text()?)?, None),
@@ -114,7 +114,7 @@ fn read(args: &ImportArgs) -> Result<(Found, Option<Package>), String> {
 }
 
 /// The files that its disks are filled from, in their order. Those of a package last as long as it does.
-fn files(found: &Found, mut package: Option<&mut Package>) -> Result<Vec<PathBuf>, String> {
+fn files(found: &SourceVm, mut package: Option<&mut Package>) -> Result<Vec<PathBuf>, String> {
     let mut files = Vec::new();
     for disk in &found.disks {
         match &disk.content {
@@ -123,7 +123,9 @@ fn files(found: &Found, mut package: Option<&mut Package>) -> Result<Vec<PathBuf
                 files.push(file.clone());
             }
             Content::Packed(packed) => {
-                let package = package.as_mut().ok_or("it is no package")?;
+                let package = package
+                    .as_mut()
+                    .ok_or("the disk is not part of an OVA or OVF package")?;
                 files.push(package.unpack(packed)?);
             }
             Content::Empty { .. } => {}
@@ -135,7 +137,7 @@ fn files(found: &Found, mut package: Option<&mut Package>) -> Result<Vec<PathBuf
 /// The source's UUID, unless the cluster cannot record it or another VM has it.
 async fn usable_uuid(
     connection: &mut Connection,
-    found: &Found,
+    found: &SourceVm,
 ) -> Result<Option<String>, CliError> {
     if found.uuid.is_none() || !crate::operations::are_available(connection).await? {
         return Ok(None);
@@ -152,17 +154,17 @@ async fn usable_uuid(
 }
 
 /// What the cluster is asked for: the machine that was found, with the disks that were brought in from its [`files`].
-fn spec(found: &Found, volume: &str, brought: &[ImageView]) -> VmSpec {
+fn spec(found: &SourceVm, volume: &str, brought: &[ImageView]) -> VmSpec {
     let firmware = match (found.uefi, found.secure_boot) {
         (true, true) => Firmware::UefiSecure,
         (true, false) => Firmware::Uefi,
         (false, _) => Firmware::Bios,
     };
     let os = match found.os {
-        found::Os::Linux => Os::Linux,
-        found::Os::Windows11 => Os::Windows11,
-        found::Os::Windows2025 => Os::Windows2025,
-        found::Os::Other => Os::Other,
+        source_vm::Os::Linux => Os::Linux,
+        source_vm::Os::Windows11 => Os::Windows11,
+        source_vm::Os::Windows2025 => Os::Windows2025,
+        source_vm::Os::Other => Os::Other,
     };
     let nic = |nic: &Nic| NicSpec {
         bridge: nic.bridge.clone(),
@@ -207,7 +209,7 @@ fn plain(name: &str) -> String {
     upload::name_of(Path::new(&name.replace(['.', '/'], "-")))
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// When the description or a disk cannot be read, or what the node refused.
@@ -227,7 +229,7 @@ pub async fn run(c: &Context, args: ImportArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     if find(&mut connection, &found.name).await.is_ok() {
         return Err(CliError::Local(format!(
-            "there is a machine {}; give this one another name: --name",
+            "a VM named {} already exists; choose another name with --name",
             found.name
         )));
     }

@@ -1,8 +1,8 @@
-//! Domains of libvirt (<https://libvirt.org/formatdomain.html>).
+//! Parses libvirt domain XML (<https://libvirt.org/formatdomain.html>).
 
 use roxmltree::Node;
 
-use super::found::{Content, Disk, Found, Nic, uuid, vlan};
+use super::source_vm::{Content, Disk, Nic, SourceVm, uuid, vlan};
 use super::xml::{self, below, child, children, of_child, text};
 
 /// Devices that every machine has here in some form.
@@ -37,30 +37,34 @@ fn mib(memory: Node<'_, '_>) -> Option<u64> {
 }
 
 /// Reads what `virsh dumpxml` prints.
-pub(super) fn parse(description: &str) -> Result<Found, String> {
+pub(super) fn parse(description: &str) -> Result<SourceVm, String> {
     let document = xml::parse(description)?;
     let domain = document.root_element();
     if !domain.has_tag_name("domain") {
-        return Err("it describes no machine: use what `virsh dumpxml VM` prints".into());
+        return Err("not a libvirt domain; use the output of `virsh dumpxml VM`".into());
     }
-    let os = child(domain, "os").ok_or("it does not say what it boots")?;
+    let os = child(domain, "os").ok_or("the domain has no <os> element")?;
     if child(os, "kernel").is_some() {
-        return Err("it boots a kernel of its host: vm create --kernel makes such machines".into());
+        return Err(
+            "the domain boots a kernel from its host; use vm create --kernel instead".into(),
+        );
     }
-    let mut found = Found {
-        name: text(domain, "name").ok_or("it has no name")?.to_owned(),
+    let mut found = SourceVm {
+        name: text(domain, "name")
+            .ok_or("the definition has no name")?
+            .to_owned(),
         vcpus: text(domain, "vcpu")
             .and_then(|count| count.parse().ok())
             .unwrap_or(1),
         memory_mib: child(domain, "memory")
             .and_then(mib)
-            .ok_or("it does not say how much memory it has")?,
+            .ok_or("the definition has no valid memory size")?,
         uefi: os.attribute("firmware") == Some("efi")
             || of_child(os, "loader", "type") == Some("pflash"),
         secure_boot: secure_boot(os),
         uuid: text(domain, "uuid").and_then(uuid),
         rtc_local: of_child(domain, "clock", "offset") == Some("localtime"),
-        ..Found::default()
+        ..SourceVm::default()
     };
     // As libosinfo names it: http://microsoft.com/win/11, http://debian.org/debian/12.
     let system = below(domain, "libosinfo").and_then(|info| of_child(info, "os", "id"));
@@ -69,7 +73,7 @@ pub(super) fn parse(description: &str) -> Result<Found, String> {
         None if below(domain, "hyperv").is_some() => found.runs("Windows"),
         None => {}
     }
-    let devices = child(domain, "devices").ok_or("it has no devices")?;
+    let devices = child(domain, "devices").ok_or("the domain has no devices")?;
     let mut disks = Vec::new();
     for device in devices.children().filter(Node::is_element) {
         match device.tag_name().name() {
@@ -106,11 +110,11 @@ fn source<'a>(drive: Node<'a, 'a>) -> Option<&'a str> {
 }
 
 /// A disk that can be read as a file, and its place in the order of booting.
-fn disk(found: &mut Found, devices: Node<'_, '_>, disk: Node<'_, '_>) -> Option<(u32, Disk)> {
+fn disk(found: &mut SourceVm, devices: Node<'_, '_>, disk: Node<'_, '_>) -> Option<(u32, Disk)> {
     let Some(path) = source(disk) else {
         let kind = disk.attribute("type").unwrap_or_default();
         found.dropped.push(format!(
-            "a disk of the type {kind}: copy it into a file, and add it by hand"
+            "a disk of type {kind}: copy it to a file, and add it manually"
         ));
         return None;
     };
@@ -139,12 +143,12 @@ fn disk(found: &mut Found, devices: Node<'_, '_>, disk: Node<'_, '_>) -> Option<
     Some((order.unwrap_or(u32::MAX), disk))
 }
 
-fn interface(found: &mut Found, device: Node<'_, '_>) -> Result<(), String> {
+fn interface(found: &mut SourceVm, device: Node<'_, '_>) -> Result<(), String> {
     let of_source = |name| of_child(device, "source", name);
     let Some(bridge) = of_source("bridge").or(of_source("network")) else {
         let kind = device.attribute("type").unwrap_or_default();
         found.dropped.push(format!(
-            "a network interface of the type {kind}: add it by hand"
+            "a network interface of type {kind}: add it manually"
         ));
         return Ok(());
     };
@@ -173,7 +177,7 @@ fn interface(found: &mut Found, device: Node<'_, '_>) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::found::{Bus, NicModel, Os};
+    use super::super::source_vm::{Bus, NicModel, Os};
     use super::*;
 
     const WEB: &str = r#"
@@ -219,7 +223,7 @@ mod tests {
             "default, 52:54:00:6b:3c:58, e1000e"
         );
         assert!(found.cd_drive && !found.secure_boot && !found.tpm && !found.rtc_local);
-        for word in ["the type network", "the type user", "hostdev"] {
+        for word in ["of type network", "of type user", "hostdev"] {
             assert!(
                 found.dropped.iter().any(|what| what.contains(word)),
                 "{word}: {found:?}"
@@ -263,9 +267,12 @@ mod tests {
     #[test]
     fn what_is_no_machine_is_refused() {
         for (text, word) in [
-            ("memory: 512", "no XML"),
-            ("<network><name>default</name></network>", "no machine"),
-            ("<domain><name>a</name></domain>", "boots"),
+            ("memory: 512", "invalid XML"),
+            (
+                "<network><name>default</name></network>",
+                "not a libvirt domain",
+            ),
+            ("<domain><name>a</name></domain>", "no <os> element"),
             (
                 "<domain><name>a</name><os/><memory unit='stone'>1</memory></domain>",
                 "memory",

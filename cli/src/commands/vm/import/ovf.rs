@@ -1,4 +1,4 @@
-//! Descriptions in the Open Virtualization Format (DMTF DSP0243, versions 1 and 2), with what VMware and VirtualBox add to them.
+//! Parses the Open Virtualization Format (DMTF DSP0243, versions 1 and 2), with VMware's and VirtualBox's extensions.
 //!
 //! ```text
 //!  Item (a disk) ─ HostResource ─► DiskSection/Disk ─ fileRef ─► References/File ─ href ─► a file of the package
@@ -7,7 +7,7 @@
 
 use roxmltree::Node;
 
-use super::found::{Content, Disk, Found, Nic, Packed};
+use super::source_vm::{Content, Disk, Nic, Packed, SourceVm};
 use super::xml::{self, all_below, attribute, below, child, children, text};
 
 /// Kinds of items (`ResourceType` of CIM_ResourceAllocationSettingData).
@@ -23,20 +23,21 @@ const LOGICAL_DISK: &str = "31";
 const USUAL: [&str; 6] = [IDE, "6", "20", "21", "23", "24"];
 
 /// Reads the description of one machine.
-pub(super) fn parse(description: &str) -> Result<Found, String> {
+pub(super) fn parse(description: &str) -> Result<SourceVm, String> {
     let document = xml::parse(description)?;
     let envelope = document.root_element();
     let system = match all_below(envelope, "VirtualSystem").collect::<Vec<_>>()[..] {
         [system] => system,
-        [] => return Err("it describes no machine in OVF 1 or 2".into()),
-        _ => return Err("it describes several machines: export each by itself".into()),
+        [] => return Err("the file describes no VM in OVF 1 or 2".into()),
+        _ => return Err("the file describes several VMs; export each one separately".into()),
     };
-    let hardware = child(system, "VirtualHardwareSection").ok_or("it has no hardware")?;
+    let hardware =
+        child(system, "VirtualHardwareSection").ok_or("the definition has no hardware section")?;
     let name = text(system, "Name").or(attribute(system, "id"));
-    let mut found = Found {
-        name: name.ok_or("it has no name")?.to_owned(),
+    let mut found = SourceVm {
+        name: name.ok_or("the definition has no name")?.to_owned(),
         vcpus: 1,
-        ..Found::default()
+        ..SourceVm::default()
     };
     let os = child(system, "OperatingSystemSection");
     let os = os.and_then(|os| {
@@ -59,7 +60,7 @@ pub(super) fn parse(description: &str) -> Result<Found, String> {
             PROCESSORS => {
                 found.vcpus = quantity
                     .parse()
-                    .map_err(|_| format!("`{quantity}` is no number of processors"))?;
+                    .map_err(|_| format!("invalid number of processors `{quantity}`"))?;
             }
             MEMORY => {
                 let unit = text(item, "AllocationUnits").unwrap_or("MegaBytes");
@@ -80,12 +81,12 @@ pub(super) fn parse(description: &str) -> Result<Found, String> {
                 let name = text(item, "ElementName").or(text(item, "Caption"));
                 found
                     .dropped
-                    .push(name.map_or(format!("a device of the type {other}"), str::to_owned));
+                    .push(name.map_or(format!("a device of type {other}"), str::to_owned));
             }
         }
     }
     if found.memory_mib == 0 {
-        return Err("it does not say how much memory it has".into());
+        return Err("the definition has no valid memory size".into());
     }
     disks.sort_by_cached_key(|&disk| {
         let id = text(disk, "InstanceID");
@@ -104,14 +105,14 @@ pub(super) fn parse(description: &str) -> Result<Found, String> {
     if all_below(system, "ProductSection").any(|product| child(product, "Property").is_some()) {
         found
             .dropped
-            .push("its properties: its guest is told none of them".into());
+            .push("OVF properties, which are not passed to the guest".into());
     }
     Ok(found)
 }
 
 /// Its devices; where it comes in several sizes, those of the usual one.
 fn items<'a>(
-    found: &mut Found,
+    found: &mut SourceVm,
     envelope: Node<'a, 'a>,
     hardware: Node<'a, 'a>,
 ) -> Vec<Node<'a, 'a>> {
@@ -122,7 +123,7 @@ fn items<'a>(
     });
     found
         .dropped
-        .extend(size.map(|size| format!("its configurations other than {size}")));
+        .extend(size.map(|size| format!("configurations other than {size}")));
     let counts = |item: &Node<'a, 'a>| {
         item.tag_name().name().ends_with("Item")
             && attribute(*item, "bound").is_none_or(|bound| bound == "normal")
@@ -132,7 +133,7 @@ fn items<'a>(
     hardware.children().filter(counts).collect()
 }
 
-fn vmware(found: &mut Found, hardware: Node<'_, '_>) {
+fn vmware(found: &mut SourceVm, hardware: Node<'_, '_>) {
     let says = |key, value| {
         hardware.children().any(|setting| {
             attribute(setting, "key") == Some(key)
@@ -147,7 +148,7 @@ fn vmware(found: &mut Found, hardware: Node<'_, '_>) {
     found.rtc_local = found.os.is_windows();
 }
 
-fn virtualbox(found: &mut Found, settings: Node<'_, '_>) {
+fn virtualbox(found: &mut SourceVm, settings: Node<'_, '_>) {
     let said = |element, name| attribute(below(settings, element)?, name);
     found.uefi = said("Firmware", "type").is_some_and(|kind| kind.starts_with("EFI"));
     found.tpm = said("TrustedPlatformModule", "type").is_some_and(|kind| kind != "None");
@@ -157,7 +158,7 @@ fn virtualbox(found: &mut Found, settings: Node<'_, '_>) {
     if found.uefi {
         found
             .changed
-            .push("Secure Boot is off: VirtualBox does not say whether it was on".into());
+            .push("Secure Boot is off: VirtualBox does not export that setting".into());
     }
     for adapter in
         all_below(settings, "Adapter").filter(|one| attribute(*one, "enabled") == Some("true"))
@@ -174,11 +175,14 @@ fn virtualbox(found: &mut Found, settings: Node<'_, '_>) {
     }
 }
 
-fn interface(found: &mut Found, network: Option<&str>, address: Option<&str>, card: Option<&str>) {
+fn interface(
+    found: &mut SourceVm,
+    network: Option<&str>,
+    address: Option<&str>,
+    card: Option<&str>,
+) {
     let Some(network) = network else {
-        found
-            .dropped
-            .push("an interface that is on no network".into());
+        found.dropped.push("an interface without a network".into());
         return;
     };
     let nic = Nic {
@@ -214,14 +218,14 @@ fn content(envelope: Node<'_, '_>, item: Node<'_, '_>) -> Result<Content, String
     let listed = |section, key, id: &str| {
         let all = child(envelope, section);
         let one = all.and_then(|all| all.children().find(|one| attribute(*one, key) == Some(id)));
-        one.ok_or_else(|| format!("a disk is made of `{id}`, which is not in its {section}"))
+        one.ok_or_else(|| format!("a disk refers to `{id}`, which is not in the {section}"))
     };
     let resource = text(item, "HostResource").unwrap_or_default();
     let id = resource.rsplit('/').next().unwrap_or_default();
     let disk = listed("DiskSection", "diskId", id)?;
     if attribute(disk, "parentRef").is_some_and(|parent| !parent.is_empty()) {
         return Err(format!(
-            "the disk {id} is based on another: export the machine with whole disks"
+            "disk {id} is based on another disk; export the VM with complete disks"
         ));
     }
     let unit = attribute(disk, "capacityAllocationUnits").unwrap_or("byte");
@@ -233,7 +237,7 @@ fn content(envelope: Node<'_, '_>, item: Node<'_, '_>) -> Result<Content, String
     let name = attribute(file, "href").unwrap_or_default();
     if attribute(file, "chunkSize").is_some() {
         return Err(format!(
-            "{name} is cut into chunks: export the machine with whole disks"
+            "{name} is split into chunks; export the VM with complete disks"
         ));
     }
     Ok(Content::Packed(Packed {
@@ -245,7 +249,7 @@ fn content(envelope: Node<'_, '_>, item: Node<'_, '_>) -> Result<Content, String
             "gzip" => true,
             other => {
                 return Err(format!(
-                    "{name} is packed by {other}, and only gzip is read"
+                    "{name} is compressed with {other}; only gzip is supported"
                 ));
             }
         },
@@ -270,7 +274,7 @@ fn bytes(quantity: &str, unit: &str) -> Result<u64, String> {
         other => power(other),
     };
     let all = each.and_then(|each| each.checked_mul(quantity.parse().ok()?));
-    all.ok_or_else(|| format!("`{quantity}` of `{unit}` is no size"))
+    all.ok_or_else(|| format!("invalid size `{quantity}` in units of `{unit}`"))
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
-//! Machines of Proxmox VE (qm.conf(5)).
+//! Parses Proxmox VE VM configurations (qm.conf(5)).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::found::{Content, Disk, Found, Nic, uuid, vlan};
 use super::plain;
+use super::source_vm::{Content, Disk, Nic, SourceVm, uuid, vlan};
 
 /// Where the storage that every installation has keeps disks.
 const LOCAL: &str = "/var/lib/vz/images";
@@ -61,7 +61,7 @@ fn file(volume: &str) -> PathBuf {
 }
 
 /// Reads a `.conf` file; the sections behind the first are snapshots.
-pub(super) fn parse(text: &str) -> Result<Found, String> {
+pub(super) fn parse(text: &str) -> Result<SourceVm, String> {
     let lines = text
         .lines()
         .map(str::trim)
@@ -70,27 +70,27 @@ pub(super) fn parse(text: &str) -> Result<Found, String> {
     let mut all = BTreeMap::new();
     for line in lines {
         let (key, value) = line.split_once(':').ok_or_else(|| {
-            format!("`{line}` is no line of a machine's file: use /etc/pve/qemu-server/ID.conf")
+            format!("invalid configuration line `{line}`; use /etc/pve/qemu-server/ID.conf")
         })?;
         all.insert(key.trim(), value.trim());
     }
     let number = |key: &str, usual: u64| match all.get(key) {
         Some(text) => text
             .parse()
-            .map_err(|_| format!("`{key}: {text}` is no number")),
+            .map_err(|_| format!("`{key}: {text}` is not a number")),
         None => Ok(usual),
     };
     let vcpus = number("cores", 1)?.saturating_mul(number("sockets", 1)?);
-    let mut found = Found {
-        name: (*all.get("name").ok_or("it has no name")?).to_owned(),
-        vcpus: u32::try_from(vcpus).map_err(|_| "it has too many processors")?,
+    let mut found = SourceVm {
+        name: (*all.get("name").ok_or("the definition has no name")?).to_owned(),
+        vcpus: u32::try_from(vcpus).map_err(|_| "the definition has too many processors")?,
         memory_mib: number("memory", 512)?,
         uefi: all.get("bios") == Some(&"ovmf"),
         uuid: all
             .get("smbios1")
             .and_then(|value| value.split(',').find_map(|part| part.strip_prefix("uuid=")))
             .and_then(uuid),
-        ..Found::default()
+        ..SourceVm::default()
     };
     if let Some(system) = all.get("ostype") {
         found.runs(system);
@@ -142,11 +142,13 @@ pub(super) fn parse(text: &str) -> Result<Found, String> {
     Ok(found)
 }
 
-fn interface(found: &mut Found, key: &str, value: &str) -> Result<(), String> {
+fn interface(found: &mut SourceVm, key: &str, value: &str) -> Result<(), String> {
     let (first, options) = parts(value);
     let (model, mac) = first.split_once('=').unzip();
     match options.get("bridge") {
-        None => found.dropped.push(format!("{key}: it is on no bridge")),
+        None => found
+            .dropped
+            .push(format!("{key}: an interface without a bridge")),
         Some(bridge) if options.contains_key("trunks") => found.has_trunk(bridge),
         Some(bridge) => {
             let nic = Nic {
@@ -159,14 +161,14 @@ fn interface(found: &mut Found, key: &str, value: &str) -> Result<(), String> {
         }
     }
     if options.get("firewall") == Some(&"1") {
-        found.dropped.push(format!("{key}: its firewall"));
+        found.dropped.push(format!("{key}: firewall"));
     }
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::found::{Bus, Os};
+    use super::super::source_vm::{Bus, Os};
     use super::*;
 
     const DB: &str = "\
@@ -211,7 +213,7 @@ name: older
             "vmbr0, bc:24:11:2e:c1:01, virtio, VLAN 30"
         );
         assert_eq!(found.tags, ["prod", "db"]);
-        assert!(found.changed[0].contains("scsi0 was on lsi"));
+        assert!(found.changed[0].contains("scsi0 moves from lsi"));
         for word in ["agent", "firewall", "debian.iso"] {
             assert!(
                 found.dropped.iter().any(|what| what.contains(word)),
@@ -234,9 +236,9 @@ name: older
     fn what_is_no_such_file_is_refused_by_its_line() {
         for (text, word) in [
             ("<domain>", "<domain>"),
-            ("cores: many\nname: a", "no number"),
+            ("cores: many\nname: a", "not a number"),
             ("cores: 1", "no name"),
-            ("name: a\nnet0: virtio,bridge=b,tag=5000", "no VLAN"),
+            ("name: a\nnet0: virtio,bridge=b,tag=5000", "invalid VLAN"),
         ] {
             let refused = parse(text).unwrap_err();
             assert!(refused.contains(word), "{refused}");
