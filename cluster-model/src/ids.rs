@@ -1,4 +1,4 @@
-//! The names and numbers that identify things in a cluster, each a type of its own.
+//! Defines a separate type for each kind of name and ID.
 
 use std::fmt;
 

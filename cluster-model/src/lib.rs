@@ -1,93 +1,88 @@
-//! The pure half of Baton: what the cluster knows, and every decision it takes.
+//! Baton's pure logic: the replicated state and every decision that is based on it.
 //!
 //! Nothing here reads a clock, a socket, a file, the environment or a random number, starts a task or
 //! panics on input. [`ClusterState::apply`] is the only writer of the replicated state.
+//!
+//! | Module | Subject |
+//! |---|---|
+//! | [`replicated`] | State, commands, rejections, settings and format levels |
+//! | [`scheduling`] | Placement, failover, drains and load balancing |
+//! | [`migration`] | Live migration control |
+//! | [`ownership`] | Leases, run permits and fencing |
+//! | [`node`] | The node agent and its flows |
+//! | [`storage`] | Snapshots, storage migration and storage paths |
+//! | [`operations`] | Clones, backups and other multi-step workflows |
+//! | [`cluster`] | Raft membership, disaster recovery and alerts |
+//! | [`access`] | Certificates, tokens and authorization |
 
 #![forbid(unsafe_code)]
 
-pub mod admission;
-pub mod agent;
-pub mod alert;
-mod apply;
-pub mod arrival;
-pub mod balance;
-pub mod command;
-pub mod cpu;
-pub mod decision;
-pub mod drain;
-pub mod event;
-pub mod failback;
-pub mod failover;
-pub mod fencing;
-pub mod file_names;
-pub mod fleet;
-pub mod flow;
-pub mod fuse;
+pub mod access;
+pub mod cluster;
 pub mod ids;
-pub mod lease;
-pub mod level;
-pub mod limits;
-pub mod membership;
-pub mod memory;
-pub mod migration_support;
-pub mod networks;
+pub mod migration;
+pub mod node;
 pub mod operations;
-pub mod paths;
-pub mod permit;
-pub mod phase;
-pub mod placement;
-pub mod qemu;
-pub mod queue;
-pub mod recovery;
-pub mod rejection;
-pub mod reply;
+pub mod ownership;
+pub mod replicated;
 pub mod safeguards;
-pub mod settings;
-pub mod settle;
-pub mod snapshots;
-pub mod state;
-pub mod storage_move;
-pub mod summary;
-pub mod supervise;
+pub mod scheduling;
+pub mod storage;
 #[cfg(test)]
 mod testing;
-pub mod trust;
-pub mod votes;
-pub mod watchdog;
 
-pub use agent::{
-    Act, Arrival, Attends, FlowKind, MonitorMigration, MonitorPhase, MonitorView, NodeView,
-    PermitRefusal, Side, decide, permit_allowed,
+pub use access::{
+    AccessToken, Asked, AuditRecord, Authority, Bearer, Call, Denied, Issuing, JoinToken, JoinedAs,
+    MemberStatus, ProposalDenied, Role, Root, Sha256, TokenRefusal, Trust, TrustRefusal,
+    TrustedCluster, Who, authorise, authorise_new,
 };
-pub use command::{Command, Envelope, ReleaseReason};
-pub use cpu::{CpuFeatures, CpuModel};
-pub use event::{Alert, AlertKind, Event, Object, Severity, Why, counted};
-pub use fleet::{Fleet, NodeLoad, Observed};
 pub use ids::{
     DiskId, Incarnation, LogIndex, MigrationId, Name, NameError, NodeId, OperationId, RequestId,
     SnapshotId, Token, VmId, VolumeId,
 };
-pub use lease::{Grant, Heartbeat, HeldLease, LeaseRefusal, Loss, LossOutcome, Term};
-pub use level::{LEVELS, Levels};
-pub use limits::parse_mac;
-pub use placement::{Choice, NoPlace, Score};
-pub use rejection::Rejection;
-pub use reply::{Outcome, Reply};
-pub use settings::{BalanceLevel, HotGuest, Settings, SettingsError, Transport};
-pub use settle::Settle;
-pub use state::{
+pub use migration::summary::MigrationSummary;
+pub use node::agent::{
+    Act, Arrival, FlowKind, MonitorActivity, MonitorMigration, MonitorPhase, MonitorView, NodeView,
+    PermitRefusal, Side, decide, permit_allowed,
+};
+pub use ownership::lease::{Grant, Heartbeat, HeldLease, LeaseRefusal, Loss, LossOutcome, Term};
+pub use ownership::settle::Settle;
+pub use replicated::command::{Command, Envelope, ReleaseReason};
+pub use replicated::event::{Alert, AlertKind, Event, Object, Severity, Why, counted};
+pub use replicated::level::{LEVELS, Levels};
+pub use replicated::limits::parse_mac;
+pub use replicated::rejection::Rejection;
+pub use replicated::reply::{Outcome, Reply};
+pub use replicated::settings::{BalanceLevel, HotGuest, Settings, SettingsError, Transport};
+pub use replicated::state::{
     Absence, Answered, Boot, Bus, CloudInit, ClusterInfo, ClusterState, DEVICE_DISK, Desired, Disk,
     DiskSource, DiskSpec, Drain, Duty, Failback, FenceClass, Firmware, Image, ImageChange,
     ImageKind, Keeps, Lease, Leftover, Liveness, Migration, MigrationCause, MigrationOptions,
     MigrationState, Network, NicModel, NicSpec, Node, NodeFacts, NodeRole, OnEnd, OnIsolation, Os,
-    Ownership, OwnershipCause, Pc, Qemu, QemuFacts, QemuVersion, Rule, Snapshot, SnapshotChange,
-    Vm, VmChange, VmSpec, VmUuid, Volume, Wish, Wishes,
+    Ownership, OwnershipCause, Pc, PowerAction, PowerRequests, Qemu, QemuFacts, QemuVersion, Rule,
+    Snapshot, SnapshotChange, Vm, VmChange, VmSpec, VmUuid, Volume,
 };
-pub use summary::MigrationSummary;
-pub use trust::{
-    AccessToken, Asked, AuditRecord, Authority, Bearer, Call, Denied, Issuing, JoinToken, JoinedAs,
-    NotYours, Role, Root, Sha256, Standing, TokenRefusal, Trust, TrustRefusal, TrustedCluster, Who,
-    authorise, authorise_new,
+pub use scheduling::cpu::{CpuFeatures, CpuModel};
+pub use scheduling::fleet::{Fleet, NodeLoad, Observed};
+pub use scheduling::placement::{Choice, PlacementError, Score};
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{
+    MemberStatus as Standing, MonitorActivity as Attends, PlacementError as NoPlace,
+    PowerAction as Wish, PowerRequests as Wishes, ProposalDenied as NotYours, access as trust,
+    cluster::{alert, membership, quorum as votes, recovery},
+    migration::{
+        arrival, networks, queue, summary, supervisor as supervise, support as migration_support,
+    },
+    node::{agent, flow, phase},
+    ownership::{fencing, lease, lease_deadline as fuse, permit, settle, watchdog},
+    replicated::{command, event, level, limits, rejection, reply, settings, state},
+    scheduling::{
+        admission, balance, cpu, decision, drain, failback, failover, fleet, memory, placement,
+        qemu,
+    },
+    storage::{file_names, migration as storage_move, paths, snapshots},
 };
 
 /// The node that makes the cluster; every later one is numbered by the entry that added it.

@@ -23,7 +23,7 @@ pub use self::command::{OperationCommand, Report};
 pub use self::schedule::{Retention, Schedule, ScheduleRun, ScheduleSpec};
 pub use self::task::{NewVm, Repository, Task};
 use crate::ids::{LogIndex, Name, NodeId, OperationId, SnapshotId, Token, VolumeId};
-use crate::state::{Disk, Keeps, Snapshot, Vm};
+use crate::replicated::state::{Disk, Keeps, Snapshot, Vm};
 
 /// Operations that are queued or running. Far more than the nodes can work on at once.
 pub const OPEN_MAX: usize = 256;

@@ -1,7 +1,7 @@
-//! What stands between a guest and harm, each with a name, so that a test can leave one out and see the harm.
+//! Names each safety mechanism, so that a test can disable one and observe the damage.
 //!
-//! A daemon has all of them: [`Safeguards::ALL`] is the only value that product code names (`tests/safeguards.rs` looks).
-//! The simulation's mutants are this very code without one of them.
+//! Production code uses only [`Safeguards::ALL`], which `tests/safeguards.rs` checks. Each mutant in the simulation
+//! is the production code with one safeguard disabled.
 
 /// One of the safeguards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

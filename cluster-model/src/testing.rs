@@ -2,20 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use crate::command::{Command, Envelope};
-use crate::event::Why;
+use crate::access::Sha256;
 use crate::ids::{
     Incarnation, LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId,
 };
-use crate::rejection::Rejection;
-use crate::reply::{Outcome, Reply};
-use crate::settings::Settings;
-use crate::state::{
+use crate::replicated::command::{Command, Envelope};
+use crate::replicated::event::Why;
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::{Outcome, Reply};
+use crate::replicated::settings::Settings;
+use crate::replicated::state::{
     Boot, ClusterState, Desired, DiskSource, DiskSpec, FenceClass, Firmware, MigrationCause,
     MigrationOptions, Network, NodeFacts, NodeRole, OnEnd, OnIsolation, Pc, Qemu, QemuFacts,
     QemuVersion, Vm, VmSpec,
 };
-use crate::trust::Sha256;
 
 /// The minimum time between two entries of a test's log, ms.
 const STEP_MS: u64 = 10;
@@ -321,7 +321,7 @@ impl World {
         let mut command = World::queue_command(vm, to, MigrationCause::Asked);
         if let Command::QueueMigration { options, .. } = &mut command {
             let volume = Some(volume);
-            options.storage = Some(crate::storage_move::StorageMove { volume });
+            options.storage = Some(crate::storage::migration::StorageMove { volume });
         }
         self.done(command);
         let migration = MigrationId(self.state.applied.0);
@@ -440,7 +440,7 @@ impl World {
 
     pub(crate) fn cutover_command(&self, migration: MigrationId) -> Option<Command> {
         match self.state.migrations.get(&migration)?.state {
-            crate::state::MigrationState::Active {
+            crate::replicated::state::MigrationState::Active {
                 expects, reserved, ..
             } => Some(Command::Cutover {
                 migration,

@@ -34,7 +34,7 @@ const CRATES: [&str; 13] = [
 const ACCEPTED: &[(&str, &[&str], &str)] = &[
     (
         "cluster-model/src",
-        &["lease/table", "lease/term"],
+        &["ownership/lease/table", "ownership/lease/term"],
         "one rule of leases in two files",
     ),
     (

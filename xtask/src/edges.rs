@@ -102,8 +102,8 @@ const CONFINED: [Confined; 5] = [
         does: "makes a run permit",
         marks: &["RunPermit::new("],
         places: &[
-            "cluster-model/src/flow.rs", // a node's, out of claim, confirm and the applied entry
-            "monitor-core/src/monitor.rs", // a monitor's, out of what its node sent
+            "cluster-model/src/node/flow/proofs.rs", // a node's, out of claim, confirm and the applied entry
+            "monitor-core/src/monitor.rs",           // a monitor's, out of what its node sent
         ],
     },
     Confined {

@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{BackedUpDisk, Ending, Failure, Repository, ScheduleSpec, Task};
+use crate::access::{Call, Denied, Sha256, Who, authorise_tagged};
 use crate::ids::{Name, NodeId, OperationId, VmId};
-use crate::state::ClusterState;
-use crate::trust::{Call, Denied, Sha256, Who, authorise_tagged};
+use crate::replicated::state::ClusterState;
 
 /// A change to an operation or a schedule.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

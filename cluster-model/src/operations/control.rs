@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use super::{
     Ending, Failure, OPEN_MAX, Operation, OperationCommand, Repository, SourceFiles, Task,
 };
-use crate::command::Command;
-use crate::fleet::Observed;
 use crate::ids::{NodeId, NodeRole, OperationId, VolumeId};
-use crate::state::{ClusterState, Desired, Keeps, Liveness, Node, Snapshot, Vm};
+use crate::replicated::command::Command;
+use crate::replicated::state::{ClusterState, Desired, Keeps, Liveness, Node, Snapshot, Vm};
+use crate::scheduling::fleet::Observed;
 
 /// An operation fails after this long without progress, unless it is only waiting for its turn.
 pub const STALL_MS: u64 = 600_000;

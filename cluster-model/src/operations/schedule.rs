@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Name, VmId, VolumeId};
-use crate::state::{ClusterState, Vm};
+use crate::replicated::state::{ClusterState, Vm};
 
 /// A failed backup is tried again after this long, or at the next scheduled time if that is sooner.
 const RETRY_MS: u64 = 15 * 60_000;

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Retention;
 use crate::ids::{LogIndex, Name, NodeId, VmId, VolumeId};
-use crate::state::{Desired, DiskSpec, ImageKind, VmSpec};
+use crate::replicated::state::{Desired, DiskSpec, ImageKind, VmSpec};
 
 /// The work of an operation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -1,0 +1,192 @@
+//! Lists every call of the admin API with the role that it requires.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::access::Role;
+
+/// How far a call reaches: what an access token that is narrowed to tags may do of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// It only looks at what every viewer may see; a narrowed token sees its own machines.
+    Look,
+    /// It does something to one machine.
+    Machine,
+    /// It concerns nodes, the cluster, or what only admins see: not for a narrowed token.
+    Cluster,
+}
+
+/// Whether a call may put something into a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Effect {
+    Reads,
+    Changes,
+}
+
+macro_rules! calls {
+    ($($call:ident: $role:ident, $reach:ident, $effect:ident;)*) => {
+        /// A call of the admin API, by its name in `service Admin`.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        pub enum Call {
+            $(#[doc = concat!("`", stringify!($call), "`.")] $call,)*
+        }
+
+        impl Call {
+            /// Every call.
+            pub const ALL: &[Call] = &[$(Call::$call),*];
+
+            /// The call's name, as the API has it.
+            pub fn as_str(self) -> &'static str {
+                match self {
+                    $(Call::$call => stringify!($call),)*
+                }
+            }
+
+            /// The least role that may make it.
+            pub fn role(self) -> Role {
+                match self {
+                    $(Call::$call => Role::$role,)*
+                }
+            }
+
+            /// How far it reaches.
+            pub(super) fn reach(self) -> Reach {
+                match self {
+                    $(Call::$call => Reach::$reach,)*
+                }
+            }
+
+            /// Whether it may put something into the log: such a call is recorded in the audit. What
+            /// goes through a machine's console is not in the log.
+            pub fn changes(self) -> bool {
+                match self {
+                    $(Call::$call => matches!(Effect::$effect, Effect::Changes),)*
+                }
+            }
+        }
+    };
+}
+
+calls! {
+    Version:         Viewer,   Look,    Reads;
+    ClusterInit:     Admin,    Cluster, Changes;
+    ClusterStatus:   Viewer,   Look,    Reads;
+    SettingsGet:     Viewer,   Look,    Reads;
+    SettingsSet:     Admin,    Cluster, Changes;
+
+    NodeList:        Viewer,   Look,    Reads;
+    NodeAdd:         Admin,    Cluster, Changes;
+    NodeJoin:        Admin,    Cluster, Changes;
+    NodeCheck:       Viewer,   Look,    Reads;
+    NodeRemove:      Admin,    Cluster, Changes;
+    NodeConfirmOff:  Operator, Cluster, Changes;
+    NodeDrain:       Operator, Cluster, Changes;
+    NodeDrainStatus: Viewer,   Look,    Reads;
+    NodeUncordon:    Operator, Cluster, Changes;
+
+    VmCreate:        Operator, Machine, Changes;
+    VmList:          Viewer,   Look,    Reads;
+    VmSet:           Operator, Machine, Changes;
+    VmStart:         Operator, Machine, Changes;
+    VmStop:          Operator, Machine, Changes;
+    VmDelete:        Operator, Machine, Changes;
+    VmMigrate:       Operator, Machine, Changes;
+    VmConsole:       Operator, Machine, Reads;
+    VmSnapshot:      Operator, Machine, Changes;
+    VmResize:        Operator, Machine, Changes;
+    VmBackup:        Operator, Machine, Reads;
+    VmExport:        Operator, Machine, Changes;
+    VmDisks:         Operator, Machine, Reads;
+    VmWish:          Operator, Machine, Changes;
+    VmScreen:        Operator, Machine, Reads;
+
+    VmClone:         Operator, Machine, Changes;
+    VmApply:         Operator, Machine, Changes;
+    VmShutdown:      Operator, Machine, Changes;
+    VmMoveDisks:     Operator, Machine, Changes;
+    VmRestore:       Operator, Machine, Changes;
+    VmBackupCreate:  Operator, Machine, Changes;
+    VmBackupList:    Viewer,   Look,    Reads;
+    VmBackupVerify:  Operator, Cluster, Changes;
+    VmBackupPrune:   Operator, Cluster, Changes;
+    ImageImport:     Operator, Cluster, Changes;
+    ScheduleSet:     Operator, Cluster, Changes;
+    ScheduleList:    Viewer,   Look,    Reads;
+
+    OperationList:   Viewer,   Look,    Reads;
+    OperationWatch:  Viewer,   Look,    Reads;
+    OperationCancel: Operator, Machine, Changes;
+    OperationUpload: Operator, Machine, Changes;
+    OperationReport: Operator, Machine, Changes;
+    OperationRead:   Viewer,   Look,    Reads;
+
+    NetworkSet:      Admin,    Cluster, Changes;
+    NetworkList:     Viewer,   Look,    Reads;
+
+    VolumeAdd:       Admin,    Cluster, Changes;
+    VolumeList:      Viewer,   Look,    Reads;
+    VolumeCheck:     Operator, Cluster, Changes;
+    VolumeRemove:    Admin,    Cluster, Changes;
+    VolumeFiles:     Operator, Cluster, Reads;
+    VolumeFileLeave: Admin,    Cluster, Changes;
+    LeaseList:       Viewer,   Look,    Reads;
+
+    ImagePut:        Operator, Cluster, Changes;
+    ImageList:       Viewer,   Look,    Reads;
+    ImageVerify:     Operator, Cluster, Reads;
+    ImageDelete:     Operator, Cluster, Changes;
+
+    MigrationList:   Viewer,   Look,    Reads;
+    MigrationWatch:  Viewer,   Look,    Reads;
+    MigrationCancel: Operator, Machine, Changes;
+    MigrationLimit:  Operator, Machine, Changes;
+
+    Events:          Viewer,   Look,    Reads;
+    Why:             Viewer,   Look,    Reads;
+
+    BalanceRun:      Operator, Cluster, Changes;
+    BalanceStatus:   Viewer,   Look,    Reads;
+
+    RuleSet:         Operator, Cluster, Changes;
+    RuleList:        Viewer,   Look,    Reads;
+
+    JoinTokenList:   Admin,    Cluster, Reads;
+    JoinTokenRevoke: Admin,    Cluster, Changes;
+    TokenCreate:     Admin,    Cluster, Changes;
+    TokenList:       Admin,    Cluster, Reads;
+    TokenRevoke:     Admin,    Cluster, Changes;
+    AuditList:       Admin,    Cluster, Reads;
+    CaShow:          Viewer,   Look,    Reads;
+    CaRotate:        Admin,    Cluster, Changes;
+    UpgradeStatus:   Viewer,   Look,    Reads;
+    UpgradeFinalize: Admin,    Cluster, Changes;
+    BackupCreate:    Admin,    Cluster, Reads;
+    BackupList:      Admin,    Cluster, Reads;
+    BackupRead:      Admin,    Cluster, Reads;
+    BackupVerify:    Admin,    Cluster, Reads;
+    BackupRestore:   Admin,    Cluster, Changes;
+    TrustAdd:        Admin,    Cluster, Changes;
+    TrustList:       Viewer,   Look,    Reads;
+    TrustRemove:     Admin,    Cluster, Changes;
+}
+
+impl Call {
+    /// Whether it does something to one machine: what a narrowed token may do is looked at where the machine
+    /// is known.
+    pub fn concerns_machine(self) -> bool {
+        self.reach() == Reach::Machine
+    }
+
+    /// The call of that name, alone (`VmCreate`) or at the end of a gRPC path (`/baton.admin.v1.Admin/VmCreate`).
+    pub fn parse(text: &str) -> Option<Call> {
+        let name = text.rsplit('/').next().unwrap_or(text);
+        Call::ALL.iter().copied().find(|call| call.as_str() == name)
+    }
+}
+
+impl fmt::Display for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}

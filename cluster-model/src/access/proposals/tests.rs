@@ -1,0 +1,498 @@
+//! Every command, from every kind of node: what is taken and what is not.
+
+pub(crate) mod commands;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::{Discriminant, discriminant};
+
+use self::commands::{every_command, image_of};
+use super::*;
+use crate::SUMMARY_BYTES_MAX;
+use crate::access::{Asked, Bearer, Needs, Role};
+use crate::ids::{Incarnation, RequestId};
+use crate::replicated::event::{Severity, Why};
+use crate::replicated::settings::Settings;
+use crate::replicated::state::{ImageChange, NodeRole, SnapshotChange};
+use crate::testing::{World, name, spec};
+
+/// Two learners with a machine each, tagged with their names, and a migration towards each.
+struct Scene {
+    world: World,
+    /// Learner, its machine, the migration that it is the destination of.
+    sides: [(NodeId, VmId, MigrationId); 2],
+    witness: NodeId,
+    removed: NodeId,
+}
+
+fn scene() -> Scene {
+    let mut world = World::new(1, 4_096);
+    let mut add = |label: &str, role| {
+        let node = world.let_in(label, role);
+        world.register(node, Incarnation(1), 4_096);
+        node
+    };
+    let learners = [add("l1", NodeRole::Learner), add("l2", NodeRole::Learner)];
+    let (witness, removed) = (add("w", NodeRole::Witness), add("gone", NodeRole::Learner));
+    world.done(Command::RemoveNode { node: removed });
+    let sides = learners.map(|node| {
+        let mut tagged = |label: String, on: NodeId| {
+            let mut spec = spec(64);
+            spec.tags.insert(name(&format!("of-{node}")));
+            let vm = world.create_with(&label, spec);
+            world.start(vm, on);
+            world.activate(vm);
+            vm
+        };
+        let (vm, coming) = (
+            tagged(format!("{node}-a"), node),
+            tagged(format!("{node}-b"), NodeId(1)),
+        );
+        let (migration, _) = world.migrate(coming, node);
+        let volume = world.state.volumes.keys().next().copied();
+        world.done(Command::Image {
+            name: image_of(node),
+            change: ImageChange::Begin {
+                volume: volume.expect("a volume"),
+                size_bytes: 1 << 20,
+                through: node,
+                kind: Default::default(),
+            },
+        });
+        (node, vm, migration)
+    });
+    Scene {
+        world,
+        sides,
+        witness,
+        removed,
+    }
+}
+
+/// What a learner needs to hand a command on: that it is its own, a person's role, or nothing will do.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Rule {
+    Own,
+    /// Its own, or that role, also narrowed to the machine's tag.
+    OwnOrMachine(Role),
+    Machine(Role),
+    Cluster(Role),
+    Never,
+}
+
+/// The rules as the design has them: a second account of them, with no common part with the first.
+fn rule(command: &Command) -> Rule {
+    match command {
+        Command::RegisterNode { .. }
+        | Command::Absent { .. }
+        | Command::Returned { .. }
+        | Command::DisksMade { .. }
+        | Command::DisksGrown { .. }
+        | Command::Activated { .. }
+        | Command::Rebooted { .. }
+        | Command::Release { .. }
+        | Command::Rekey { .. }
+        | Command::RenewMigrationToken { .. }
+        | Command::Cutover { .. }
+        | Command::EndPostCopy { .. }
+        | Command::LeaveCopies { .. }
+        | Command::ReportMigration { .. }
+        | Command::FileGone { .. }
+        | Command::VolumeMeasured { .. }
+        | Command::Note { .. } => Rule::Own,
+        // The listed command is a user's; reports are tested with the operations.
+        Command::Operation(_) => Rule::Machine(Role::Operator),
+        Command::AbortMigration { .. } => Rule::OwnOrMachine(Role::Operator),
+        Command::Snapshot { change, .. } => match change {
+            SnapshotChange::Made { .. }
+            | SnapshotChange::Kept { .. }
+            | SnapshotChange::Resumed { .. }
+            | SnapshotChange::Merge(_)
+            | SnapshotChange::Reverted { .. } => Rule::Own,
+            SnapshotChange::Take { .. }
+            | SnapshotChange::Delete { .. }
+            | SnapshotChange::TakeTemporary { .. }
+            | SnapshotChange::TakeWithMemory { .. }
+            | SnapshotChange::Resume { .. }
+            | SnapshotChange::Revert { .. }
+            | SnapshotChange::Stay => Rule::Machine(Role::Operator),
+        },
+        Command::Image { change, .. } => match change {
+            ImageChange::Whole { .. } | ImageChange::Leave { .. } => Rule::Own,
+            ImageChange::Begin { .. } | ImageChange::Delete => Rule::Cluster(Role::Operator),
+        },
+        Command::CreateVm { .. }
+        | Command::ChangeVm { .. }
+        | Command::DefineVm { .. }
+        | Command::Wish { .. }
+        | Command::GrowDisk { .. }
+        | Command::ExportDisks { .. }
+        | Command::EndExport { .. }
+        | Command::DeleteVm { .. }
+        | Command::LimitMigration { .. }
+        | Command::StopVm { .. }
+        | Command::SetDesired { .. } => Rule::Machine(Role::Operator),
+        Command::QueueMigration { cause, .. } => match cause {
+            MigrationCause::Asked => Rule::Machine(Role::Operator),
+            MigrationCause::Drain(_) | MigrationCause::Balance | MigrationCause::Failback(_) => {
+                Rule::Cluster(Role::Operator)
+            }
+        },
+        Command::StartDrain { .. }
+        | Command::HostOff { .. }
+        | Command::CertifyVolume { .. }
+        | Command::Uncordon { .. }
+        | Command::SetRule { .. } => Rule::Cluster(Role::Operator),
+        Command::InitCluster { .. }
+        | Command::RemoveNode { .. }
+        | Command::AddVolume { .. }
+        | Command::RemoveVolume { .. }
+        | Command::LeaveFile { .. }
+        | Command::SetSettings { .. }
+        | Command::SetNetwork { .. }
+        | Command::CreateJoinToken { .. }
+        | Command::RevokeJoinToken { .. }
+        | Command::CreateAccessToken { .. }
+        | Command::RevokeAccessToken { .. }
+        | Command::RotateAuthority { .. }
+        | Command::RaiseLevel { .. }
+        | Command::RetireRoot { .. }
+        | Command::TrustCluster { .. }
+        | Command::DistrustCluster { .. } => Rule::Cluster(Role::Admin),
+        Command::JoinNode { .. }
+        | Command::GiveUp { .. }
+        | Command::Redirect { .. }
+        | Command::SetAlert { .. }
+        | Command::Recover { .. }
+        | Command::Voters { .. }
+        | Command::NodeLost { .. }
+        | Command::LongerLeasesEnded { .. }
+        | Command::DrainTrouble { .. }
+        | Command::EndDrain { .. }
+        | Command::StayAway { .. }
+        | Command::EndFailback { .. }
+        | Command::StartVm { .. }
+        | Command::StartMigration { .. }
+        | Command::FoundTrust { .. } => Rule::Never,
+    }
+}
+
+fn bearer(role: Role, tags: &[&str]) -> Who {
+    Who::Bearer(Bearer {
+        token: "t".into(),
+        user: name("ann"),
+        role,
+        tags: tags.iter().map(|tag| name(tag)).collect(),
+    })
+}
+
+impl Scene {
+    fn hands(
+        &self,
+        from: NodeId,
+        actor: &str,
+        credential: Option<&Who>,
+        command: &Command,
+    ) -> Result<(), ProposalDenied> {
+        let envelope = Envelope {
+            actor: actor.into(),
+            asked: credential.map(|_| Asked::default()),
+            request: RequestId(match credential {
+                Some(_) => "api/1".into(),
+                None => format!("{from}/1"),
+            }),
+            ..self.world.envelope(command.clone())
+        };
+        self.world.state.may_propose(from, credential, &envelope)
+    }
+
+    /// Commands about one of the two learners.
+    fn about(&self, side: usize) -> Vec<Command> {
+        let (node, vm, migration) = self.sides[side];
+        every_command(node, vm, migration)
+    }
+}
+
+#[test]
+fn the_list_of_commands_is_complete() {
+    let kinds: BTreeMap<String, Discriminant<Command>> =
+        every_command(NodeId(1), VmId(1), MigrationId(1))
+            .iter()
+            .map(|command| {
+                let json = serde_json::to_value(command).expect("a command");
+                let kind = json
+                    .as_object()
+                    .and_then(|fields| fields.keys().next().cloned());
+                (kind.expect("a kind"), discriminant(command))
+            })
+            .collect();
+    // An unknown kind is answered with the list of those that are known.
+    let error = serde_json::from_str::<Command>(r#"{"no-such-command":{}}"#)
+        .expect_err("no such command")
+        .to_string();
+    let known: BTreeSet<&str> = error.split('`').skip(3).step_by(2).collect();
+    let listed: BTreeSet<&str> = kinds.keys().map(String::as_str).collect();
+    assert_eq!(known, listed);
+    assert!(listed.len() > 35, "{}", listed.len());
+}
+
+#[test]
+fn a_learner_hands_on_what_is_its_own_and_nothing_else() {
+    let scene = scene();
+    let me = scene.sides[0].0;
+    for command in scene.about(0) {
+        let own = matches!(rule(&command), Rule::Own | Rule::OwnOrMachine(_));
+        let taken = scene.hands(me, "node/l1", None, &command);
+        assert_eq!(taken.is_ok(), own, "{command:?}: {taken:?}");
+        // Nobody else's name, and no person's wish.
+        for actor in ["node/l2", "l1", "ann", "controller/failover", ""] {
+            assert!(
+                scene.hands(me, actor, None, &command).is_err(),
+                "{command:?}"
+            );
+        }
+        let wish = Envelope {
+            actor: "node/l1".into(),
+            asked: Some(Asked::default()),
+            ..scene.world.envelope(command.clone())
+        };
+        assert!(scene.world.state.may_propose(me, None, &wish).is_err());
+    }
+    for command in scene.about(1) {
+        // A note is about nobody, it only says who says it; and whoever reaches a volume deletes what is left there.
+        let own = matches!(
+            command,
+            Command::Note { .. } | Command::FileGone { .. } | Command::VolumeMeasured { .. }
+        );
+        let taken = scene.hands(me, "node/l1", None, &command);
+        assert_eq!(taken.is_ok(), own, "{command:?}");
+    }
+}
+
+#[test]
+fn the_source_of_a_migration_may_end_it_and_no_more() {
+    let mut scene = scene();
+    let (me, vm, _) = scene.sides[0];
+    let (migration, _) = scene.world.migrate(vm, NodeId(1));
+    for command in every_command(me, vm, migration) {
+        let of_migration = command.object(&scene.world.state).starts_with("migration/");
+        if of_migration {
+            let taken = scene.hands(me, "node/l1", None, &command).is_ok();
+            assert_eq!(
+                taken,
+                matches!(command, Command::AbortMigration { .. }),
+                "{command:?}"
+            );
+        }
+    }
+    // That the destination has everything it cannot know, that nothing more will come it does.
+    let lost = Command::EndPostCopy {
+        migration,
+        lost: Some("its monitor is gone".into()),
+    };
+    assert!(scene.hands(me, "node/l1", None, &lost).is_ok());
+}
+
+#[test]
+fn what_a_learner_lost_is_its_own_no_more() {
+    let mut scene = scene();
+    let (me, vm, migration) = scene.sides[0];
+    scene.world.lose(me);
+    for command in every_command(me, vm, migration) {
+        let of_machine = command.object(&scene.world.state).starts_with("vm/");
+        let taken = scene.hands(me, "node/l1", None, &command);
+        assert!(!of_machine || taken.is_err(), "{command:?}");
+    }
+}
+
+#[test]
+fn a_voter_and_a_witness_hand_on_anything_but_a_loss_and_who_is_no_member_nothing() {
+    let scene = scene();
+    let admin = bearer(Role::Admin, &[]);
+    let unknown = NodeId(scene.world.state.applied.0 + 7);
+    for command in scene.about(0) {
+        for voter in [NodeId(1), scene.witness] {
+            // A loss was seen by who led then; the leader that it is handed to may have renewed that lease since.
+            let of_a_leader = matches!(command, Command::NodeLost { .. });
+            let handed = scene.hands(voter, "anybody", None, &command);
+            assert_eq!(handed.is_err(), of_a_leader, "{command:?}: {handed:?}");
+        }
+        for stranger in [scene.removed, unknown] {
+            assert_eq!(
+                scene.hands(stranger, "ann", Some(&admin), &command),
+                Err(ProposalDenied::NotAMember { node: stranger }),
+                "{command:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn with_a_persons_token_a_learner_hands_on_what_that_person_may_in_their_name() {
+    let scene = scene();
+    let me = scene.sides[0].0;
+    // Each side's machines carry a tag of their own.
+    let (own_tag, other_tag) = (format!("of-{me}"), format!("of-{}", scene.sides[1].0));
+    for command in scene.about(0) {
+        for role in [Role::Viewer, Role::Operator, Role::Admin] {
+            let hands = |who: &Who| scene.hands(me, "ann", Some(who), &command).is_ok();
+            let (whole, narrowed) = match rule(&command) {
+                Rule::Own | Rule::Never => (false, false),
+                Rule::OwnOrMachine(least) | Rule::Machine(least) => (role >= least, role >= least),
+                Rule::Cluster(least) => (role >= least, false),
+            };
+            assert_eq!(hands(&bearer(role, &[])), whole, "{role:?} {command:?}");
+            assert_eq!(
+                hands(&bearer(role, &[&own_tag])),
+                narrowed,
+                "{role:?} {command:?}"
+            );
+            assert!(!hands(&bearer(role, &[&other_tag])), "{role:?} {command:?}");
+        }
+        // What is not proved by a token is proved by nothing.
+        for who in [
+            Who::Local { uid: 0 },
+            Who::Node(NodeId(1)),
+            Who::Foreign(name("b")),
+            Who::Nobody,
+        ] {
+            assert!(scene.hands(me, "ann", Some(&who), &command).is_err());
+        }
+    }
+}
+
+#[test]
+fn a_learner_is_told_what_would_do() {
+    let scene = scene();
+    let (me, vm, _) = scene.sides[0];
+    let command = Command::DeleteVm {
+        vm,
+        keep_disks: false,
+    };
+    let told = |actor: &str, who: Option<&Who>| {
+        scene.hands(me, actor, who, &command).expect_err("refused")
+    };
+    let text = told("node/l1", None).to_string();
+    assert!(
+        text.starts_with("l1 is a learner and may not change vm/"),
+        "{text}"
+    );
+    assert!(matches!(
+        told("ann", Some(&bearer(Role::Viewer, &[]))),
+        ProposalDenied::Denied(Denied {
+            needs: Needs::Role(Role::Operator),
+            ..
+        })
+    ));
+    let other = told("bob", Some(&bearer(Role::Operator, &[])));
+    assert_eq!(
+        other,
+        ProposalDenied::OtherActor {
+            node: name("l1"),
+            user: name("ann"),
+            actor: "bob".into(),
+        }
+    );
+    let settings = Command::SetSettings {
+        settings: Settings::default(),
+    };
+    let text = scene
+        .hands(me, "node/l1", None, &settings)
+        .expect_err("refused")
+        .to_string();
+    assert!(text.contains("may not change the cluster"), "{text}");
+}
+
+#[test]
+fn a_removed_node_is_told_from_one_that_this_replica_does_not_know_yet() {
+    let scene = scene();
+    let state = &scene.world.state;
+    let member = |may_lead| MemberStatus::Member { may_lead };
+    assert_eq!(state.peer_standing(NodeId(1)), member(true));
+    assert_eq!(state.peer_standing(scene.witness), member(true));
+    assert_eq!(state.peer_standing(scene.sides[0].0), member(false));
+    assert_eq!(state.peer_standing(scene.removed), MemberStatus::Removed);
+    assert_eq!(
+        state.peer_standing(NodeId(state.applied.0)),
+        MemberStatus::Removed
+    );
+    let ahead = NodeId(state.applied.0 + 1);
+    assert_eq!(state.peer_standing(ahead), MemberStatus::NotYetKnown);
+}
+
+#[test]
+fn a_persons_change_that_would_leave_no_trace_is_not_taken() {
+    let scene = scene();
+    let (me, vm, _) = scene.sides[0];
+    let admin = bearer(Role::Admin, &[]);
+    let mut envelope = Envelope {
+        actor: "ann".into(),
+        ..scene.world.envelope(Command::DeleteVm {
+            vm,
+            keep_disks: false,
+        })
+    };
+    let propose = |envelope: &Envelope| scene.world.state.may_propose(me, Some(&admin), envelope);
+    assert_eq!(
+        propose(&envelope),
+        Err(ProposalDenied::Unrecorded {
+            node: name("l1"),
+            user: name("ann"),
+        })
+    );
+    envelope.asked = Some(Asked::default());
+    // Nor what would be answered in the place of something else.
+    assert!(matches!(
+        propose(&envelope),
+        Err(ProposalDenied::OtherRequest { .. })
+    ));
+    envelope.request = RequestId("api/1".into());
+    assert_eq!(propose(&envelope), Ok(()));
+}
+
+#[test]
+fn a_learners_own_entries_are_small() {
+    let scene = scene();
+    let me = scene.sides[0].0;
+    let note = |detail: usize, request: usize| {
+        let envelope = scene.world.envelope(Command::Note {
+            objects: Vec::new(),
+            severity: Severity::Info,
+            kind: "k".into(),
+            detail: "x".repeat(detail),
+            why: Why::default(),
+        });
+        let envelope = Envelope {
+            actor: "node/l1".into(),
+            request: RequestId(format!(
+                "{me}/{:0>1$}",
+                "",
+                request.saturating_sub(format!("{me}/").len())
+            )),
+            ..envelope
+        };
+        scene.world.state.may_propose(me, None, &envelope)
+    };
+    assert_eq!(note(SUMMARY_BYTES_MAX, OWN_REQUEST_BYTES_MAX), Ok(()));
+    let too_large = Err(ProposalDenied::TooLarge { node: name("l1") });
+    assert_eq!(note(OWN_ENTRY_BYTES_MAX, 1), too_large);
+    assert_eq!(note(1, OWN_REQUEST_BYTES_MAX + 1), too_large);
+}
+
+#[test]
+fn a_learner_reports_the_merges_of_a_stopped_vm_only_if_no_voter_reaches_its_disks() {
+    let mut scene = scene();
+    let (me, vm, _) = scene.sides[0];
+    let mut ownership = scene.world.vm(vm).ownership.clone();
+    ownership.owner = None;
+    scene.world.state.vms.give(vm, ownership);
+    let change = SnapshotChange::Merge(crate::replicated::state::MergeChange::Copied {
+        snapshot: crate::ids::SnapshotId(1),
+        remaining: vec![0],
+    });
+    let command = Command::Snapshot { vm, change };
+    assert!(scene.hands(me, "node/l1", None, &command).is_err());
+    for volume in scene.world.state.volumes.values_mut() {
+        volume.nodes = BTreeSet::from([me]);
+    }
+    assert!(scene.hands(me, "node/l1", None, &command).is_ok());
+}

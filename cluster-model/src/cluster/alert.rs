@@ -1,0 +1,343 @@
+//! Raises and clears alerts for conditions that an administrator should look at.
+//!
+//! The leader compares the nodes' reports with the alerts in the state, and logs the start and end of each ([`due`]).
+//! Every node therefore shows the same alerts and start times. Conditions that follow from the state alone, such as a
+//! lost node or a held VM, are computed on demand ([`of_state`]).
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use crate::cluster::quorum;
+use crate::ids::{NodeId, VolumeId};
+use crate::replicated::command::Command;
+use crate::replicated::event::{AlertKind, counted};
+use crate::replicated::state::{ClusterState, Desired, Duty, Liveness, Node, NodeRole, Volume};
+use crate::scheduling::fleet::Observed;
+
+/// Those that one look begins or ends.
+const AT_ONCE: usize = 32;
+/// An end that nothing puts off is told this long ahead, ms.
+const AHEAD_MS: u64 = 30 * 24 * 3_600 * 1_000;
+/// A node's disk is told of from here on, thousandths...
+const DISK_FULL_PERMILLE: u16 = 900;
+/// ...until it is below this again.
+const DISK_ROOM_PERMILLE: u16 = 850;
+/// Backups may fail for so long before anybody is told, ms: servers are restarted.
+const BACKUPS_PATIENCE_MS: u64 = 3_600_000;
+
+/// One as people read it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shown {
+    /// A stable name of its kind.
+    pub kind: &'static str,
+    /// Since when, ms since the Unix epoch; 0 where nobody wrote it down.
+    pub since_ms: u64,
+    /// In words.
+    pub says: String,
+}
+
+struct Look<'s> {
+    state: &'s ClusterState,
+    observed: &'s Observed,
+    now_ms: u64,
+}
+
+/// The commands that write down what has begun and what has ended. `now_ms` is the wall clock's: it decides what
+/// people are told and nothing else.
+pub fn due(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<Command> {
+    let look = Look {
+        state,
+        observed,
+        now_ms,
+    };
+    let known: BTreeSet<&AlertKind> = state.alerts.iter().map(|alert| &alert.kind).collect();
+    let mut kinds = look.candidates();
+    kinds.extend(known.iter().map(|kind| (*kind).clone()));
+    let changes = kinds.into_iter().filter_map(|kind| {
+        let stood = known.contains(&kind);
+        let stands = look.stands(&kind, stood)?;
+        (stands != stood).then(|| Command::SetAlert {
+            says: stands.then(|| look.words(&kind)),
+            kind,
+        })
+    });
+    changes.take(AT_ONCE).collect()
+}
+
+/// What to write down when backups onto the volume have failed for `failing_ms`, or 0 when the last one went well. Only who
+/// writes them knows, so [`due`] leaves that alone.
+pub fn of_backups(state: &ClusterState, failing_ms: u64) -> Option<Command> {
+    let kind = AlertKind::BackupsFail;
+    let stood = state.alerts.iter().any(|alert| alert.kind == kind);
+    let stands = failing_ms >= BACKUPS_PATIENCE_MS || stood && failing_ms > 0;
+    let look = Look {
+        state,
+        observed: &Observed::default(),
+        now_ms: 0,
+    };
+    (stands != stood).then(|| Command::SetAlert {
+        says: stands.then(|| look.words(&kind)),
+        kind,
+    })
+}
+
+impl Look<'_> {
+    /// Everything that might be told of.
+    fn candidates(&self) -> BTreeSet<AlertKind> {
+        let state = self.state;
+        let mut kinds = BTreeSet::from([AlertKind::RootEnds]);
+        for volume in state.volumes.values() {
+            kinds.insert(AlertKind::VolumeSilent(volume.id));
+            for (node, load) in &self.observed.nodes {
+                if load.volumes_down.contains(&volume.id) {
+                    kinds.insert(AlertKind::PathLost(*node, volume.id));
+                }
+            }
+        }
+        for node in state.nodes.keys() {
+            kinds.extend([AlertKind::DiskFull(*node), AlertKind::OffNetworks(*node)]);
+        }
+        for name in state.operations.schedules.keys() {
+            kinds.insert(AlertKind::VmBackupFailed(name.clone()));
+            kinds.insert(AlertKind::VmBackupOverdue(name.clone()));
+        }
+        let tokens = state.trust.access_tokens.keys();
+        kinds.extend(tokens.map(|id| AlertKind::TokenEnds(id.clone())));
+        kinds
+    }
+
+    /// Whether that is so; `None`: nobody has said anything of it, and what was said before holds.
+    fn stands(&self, kind: &AlertKind, stood: bool) -> Option<bool> {
+        let state = self.state;
+        match kind {
+            AlertKind::VolumeSilent(id) => {
+                let Some(volume) = state.volumes.get(id) else {
+                    return Some(false);
+                };
+                let heard: Vec<bool> = self.reached(volume).map(|(_, reaches)| reaches).collect();
+                (!heard.is_empty()).then(|| !heard.contains(&true))
+            }
+            AlertKind::PathLost(node, id) => {
+                let up = |node: &NodeId| {
+                    let node = state.nodes.get(node);
+                    node.is_some_and(|node| node.liveness == Liveness::Up)
+                };
+                let (Some(volume), true) = (state.volumes.get(id), up(node)) else {
+                    return Some(false);
+                };
+                let (_, own) = self.reached(volume).find(|(one, _)| one == node)?;
+                Some(!own && self.reached(volume).any(|(_, reaches)| reaches))
+            }
+            AlertKind::DiskFull(node) => {
+                if !state.nodes.contains_key(node) {
+                    return Some(false);
+                }
+                let used = self.observed.nodes.get(node)?.disk_permille;
+                let from = if stood {
+                    DISK_ROOM_PERMILLE
+                } else {
+                    DISK_FULL_PERMILLE
+                };
+                Some(used >= from)
+            }
+            AlertKind::OffNetworks(node) => {
+                let runs_machines = |node: &Node| node.role != NodeRole::Witness;
+                if !state.nodes.get(node).is_some_and(runs_machines)
+                    || state.migration_networks().none_named()
+                {
+                    return Some(false);
+                }
+                Some(self.observed.nodes.get(node)?.off_networks)
+            }
+            AlertKind::RootEnds => {
+                let authority = state.trust.authority.as_ref();
+                let root = authority.and_then(|authority| authority.roots.last());
+                Some(root.is_some_and(|root| root.ends_at_ms <= self.now_ms + AHEAD_MS))
+            }
+            AlertKind::TokenEnds(id) => {
+                let token = state.trust.access_tokens.get(id);
+                Some(token.is_some_and(|token| {
+                    // A short-lived one is made anew as a matter of course, and told of late.
+                    let life_ms = token.expires_at_ms.saturating_sub(token.made_at_ms);
+                    let ahead_ms = AHEAD_MS.min(life_ms / 3);
+                    let told_from = token.expires_at_ms.saturating_sub(ahead_ms);
+                    (told_from..token.expires_at_ms).contains(&self.now_ms)
+                }))
+            }
+            AlertKind::BackupsFail => state.settings.backup_volume.is_empty().then_some(false),
+            AlertKind::VmBackupFailed(name) => {
+                let schedule = state.operations.schedules.get(name);
+                Some(schedule.is_some_and(|it| it.failed(state).next().is_some()))
+            }
+            AlertKind::VmBackupOverdue(name) => {
+                let schedule = state.operations.schedules.get(name);
+                Some(schedule.is_some_and(|it| it.overdue(state, self.now_ms).next().is_some()))
+            }
+        }
+    }
+
+    /// Which of the nodes that should reach a volume do, as far as they have said.
+    fn reached<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = (NodeId, bool)> + 'a {
+        let should = |id: &NodeId| {
+            self.state.nodes.get(id).is_some_and(|node| {
+                node.liveness == Liveness::Up
+                    && node.role != NodeRole::Witness
+                    && volume.reaches(*id)
+            })
+        };
+        let nodes = self.observed.nodes.iter();
+        nodes
+            .filter(move |(id, _)| should(id))
+            .map(|(id, load)| (*id, !load.volumes_down.contains(&volume.id)))
+    }
+
+    fn words(&self, kind: &AlertKind) -> String {
+        let state = self.state;
+        let volume = |id: &VolumeId| {
+            let volume = state.volumes.get(id);
+            volume.map_or_else(
+                || (id.to_string(), String::new()),
+                |volume| (volume.name.to_string(), volume.url.clone()),
+            )
+        };
+        match kind {
+            AlertKind::VolumeSilent(id) => {
+                let (name, url) = volume(id);
+                format!(
+                    "volume {name} is silent: no node reaches {url}; machines wait, and go on by themselves when it answers"
+                )
+            }
+            AlertKind::PathLost(node, id) => {
+                let ((name, url), node) = (volume(id), state.node_label(*node));
+                format!(
+                    "{node} does not reach volume {name}, and other nodes do: look at its way to {url}"
+                )
+            }
+            AlertKind::DiskFull(node) => {
+                let load = self.observed.nodes.get(node);
+                let percent = load.map_or(0, |load| load.disk_permille / 10);
+                format!(
+                    "the disk of {}'s log is {percent} % full: make room in its data directory, a node without any stops",
+                    state.node_label(*node)
+                )
+            }
+            AlertKind::OffNetworks(node) => format!(
+                "{} has no address on the migration networks: no machine moves to it or away from it; see: clusterctl cluster settings",
+                state.node_label(*node)
+            ),
+            AlertKind::RootEnds => "the cluster's root CA ends within 30 days, and nothing renews it: clusterctl cluster ca rotate --root".to_owned(),
+            AlertKind::TokenEnds(id) => {
+                let token = state.trust.access_tokens.get(id);
+                let user = token.map_or_else(String::new, |token| token.user.to_string());
+                format!(
+                    "the access token {id} of {user} ends soon: make another (clusterctl token create {user})"
+                )
+            }
+            AlertKind::BackupsFail => format!(
+                "for an hour no backup has reached volume {}: clusterctl cluster backup create says why",
+                state.settings.backup_volume
+            ),
+            AlertKind::VmBackupFailed(name) => format!(
+                "a backup of schedule {name} failed; see the VMs and errors: clusterctl backup schedule list"
+            ),
+            AlertKind::VmBackupOverdue(name) => format!(
+                "a backup of schedule {name} is overdue; see the VMs: clusterctl backup schedule list"
+            ),
+        }
+    }
+}
+
+/// Everything that an operator should look at, worst first: what follows from the state, then what was written down.
+pub fn of_state(state: &ClusterState) -> Vec<Shown> {
+    let mut shown = Vec::new();
+    let mut say = |kind: &'static str, says: String| {
+        shown.push(Shown {
+            kind,
+            since_ms: 0,
+            says,
+        });
+    };
+    for node in state.nodes.values() {
+        match node.liveness {
+            Liveness::Lost => say("node-lost", format!("node {} is lost", node.name)),
+            Liveness::Quarantined => say(
+                "node-quarantined",
+                format!(
+                    "node {} was lost too often and takes no machines: clusterctl uncordon {}",
+                    node.name, node.name
+                ),
+            ),
+            Liveness::Joining | Liveness::Up => {}
+        }
+    }
+    // Each drained voter may be off; more of them together may be too many.
+    let drained = |node: &&crate::replicated::state::Node| {
+        node.duty == Duty::Drained
+            && node.liveness == Liveness::Up
+            && state.voters.contains(&node.id)
+    };
+    if let Some((name, why)) = state.nodes.values().filter(drained).find_map(|node| {
+        let why = quorum::may_power_off(state, node.id).err()?;
+        Some((&node.name, why))
+    }) {
+        say("votes-needed", format!("{name} is drained; {why}"));
+    }
+    for vm in state.vms.values() {
+        if let Some(reason) = &vm.held {
+            say(
+                "machine-held",
+                format!("machine {} is held: {reason}", vm.name),
+            );
+        } else if vm.desired == Desired::Running && vm.ownership.owner.is_none() {
+            say(
+                "machine-waits",
+                format!(
+                    "machine {} waits for a node that can take it: clusterctl why vm/{}",
+                    vm.name, vm.name
+                ),
+            );
+        }
+    }
+    // Before the machines: a silent volume is why they wait.
+    let written = state.alerts.iter().map(|alert| Shown {
+        kind: alert.kind.as_str(),
+        since_ms: alert.since_ms,
+        says: match &alert.kind {
+            AlertKind::VolumeSilent(id) => match waiting(state, *id) {
+                0 => alert.says.clone(),
+                count => format!(
+                    "{} ({} there)",
+                    alert.says,
+                    counted(count, "running machine")
+                ),
+            },
+            AlertKind::PathLost(node, id) => match through(state, *node, *id) {
+                None => alert.says.clone(),
+                Some(relay) => format!("{}; it goes through {relay} meanwhile", alert.says),
+            },
+            _ => alert.says.clone(),
+        },
+    });
+    let nodes = shown
+        .iter()
+        .take_while(|alert| !alert.kind.starts_with("machine"))
+        .count();
+    shown.splice(nodes..nodes, written);
+    shown
+}
+
+/// Through whom a node reaches a volume.
+fn through(state: &ClusterState, node: NodeId, volume: VolumeId) -> Option<String> {
+    let way = state.volumes.get(&volume)?.redirected.get(&node)?;
+    Some(state.node_label(way.through))
+}
+
+/// Machines that should run and have a disk on a volume.
+fn waiting(state: &ClusterState, volume: VolumeId) -> usize {
+    let wait = state.vms.values().filter(|vm| {
+        vm.desired == Desired::Running && vm.disks.iter().any(|disk| disk.volume == volume)
+    });
+    wait.count()
+}

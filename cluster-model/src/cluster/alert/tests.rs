@@ -1,0 +1,184 @@
+//! Each alert begins and ends once, and none ends because nothing is heard.
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::access::Role;
+use crate::scheduling::fleet::NodeLoad;
+use crate::scheduling::placement;
+use crate::testing::{World, hash, name};
+
+const DAY_MS: u64 = 24 * 3_600 * 1_000;
+
+/// The volume of a new world of three.
+fn shared() -> VolumeId {
+    World::new(3, 64).volume()
+}
+
+/// What nodes say: whether each reaches the volume `shared`.
+fn heard(reaches: &[(u64, bool)]) -> Observed {
+    let load = |reaches: bool| NodeLoad {
+        volumes_down: (!reaches).then(shared).into_iter().collect(),
+        ..NodeLoad::default()
+    };
+    let nodes = reaches.iter();
+    Observed {
+        nodes: nodes
+            .map(|(node, reaches)| (NodeId(*node), load(*reaches)))
+            .collect(),
+        vm_cpu_milli: BTreeMap::new(),
+    }
+}
+
+/// Looks until nothing is left to be written down; says what stands.
+fn look(world: &mut World, observed: &Observed, now_ms: u64) -> Vec<&'static str> {
+    for _ in 0..3 {
+        for command in due(&world.state, observed, now_ms) {
+            world.done(command);
+        }
+    }
+    assert_eq!(due(&world.state, observed, now_ms), Vec::new());
+    let kinds = world.state.alerts.iter().map(|alert| alert.kind.as_str());
+    kinds.collect()
+}
+
+#[test]
+fn a_silent_volume_is_told_with_who_waits_and_ends_when_a_node_hears_it() {
+    let mut world = World::new(3, 1_024);
+    let vm = world.running("a", 64, NodeId(1));
+    let silent = heard(&[(1, false), (2, false), (3, false)]);
+    assert_eq!(look(&mut world, &silent, 0), ["volume-silent"]);
+    let shown = of_state(&world.state);
+    assert!(shown[0].says.contains("1 running machine"), "{shown:?}");
+    assert!(shown[0].since_ms > 0);
+    // A new leader has heard nobody yet.
+    assert_eq!(look(&mut world, &heard(&[]), 0), ["volume-silent"]);
+    let one = heard(&[(1, false), (2, true), (3, true)]);
+    assert_eq!(look(&mut world, &one, 0), ["path-lost"]);
+    assert_eq!(look(&mut world, &heard(&[(1, true)]), 0), [""; 0]);
+    let told: Vec<&str> = world.state.events.iter().map(|e| e.kind.as_str()).collect();
+    assert!(told.ends_with(&["alert.over"]), "{told:?}");
+    assert!(world.vm(vm).held.is_none());
+}
+
+#[test]
+fn a_nodes_disk_is_told_of_once_while_it_wavers() {
+    let mut world = World::new(1, 1_024);
+    let full = |permille| {
+        let load = NodeLoad {
+            disk_permille: permille,
+            ..NodeLoad::default()
+        };
+        Observed {
+            nodes: BTreeMap::from([(NodeId(1), load)]),
+            ..Observed::default()
+        }
+    };
+    let none = [""; 0];
+    assert_eq!(look(&mut world, &full(899), 0), none);
+    assert_eq!(look(&mut world, &full(900), 0), ["disk-full"]);
+    assert_eq!(look(&mut world, &full(870), 0), ["disk-full"]);
+    assert_eq!(look(&mut world, &full(849), 0), none);
+}
+
+#[test]
+fn a_node_that_is_not_on_the_migration_networks_is_told_of_and_no_machine_moves_there() {
+    let mut world = World::new(2, 1_024);
+    let off = |off_networks| {
+        let load = NodeLoad {
+            off_networks,
+            ..NodeLoad::default()
+        };
+        Observed {
+            nodes: BTreeMap::from([(NodeId(2), load)]),
+            ..Observed::default()
+        }
+    };
+    let none = [""; 0];
+    let may = |world: &World| placement::on_networks(&world.state, &[NodeId(1), NodeId(2)]).is_ok();
+    assert_eq!(look(&mut world, &off(true), 0), none, "none are set");
+    world.settings(|settings| settings.migration_networks = "10.0.1.0/24".into());
+    assert!(may(&world), "nobody has looked yet");
+    assert_eq!(look(&mut world, &off(true), 0), ["off-migration-networks"]);
+    assert!(!may(&world));
+    assert_eq!(look(&mut world, &off(false), 0), none);
+    assert!(may(&world));
+    look(&mut world, &off(true), 0);
+    world.settings(|settings| settings.migration_networks.clear());
+    assert!(may(&world));
+    assert_eq!(look(&mut world, &off(true), 0), none);
+}
+
+#[test]
+fn a_token_is_told_of_before_it_ends_and_not_after() {
+    let mut world = World::new(1, 1_024);
+    let made_ms = world.now_ms;
+    for (id, days) in [("long", 90), ("short", 30)] {
+        world.done(Command::CreateAccessToken {
+            id: id.into(),
+            user: name("ann"),
+            role: Role::Admin,
+            tags: BTreeSet::new(),
+            secret_hash: hash(id),
+            expires_at_ms: made_ms + days * DAY_MS,
+        });
+    }
+    let told = |world: &mut World, day: u64| {
+        look(world, &Observed::default(), made_ms + day * DAY_MS);
+        let alerts = world.state.alerts.iter();
+        let ends = alerts.filter_map(|alert| match &alert.kind {
+            AlertKind::TokenEnds(id) => Some(id.clone()),
+            _ => None,
+        });
+        ends.collect::<Vec<String>>()
+    };
+    assert_eq!(told(&mut world, 1), [""; 0]);
+    assert_eq!(told(&mut world, 21), ["short"]);
+    assert_eq!(told(&mut world, 31), [""; 0]);
+    assert_eq!(told(&mut world, 61), ["long"]);
+    assert_eq!(told(&mut world, 91), [""; 0]);
+}
+
+#[test]
+fn backups_that_fail_are_told_of_after_an_hour_until_one_arrives_or_none_is_wanted() {
+    let mut world = World::new(1, 1_024);
+    let onto = |world: &mut World, volume: &str| {
+        let mut settings = world.state.settings.clone();
+        settings.backup_volume = volume.into();
+        world.done(Command::SetSettings { settings });
+    };
+    let shared = world.state.volumes[&world.volume()].name.to_string();
+    onto(&mut world, &shared);
+    assert_eq!(of_backups(&world.state, 3_599_999), None);
+    let fails = of_backups(&world.state, 3_600_000).unwrap();
+    world.done(fails);
+    assert!(of_state(&world.state)[0].says.contains(&shared));
+    // Another leader has not seen it fail for as long.
+    assert_eq!(of_backups(&world.state, 1), None);
+    assert_eq!(look(&mut world, &Observed::default(), 0), ["backups-fail"]);
+    let over = of_backups(&world.state, 0).unwrap();
+    let told = world.state.clone();
+    world.done(over);
+    assert_eq!(world.state.alerts, []);
+    world.state = told;
+    onto(&mut world, "");
+    assert_eq!(look(&mut world, &Observed::default(), 0), [""; 0]);
+}
+
+#[test]
+fn two_drained_voters_are_told_of_together() {
+    let mut world = World::new(3, 1_024);
+    let voters = [1, 2, 3].map(NodeId).into();
+    world.done(Command::Voters { voters });
+    for (node, told) in [(2, 0), (3, 1)] {
+        let node = NodeId(node);
+        let reason = String::new();
+        world.done(Command::StartDrain {
+            node,
+            reason,
+            with_storage: false,
+        });
+        world.done(Command::EndDrain { node });
+        assert_eq!(of_state(&world.state).len(), told);
+    }
+}

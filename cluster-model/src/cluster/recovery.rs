@@ -1,0 +1,287 @@
+//! Decides whether a node may recover the cluster after a permanent loss of quorum.
+//!
+//! Without a majority, no voter can be removed through the log. An administrator names the nodes that are gone, and
+//! one survivor continues from its own log. That survivor must have the most recent log, which then contains every
+//! committed entry that any survivor has seen (Raft, section 5.4.1). Entries that only the lost nodes had are gone,
+//! so [`crate::Command::Recover`] skips the tokens that they may have issued and restarts every VM.
+
+mod recovery_node;
+mod unknown_tokens;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+pub use self::recovery_node::RecoveryNode;
+pub use self::unknown_tokens::UnknownTokens;
+use crate::ABSENT_MS_MAX;
+use crate::ids::NodeId;
+use crate::replicated::state::ClusterState;
+
+// Names in earlier releases.
+#[doc(hidden)]
+pub use self::{RecoveryNode as Heir, RecoveryRefusal as NotAlone, UnknownTokens as Unheard};
+
+/// Tokens that a recovery leaves out, for those that were given by whoever is gone: a million changes of owner.
+pub const TOKENS_LEFT_OUT: u32 = 1 << 20;
+
+/// Clocks may be slower than they should be by so much: what was promised for a time is waited for longer.
+const SLOW_PERCENT: u64 = 130;
+
+/// How long guests may still run on hosts that are out of reach, ms: until the leases end that their monitors hold. An absence
+/// may have been announced, and agreed on, without this log's knowledge.
+pub fn leases_end_ms(state: &ClusterState) -> u64 {
+    let lost_ms = state.settings.lost_ms.max(state.lost_ms_longest);
+    (u64::from(lost_ms) + u64::from(ABSENT_MS_MAX)) * SLOW_PERCENT / 100
+}
+
+/// How far a node's copy of the log goes. Of two the greater knows more.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LogEnd {
+    /// The term of the last entry.
+    pub term: u64,
+    /// Its index.
+    pub index: u64,
+}
+
+/// What a node that was asked says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Survivor {
+    /// How far its log goes; `None`: it is there, and does not say.
+    pub end: Option<LogEnd>,
+    /// Whom it follows: then a majority is there.
+    pub leader: Option<NodeId>,
+}
+
+/// What counts when the others are asked once more, after the leases have ended. Whoever answered the first time has had nobody's
+/// agreement since: what a leader without a majority went on writing down does not make it know more.
+pub fn asked_again(
+    before: &BTreeMap<NodeId, Survivor>,
+    mut now: BTreeMap<NodeId, Survivor>,
+) -> BTreeMap<NodeId, Survivor> {
+    for (node, said) in &mut now {
+        if let Some(known) = before.get(node).and_then(|before| before.end) {
+            said.end = said.end.map(|end| end.min(known));
+        }
+    }
+    now
+}
+
+/// Why a node may not recover the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RecoveryRefusal {
+    /// It is in the list itself, or has no vote.
+    #[error("{0} cannot go on alone: {1}")]
+    NotThisOne(String, &'static str),
+    /// There is no such node.
+    #[error("there is no node {0} in this cluster")]
+    Unknown(String),
+    /// Somebody leads.
+    #[error("{0} follows {1}: the cluster has a majority, and this node only has to reach it")]
+    Led(String, String),
+    /// It is there.
+    #[error(
+        "{0} answers, so it is not gone: leave it out; or switch it off for good, then ask again"
+    )]
+    Answers(String),
+    /// Nobody said what has become of it.
+    #[error("{0} does not answer and is not named as gone: bring it back, or name it too")]
+    Silent(String),
+    /// It is there, and knows who knows what.
+    #[error(
+        "{0} is there and does not say how far its log goes: this node may have been removed, or is of another version. Recover there"
+    )]
+    SaysNothing(String),
+    /// A majority is left.
+    #[error(
+        "{0} are there, which is most of the votes: start clusterd on each and wait; nothing is to be recovered"
+    )]
+    Majority(String),
+    /// Another one knows more.
+    #[error(
+        "{0} knows more of what was agreed on (its log ends at entry {1}, here at {2}): recover there. If it was removed from the cluster, switch it off for good and name it with --gone"
+    )]
+    KnowsMore(String, u64, u64),
+}
+
+/// Whether `me`, whose log ends at `end`, may go on without `gone`. `voters` are those of its log's last membership: one set, or
+/// two where one was taking the place of the other, and then each has to have a majority (Raft, section 6). `answers` is what
+/// those say that answer.
+///
+/// # Errors
+/// See [`RecoveryRefusal`].
+pub fn may_go_on(
+    state: &ClusterState,
+    (me, end): (NodeId, LogEnd),
+    voters: &[BTreeSet<NodeId>],
+    gone: &BTreeSet<NodeId>,
+    answers: &BTreeMap<NodeId, Survivor>,
+) -> Result<(), RecoveryRefusal> {
+    let label = |node: NodeId| state.node_label(node);
+    if gone.contains(&me) {
+        return Err(RecoveryRefusal::NotThisOne(
+            label(me),
+            "it is named as gone",
+        ));
+    }
+    if !state
+        .nodes
+        .get(&me)
+        .is_some_and(|node| node.role.may_lead())
+    {
+        return Err(RecoveryRefusal::NotThisOne(
+            label(me),
+            "it never had a vote; take one that had, or a backup: clusterctl cluster backup restore",
+        ));
+    }
+    if let Some(unknown) = gone.iter().find(|node| !state.nodes.contains_key(node)) {
+        return Err(RecoveryRefusal::Unknown(unknown.to_string()));
+    }
+    let led = answers
+        .iter()
+        .find_map(|(node, said)| Some((*node, said.leader?)));
+    if let Some((node, leader)) = led {
+        return Err(RecoveryRefusal::Led(label(node), label(leader)));
+    }
+    if let Some(node) = gone.iter().find(|node| answers.contains_key(node)) {
+        return Err(RecoveryRefusal::Answers(label(*node)));
+    }
+    if let Some((node, _)) = answers.iter().find(|(_, said)| said.end.is_none()) {
+        return Err(RecoveryRefusal::SaysNothing(label(*node)));
+    }
+    let there = |node: &NodeId| *node == me || answers.contains_key(node);
+    if let Some(node) = state
+        .nodes
+        .keys()
+        .find(|node| !there(node) && !gone.contains(node))
+    {
+        return Err(RecoveryRefusal::Silent(label(*node)));
+    }
+    // Before the votes are counted: one that was taken out, and alone knows it, neither leads nor lets another lead that knows less.
+    let best = answers.iter().max_by_key(|(_, said)| said.end);
+    if let Some((node, said)) = best
+        && said.end > Some(end)
+    {
+        let theirs = said.end.unwrap_or_default().index;
+        return Err(RecoveryRefusal::KnowsMore(label(*node), theirs, end.index));
+    }
+    let most = |voters: &BTreeSet<NodeId>| {
+        voters.iter().filter(|&node| there(node)).count() * 2 > voters.len()
+    };
+    if !voters.is_empty() && voters.iter().all(most) {
+        let all: BTreeSet<NodeId> = voters.iter().flatten().copied().collect();
+        let left: Vec<String> = all.into_iter().filter(there).map(label).collect();
+        return Err(RecoveryRefusal::Majority(left.join(", ")));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::World;
+
+    fn end(term: u64, index: u64) -> LogEnd {
+        LogEnd { term, index }
+    }
+
+    fn said(term: u64, index: u64) -> Survivor {
+        Survivor {
+            end: Some(end(term, index)),
+            leader: None,
+        }
+    }
+
+    #[test]
+    fn only_who_knows_most_goes_on_and_only_without_those_that_are_gone() {
+        let world = World::new(5, 1_024);
+        let nodes: Vec<NodeId> = world.state.nodes.keys().copied().collect();
+        let voters = [nodes.iter().copied().collect()];
+        let state = &world.state;
+        let gone = BTreeSet::from([nodes[2], nodes[3], nodes[4]]);
+        let ask = |end, gone: &BTreeSet<NodeId>, answers: &[(NodeId, Survivor)]| {
+            may_go_on(
+                state,
+                (nodes[0], end),
+                &voters,
+                gone,
+                &answers.iter().copied().collect(),
+            )
+        };
+        let other = nodes[1];
+        assert_eq!(ask(end(3, 9), &gone, &[(other, said(3, 9))]), Ok(()));
+        assert_eq!(
+            ask(end(4, 8), &gone, &[(other, said(3, 9))]),
+            Ok(()),
+            "a later term knows more"
+        );
+        let more = ask(end(3, 9), &gone, &[(other, said(4, 8))]);
+        assert!(
+            matches!(more, Err(RecoveryRefusal::KnowsMore(..))),
+            "{more:?}"
+        );
+        let silent = ask(end(3, 9), &gone, &[]);
+        assert!(
+            matches!(silent, Err(RecoveryRefusal::Silent(_))),
+            "{silent:?}"
+        );
+        let back = ask(
+            end(3, 9),
+            &gone,
+            &[(other, said(3, 9)), (nodes[2], said(1, 1))],
+        );
+        assert!(matches!(back, Err(RecoveryRefusal::Answers(_))), "{back:?}");
+        let most = BTreeSet::from([nodes[3], nodes[4]]);
+        let most = ask(
+            end(3, 9),
+            &most,
+            &[(other, said(3, 9)), (nodes[2], said(1, 1))],
+        );
+        assert!(
+            matches!(most, Err(RecoveryRefusal::Majority(_))),
+            "{most:?}"
+        );
+        // While one set of voters takes the place of another, each has to agree: here most of the first are left alone.
+        let both = [
+            BTreeSet::from([nodes[0], nodes[1], nodes[2]]),
+            BTreeSet::from([nodes[0], nodes[3], nodes[4]]),
+        ];
+        let answers = BTreeMap::from([(other, said(3, 9)), (nodes[2], said(1, 1))]);
+        let gone_two = BTreeSet::from([nodes[3], nodes[4]]);
+        let me = (nodes[0], end(3, 9));
+        assert_eq!(may_go_on(state, me, &both, &gone_two, &answers), Ok(()));
+        let refuses = Survivor {
+            end: None,
+            leader: None,
+        };
+        let refuses = ask(end(3, 9), &gone, &[(other, refuses)]);
+        assert!(
+            matches!(refuses, Err(RecoveryRefusal::SaysNothing(_))),
+            "{refuses:?}"
+        );
+        let led = Survivor {
+            leader: Some(nodes[4]),
+            ..said(3, 9)
+        };
+        let led = ask(end(3, 9), &gone, &[(other, led)]);
+        assert!(matches!(led, Err(RecoveryRefusal::Led(..))), "{led:?}");
+        // While it waited, a leader without a majority wrote on, and one that had been silent came back.
+        let before = BTreeMap::from([(other, said(3, 9))]);
+        let again =
+            |now: &[(NodeId, Survivor)]| asked_again(&before, now.iter().copied().collect());
+        let wrote_on = ask(
+            end(3, 9),
+            &gone,
+            &Vec::from_iter(again(&[(other, said(3, 99))])),
+        );
+        assert_eq!(wrote_on, Ok(()));
+        let came = again(&[(other, said(3, 9)), (nodes[2], said(4, 1))]);
+        let came = ask(end(3, 9), &gone, &Vec::from_iter(came));
+        assert!(matches!(came, Err(RecoveryRefusal::Answers(_))), "{came:?}");
+        let all = BTreeSet::from_iter(nodes.clone());
+        assert!(matches!(
+            ask(end(3, 9), &all, &[]),
+            Err(RecoveryRefusal::NotThisOne(..))
+        ));
+    }
+}

@@ -1,0 +1,118 @@
+//! Finds the migration options that were requested and cannot be honoured, for the preflight's warnings.
+
+use crate::ids::NodeId;
+use crate::replicated::settings::{HotGuest, Transport};
+use crate::replicated::state::{ClusterState, MigrationOptions, MigrationSupport, Vm};
+
+/// Describes each option of the request, the VM, its node or the cluster that a migration to `to` will ignore.
+pub fn ignored_options(
+    state: &ClusterState,
+    vm: &Vm,
+    to: NodeId,
+    asked: &MigrationOptions,
+) -> Vec<String> {
+    let source = vm.ownership.owner.and_then(|node| state.nodes.get(&node));
+    let destination = state.nodes.get(&to);
+    let transport = asked
+        .transport
+        .or(vm.spec.migration_transport)
+        .or_else(|| source?.facts.migration_transport)
+        .or(Some(state.settings.migration_transport).filter(|setting| !setting.is_usual()));
+    let post_copy = asked.in_force(vm, state).hot_guest == Some(HotGuest::PostCopy);
+    let mut ignored = Vec::new();
+    if vm.pc().is_some() {
+        if transport.is_some_and(|transport| transport != Transport::Tcp) {
+            ignored
+                .push("the requested transport is not available for QEMU guests; using tcp".into());
+        }
+        if asked.channels > 1 {
+            ignored.push("several channels are not available for QEMU guests; using one".into());
+        }
+        if post_copy {
+            ignored.push("post-copy is not available for QEMU guests; using pre-copy".into());
+        }
+    } else {
+        if post_copy
+            && let Some(node) = destination
+            && let Some(MigrationSupport {
+                post_copy: false, ..
+            }) = node.facts.migration_support
+        {
+            ignored.push(format!(
+                "post-copy is not available: {} cannot use userfaultfd (run clusterd as root); using pre-copy",
+                node.name
+            ));
+        }
+        let mut nodes = source.into_iter().chain(destination);
+        if transport == Some(Transport::Rdma)
+            && let Some(node) =
+                nodes.find(|node| node.facts.migration_support.is_some_and(|has| !has.rdma))
+        {
+            ignored.push(format!(
+                "rdma is not available: {} has no RDMA device or was built without the rdma feature; using TCP",
+                node.name
+            ));
+        }
+    }
+    if asked
+        .storage
+        .as_ref()
+        .is_some_and(|storage| storage.volume.is_some())
+    {
+        let volumes = vm
+            .disks
+            .iter()
+            .filter_map(|disk| state.volumes.get(&disk.volume));
+        for device in volumes.filter(|volume| volume.is_device()) {
+            ignored.push(format!(
+                "the disk on {} is a whole device and does not move to the new volume",
+                device.name
+            ));
+        }
+    }
+    ignored
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{World, pc, qemu};
+
+    #[test]
+    fn only_requested_options_that_the_guest_or_a_node_lacks_are_reported() {
+        let mut world = World::with_qemus(&[Some(qemu(10)), Some(qemu(10))]);
+        let built_in = world.running("a", 64, NodeId(1));
+        let on_qemu = world.running_with("b", pc(|_| {}), NodeId(1));
+        let all = MigrationOptions {
+            channels: 4,
+            hot_guest: Some(HotGuest::PostCopy),
+            transport: Some(Transport::Rdma),
+            ..MigrationOptions::default()
+        };
+        for (vm, supported, expected) in [
+            (built_in, true, &[][..]),
+            (built_in, false, &["userfaultfd", "RDMA device"]),
+            (on_qemu, true, &["transport", "channels", "post-copy"]),
+        ] {
+            for node in world.state.nodes.values_mut() {
+                node.facts.migration_support = Some(MigrationSupport {
+                    post_copy: supported,
+                    rdma: supported,
+                });
+            }
+            let ignored = |asked: &MigrationOptions| {
+                ignored_options(&world.state, world.vm(vm), NodeId(2), asked)
+            };
+            assert!(ignored(&MigrationOptions::default()).is_empty());
+            let found = ignored(&all);
+            assert_eq!(found.len(), expected.len(), "{found:?}");
+            assert!(
+                found
+                    .iter()
+                    .zip(expected)
+                    .all(|(text, word)| text.contains(word)),
+                "{found:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! The node agent: decides and sequences the actions of one node and its monitors.
+
+pub mod agent;
+pub mod flow;
+pub mod phase;

@@ -1,0 +1,417 @@
+//! Decides the next action for a VM that this node owns, from its ownership record and its monitor.
+
+mod migration;
+mod snapshots;
+
+use super::{Act, Arrival, MonitorPhase, MonitorView, NodeView, Side, kill};
+use crate::ids::{LogIndex, Token};
+use crate::replicated::command::ReleaseReason;
+use crate::replicated::level::GUEST_TIMEOUTS;
+use crate::replicated::state::{
+    ClusterState, Desired, Liveness, MigrationState, Ownership, OwnershipCause, Vm,
+};
+use crate::safeguards::{Safeguard, Safeguards};
+
+/// A machine that this node owns and has no flow for.
+pub(super) struct Owned<'a> {
+    pub(super) state: &'a ClusterState,
+    pub(super) view: &'a NodeView,
+    pub(super) vm: &'a Vm,
+    pub(super) session_since: LogIndex,
+    pub(super) safeguards: Safeguards,
+}
+
+impl Owned<'_> {
+    fn record(&self) -> &Ownership {
+        &self.vm.ownership
+    }
+
+    /// Whether the record's token may still be claimed: nobody has begun to.
+    fn fresh(&self) -> bool {
+        let record = self.record();
+        record.since > self.session_since
+            && !self.view.begun.contains(&(self.vm.id, record.token))
+            && match record.cause {
+                OwnershipCause::Start | OwnershipCause::Rekey => true,
+                // Claimed before it was granted.
+                OwnershipCause::Cutover => false,
+                OwnershipCause::Created
+                | OwnershipCause::Release
+                | OwnershipCause::NodeLost
+                | OwnershipCause::NodeRebooted => false,
+            }
+    }
+
+    fn rekey(&self, settle: bool, reason: &str) -> Option<Act> {
+        // Without the lease the fresh token could not be used either.
+        self.view.lease_valid.then(|| Act::Rekey {
+            vm: self.vm.id,
+            expects: self.record().token,
+            settle: settle && self.safeguards.hold(Safeguard::RekeySettles),
+            reason: reason.to_owned(),
+        })
+    }
+
+    fn release(&self, reason: ReleaseReason) -> Act {
+        Act::Release {
+            vm: self.vm.id,
+            expects: self.record().token,
+            reason,
+        }
+    }
+
+    fn thaw(&self, monitor: &MonitorView) -> Act {
+        Act::Thaw {
+            vm: self.vm.id,
+            token: self.record().token,
+            nonce: monitor.nonce,
+        }
+    }
+
+    pub(super) fn without_monitor(&self) -> Option<Act> {
+        let record = self.record();
+        let vm = self.vm.id;
+        let migration = self.state.active_migration(vm);
+        if migration.is_some_and(|migration| self.view.quiet_lost.contains(&migration.id)) {
+            return None;
+        }
+        if let Some(migration) = migration
+            && !record.activated
+        {
+            // Re-keyed on the way, and gone before it ran again. It may have said quiet, and then the destination
+            // may cut over: nothing starts here before that is decided.
+            return Some(Act::ProposeAbort {
+                vm,
+                migration: migration.id,
+                reason: "the source's monitor is gone".to_owned(),
+            });
+        }
+        if self.vm.leaves {
+            return Some(self.release(ReleaseReason::PathLost));
+        }
+        // A re-key's predecessor under the last token may have left something behind that its record does not tell.
+        let rekeyed = record.cause == OwnershipCause::Rekey;
+        if self.stops_at_once() && (record.activated || rekeyed || !self.fresh()) {
+            return Some(self.release(ReleaseReason::StoppedUndrained));
+        }
+        if record.activated {
+            return Some(self.release(ReleaseReason::MonitorEnded(
+                "its monitor is gone".to_owned(),
+            )));
+        }
+        if let Some(why) = self.view.start_failures.get(&(vm, record.token)) {
+            return Some(self.release(why.clone()));
+        }
+        let settle = record.settle || rekeyed;
+        if self.vm.desired == Desired::Running && self.fresh() {
+            if let Some(discard) = self.discard_uncreated_snapshots() {
+                return Some(discard);
+            }
+            if self.vm.exported && !self.vm.snapshots_made() && self.vm.must_merge_first() {
+                return None;
+            }
+        }
+        match (self.vm.desired, self.fresh()) {
+            (Desired::Running, true) if self.vm.reverts_to.is_some() => Some(Act::Revert {
+                vm,
+                token: record.token,
+                settle,
+            }),
+            (Desired::Running, true) => Some(Act::Start {
+                vm,
+                token: record.token,
+                settle,
+            }),
+            (Desired::Running, false) => self.rekey(
+                true,
+                "its token may have been claimed already and no monitor stands under it",
+            ),
+            (Desired::Stopped, true) => Some(self.release(ReleaseReason::Stopped)),
+            (Desired::Stopped, false) => Some(self.release(ReleaseReason::MonitorEnded(
+                "it was asked to stop while it started".to_owned(),
+            ))),
+        }
+    }
+
+    /// Why a monitor is ended without being asked: its machine is to run where its storage is reached, or to stop at
+    /// once while its disks do not let it. What follows from its end is said when it is gone.
+    fn let_go_of(&self, monitor: &MonitorView, current: bool) -> Option<&'static str> {
+        let stands_still = match monitor.phase {
+            MonitorPhase::Running => !current,
+            MonitorPhase::Frozen | MonitorPhase::Refused | MonitorPhase::Quiet => true,
+            MonitorPhase::Ready
+            | MonitorPhase::Incoming
+            | MonitorPhase::Complete
+            | MonitorPhase::Stopped
+            | MonitorPhase::Failed => return None,
+        };
+        // A source may have given everything away: the log decides first.
+        if self.state.active_migration(self.vm.id).is_some() {
+            None
+        } else if self.vm.leaves {
+            Some("its storage is not reached here, and elsewhere it is")
+        } else if self.stops_at_once() && stands_still {
+            Some("it is to stop at once")
+        } else {
+            None
+        }
+    }
+
+    /// Why what is missing of its memory will never come.
+    fn memory_lost(&self, monitor: &MonitorView) -> Option<String> {
+        let left = self.vm.remainder.as_ref()?;
+        let source = self.state.nodes.get(&left.with);
+        match arrival(monitor) {
+            // Its guest has ended by itself, and needs nothing more.
+            _ if matches!(monitor.phase, MonitorPhase::Stopped | MonitorPhase::Failed) => None,
+            Arrival::Whole => None,
+            Arrival::Follows => left.lost.clone(),
+            Arrival::CutOff => {
+                let is_up = source.is_some_and(|source| source.liveness == Liveness::Up);
+                let gone = !is_up && self.view.cut_off.contains(&left.migration);
+                let why = || "the node that had the rest was lost".to_owned();
+                left.lost.clone().or_else(|| gone.then(why))
+            }
+        }
+    }
+
+    /// Of a machine whose disks moved and that stayed, this node has the rest, and tells the log when that is gone with its monitor.
+    fn rest_is_gone(&self, monitor: &MonitorView) -> Option<Act> {
+        let left = self.vm.remainder.as_ref()?;
+        let waits = left.lost.is_none() && arrival(monitor) == Arrival::CutOff;
+        let parts = self.view.monitors.iter();
+        let mut parts = parts.filter_map(|monitor| monitor.migration.as_ref());
+        let serves = parts.any(|part| part.side == Side::Source && part.id == left.migration);
+        (waits && left.with == self.view.me && !serves).then(|| Act::EndPostCopy {
+            vm: self.vm.id,
+            migration: left.migration,
+            lost: Some("the monitor that had it is gone".to_owned()),
+        })
+    }
+
+    fn stops_at_once(&self) -> bool {
+        self.vm.desired == Desired::Stopped && self.vm.stop_forced
+    }
+
+    pub(super) fn with_monitor(&self, image: Token, monitor: &MonitorView) -> Vec<Act> {
+        let record = self.record();
+        let vm = self.vm.id;
+        let current = image == record.token;
+        if let Some(why) = self.let_go_of(monitor, current) {
+            return vec![kill(monitor, why)];
+        }
+        if let Some(told) = self.rest_is_gone(monitor) {
+            return vec![told];
+        }
+        if let Some(why) = self.memory_lost(monitor) {
+            return vec![
+                kill(monitor, &why),
+                self.release(ReleaseReason::MemoryLost(why)),
+            ];
+        }
+        match monitor.phase {
+            MonitorPhase::Ready => vec![kill(
+                monitor,
+                "left over from a start that ended before its permit",
+            )],
+            MonitorPhase::Failed => vec![
+                kill(monitor, "it failed"),
+                self.release(ReleaseReason::MonitorEnded(
+                    monitor
+                        .failure
+                        .clone()
+                        .unwrap_or_else(|| "it gave no reason".to_owned()),
+                )),
+            ],
+            MonitorPhase::Stopped
+                if monitor.attends.shutdown_timed_out && self.state.level >= GUEST_TIMEOUTS =>
+            {
+                vec![self.release(ReleaseReason::ShutdownTimedOut)]
+            }
+            // What was left behind is for the monitor to say, not for what the record says by then: it may have been
+            // asked to run, and to stop gently, since it was stopped by force (seed 20,759).
+            MonitorPhase::Stopped if monitor.undrained => {
+                vec![self.release(if monitor.stop_asked {
+                    ReleaseReason::StoppedUndrained
+                } else {
+                    ReleaseReason::MonitorEnded(
+                        "it stopped before its disks were drained".to_owned(),
+                    )
+                })]
+            }
+            MonitorPhase::Stopped if monitor.to_restart => {
+                vec![self.release(ReleaseReason::GuestReset)]
+            }
+            // One that was told to stop did not do so of its own will: if it is to run again by now, it will.
+            MonitorPhase::Stopped => vec![self.release(match self.vm.desired {
+                Desired::Running
+                    if !monitor.stop_asked
+                        || !self.safeguards.hold(Safeguard::StopIsNoShutDown) =>
+                {
+                    ReleaseReason::GuestShutDown
+                }
+                Desired::Running | Desired::Stopped => ReleaseReason::Stopped,
+            })],
+            // Its status is behind the log by a moment, or it lies about it; both wait.
+            MonitorPhase::Incoming => Vec::new(),
+            MonitorPhase::Complete => match &monitor.migration {
+                Some(part) if current && !record.activated => vec![Act::RunAfterCutover {
+                    vm,
+                    token: record.token,
+                    migration: part.id,
+                    nonce: monitor.nonce,
+                }],
+                _ if current => Vec::new(),
+                _ => self.catch_up(monitor, None).into_iter().collect(),
+            },
+            MonitorPhase::Running | MonitorPhase::Frozen | MonitorPhase::Refused
+                if monitor.said_quiet =>
+            {
+                self.after_quiet(current, monitor).into_iter().collect()
+            }
+            MonitorPhase::Quiet if !self.safeguards.hold(Safeguard::QuietBinds) => {
+                vec![self.thaw(monitor)]
+            }
+            MonitorPhase::Quiet => self.after_quiet(current, monitor).into_iter().collect(),
+            MonitorPhase::Running | MonitorPhase::Frozen | MonitorPhase::Refused if !current => {
+                self.catch_up(monitor, None).into_iter().collect()
+            }
+            MonitorPhase::Refused => {
+                let reason = "the storage server refused its token, or a write is in doubt";
+                self.rekey(monitor.writes_unanswered, reason)
+                    .into_iter()
+                    .collect()
+            }
+            MonitorPhase::Frozen if !self.safeguards.hold(Safeguard::FrozenThaws) => {
+                vec![kill(monitor, "frozen")]
+            }
+            MonitorPhase::Frozen if arrival(monitor) == Arrival::CutOff => Vec::new(),
+            MonitorPhase::Frozen => {
+                let mut acts = vec![self.thaw(monitor)];
+                acts.extend(self.source_trouble(monitor));
+                acts
+            }
+            MonitorPhase::Running => {
+                let acts = self.running(monitor);
+                // They may fail for long, where a volume is full: nothing else waits for them.
+                match acts.is_empty() {
+                    true => self.keep_snapshots(monitor).into_iter().collect(),
+                    false => acts,
+                }
+            }
+        }
+    }
+
+    /// A live monitor under an older token than the record's: it takes up the record's, if that was not
+    /// begun before. `after`: the record must be younger than this entry.
+    ///
+    /// It may run meanwhile, where the re-key was decided before its status said so: then nobody knows what it
+    /// has written since, and it settles whatever the record says.
+    fn catch_up(&self, monitor: &MonitorView, after: Option<LogIndex>) -> Option<Act> {
+        let record = self.record();
+        let writes = monitor.writes_unanswered || monitor.phase == MonitorPhase::Running;
+        if self.fresh() && after.is_none_or(|after| record.since > after) {
+            Some(Act::TakeUpToken {
+                vm: self.vm.id,
+                token: record.token,
+                settle: (record.settle || writes) && self.safeguards.hold(Safeguard::RekeySettles),
+                nonce: monitor.nonce,
+            })
+        } else {
+            self.rekey(writes, "its monitor could not take up the last token")
+        }
+    }
+
+    fn running(&self, monitor: &MonitorView) -> Vec<Act> {
+        let record = self.record();
+        let vm = self.vm.id;
+        if !record.activated {
+            return vec![Act::Activated {
+                vm,
+                token: record.token,
+            }];
+        }
+        if monitor.reboots > self.vm.reboots {
+            return vec![Act::Rebooted {
+                vm,
+                token: record.token,
+                reboots: monitor.reboots,
+            }];
+        }
+        let waiting = monitor.attends.shutdown_timeout_s;
+        if waiting.is_some() && waiting == self.vm.shutdown_timeout_s() && !self.vm.stop_forced {
+            return Vec::new();
+        }
+        // A stop that has begun is finished, whatever was asked since: its vCPUs may stand still already.
+        if self.vm.desired == Desired::Stopped || monitor.stop_asked {
+            return vec![Act::StopGuest {
+                vm,
+                token: record.token,
+                forced: self.vm.stop_forced,
+            }];
+        }
+        if let Some(trouble) = self.source_trouble(monitor) {
+            return vec![trouble];
+        }
+        // Before it is sent: its destination takes them for done.
+        if monitor
+            .attends
+            .wishes
+            .is_some_and(|heard| heard < self.vm.wishes.since)
+        {
+            return vec![Act::TellWishes {
+                vm,
+                nonce: monitor.nonce,
+            }];
+        }
+        let part = monitor.migration.as_ref();
+        if let Some(migration) = self.state.active_migration(vm)
+            && let MigrationState::Active { expects, .. } = &migration.state
+            && part.is_none_or(|part| part.id != migration.id)
+        {
+            return vec![Act::Send {
+                vm,
+                migration: migration.id,
+                expects: *expects,
+            }];
+        }
+        let Some(part) = part else {
+            // Begun anew since, it misses nothing of its image before.
+            return self.has_all_memory().into_iter().collect();
+        };
+        if part.side == Side::Destination && part.memory != Arrival::Whole {
+            return Vec::new();
+        }
+        match self.state.migrations.get(&part.id) {
+            Some(known)
+                if part.side == Side::Source
+                    && part.failed.is_none()
+                    && matches!(known.state, MigrationState::Aborted { .. }) =>
+            {
+                vec![Act::CancelSend {
+                    vm,
+                    migration: part.id,
+                }]
+            }
+            Some(known)
+                if part.side == Side::Destination
+                    && known.to == self.view.me
+                    && known.summary.is_none()
+                    && matches!(known.state, MigrationState::CutOver { .. }) =>
+            {
+                let report = Act::ReportMigration {
+                    vm,
+                    migration: part.id,
+                };
+                let whole = self.has_all_memory();
+                [report].into_iter().chain(whole).collect()
+            }
+            _ => self.has_all_memory().into_iter().collect(),
+        }
+    }
+}
+
+fn arrival(monitor: &MonitorView) -> Arrival {
+    let part = monitor.migration.as_ref();
+    part.map_or(Arrival::Whole, |part| part.memory)
+}

@@ -1,0 +1,79 @@
+//! Decides the owner's actions at the end of a live migration: abort, resume after an abort, or finish post-copy.
+
+use super::Owned;
+use crate::node::agent::{Act, MonitorMigration, MonitorPhase, MonitorView, Side};
+use crate::replicated::state::{MigrationState, OwnershipCause};
+
+impl Owned<'_> {
+    /// A source that said quiet.
+    pub(super) fn after_quiet(&self, current: bool, monitor: &MonitorView) -> Option<Act> {
+        let record = self.record();
+        let part = monitor
+            .migration
+            .as_ref()
+            .filter(|part| part.side == Side::Source);
+        let known = part.and_then(|part| self.state.migrations.get(&part.id));
+        let aborted_at = match known.map(|known| &known.state) {
+            Some(MigrationState::Active { .. } | MigrationState::Queued) => {
+                return self.source_trouble(monitor).or_else(|| self.overdue(part?));
+            }
+            Some(MigrationState::Aborted { at, .. }) => Some(*at),
+            // The image is this owner's still, so the cutover never was: it ended, and is forgotten.
+            Some(MigrationState::CutOver { .. }) | None => None,
+        };
+        if part.is_some_and(|part| known.is_none() && part.id.0 > self.state.applied.0) {
+            return None;
+        }
+        let rekeyed_since = record.cause == OwnershipCause::Rekey
+            && aborted_at.is_none_or(|aborted_at| record.since > aborted_at);
+        match (current, rekeyed_since) {
+            // The fresh token was claimed, confirmed and taken up; only the permit is missing.
+            (true, true) if aborted_at.is_some() && monitor.phase != MonitorPhase::Refused => {
+                Some(self.thaw(monitor))
+            }
+            (false, true) => self.catch_up(monitor, aborted_at),
+            _ => self.rekey(
+                monitor.writes_unanswered,
+                "its migration was aborted after it said quiet",
+            ),
+        }
+    }
+
+    pub(super) fn has_all_memory(&self) -> Option<Act> {
+        let left = self.vm.remainder.as_ref()?;
+        Some(Act::EndPostCopy {
+            vm: self.vm.id,
+            migration: left.migration,
+            lost: None,
+        })
+    }
+
+    /// Source: nothing is decided for too long. That entitles it to ask, and to no more: cutover and abort race in the
+    /// log, and a source that cannot reach a quorum waits.
+    fn overdue(&self, part: &MonitorMigration) -> Option<Act> {
+        self.view
+            .overdue
+            .contains(&part.id)
+            .then(|| Act::ProposeAbort {
+                vm: self.vm.id,
+                migration: part.id,
+                reason: "the cutover was not decided in time, and the guest stands still"
+                    .to_owned(),
+            })
+    }
+
+    /// Source: its monitor says that the migration under way failed.
+    pub(super) fn source_trouble(&self, monitor: &MonitorView) -> Option<Act> {
+        let part = monitor
+            .migration
+            .as_ref()
+            .filter(|part| part.side == Side::Source)?;
+        let failed = part.failed.as_ref()?;
+        let known = self.state.migrations.get(&part.id)?;
+        known.is_active().then(|| Act::ProposeAbort {
+            vm: self.vm.id,
+            migration: part.id,
+            reason: format!("the source failed: {failed}"),
+        })
+    }
+}

@@ -1,0 +1,181 @@
+//! Runs the node agent's actions as sequences of steps, without performing I/O.
+//!
+//! `decide` chooses an action. A [`Flow`] emits its steps one at a time, and an executor performs each step and
+//! returns the result. In `clusterd`, a step is a call to the storage broker, a monitor or the log. The simulation
+//! executes the same steps, and also delays, interrupts or drops them.
+//!
+//! ```text
+//!             ┌────────────── answer ───────────────┐
+//!             ▼                                     │
+//!  Work ─► Flow::next ─► Step ─► executor ─► broker, monitor, log
+//!             │   ▲
+//!             │   └─ Seen: state, lease, monitors, clock, as they are at that moment
+//!             └─► Over: what the agent takes in
+//! ```
+//!
+//! `flow/program.rs` lists the steps of each action. Only a flow can collect the proofs for a [`RunPermit`] and
+//! construct it. A flow's state is lost with the process, and nothing depends on it.
+
+mod answers;
+mod begin;
+mod program;
+mod proofs;
+mod step;
+
+pub use step::{
+    Answer, DiskPosition, Failure, FailureKind, Next, Ready, Remark, Seen, Step, Waits,
+};
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use self::program::Op;
+use crate::ids::{NodeId, Token, VmId};
+use crate::node::agent::{Act, Learnt, MonitorView, Work};
+use crate::ownership::permit::{ClaimAck, Confirm};
+use crate::replicated::state::{ClusterState, Vm};
+use crate::safeguards::Safeguards;
+
+/// A guest that was asked to stop may take this long before it is stopped, ns.
+pub const STOP_PATIENCE_NS: u64 = 20_000_000_000;
+/// How long the destination may take to have its monitor ready, ns: it reserves the machine's memory.
+pub const READY_PATIENCE_NS: u64 = 30_000_000_000;
+
+/// One machine's work under way.
+#[derive(Debug)]
+pub struct Flow {
+    me: NodeId,
+    safeguards: Safeguards,
+    work: Work,
+    /// The state that the acts were decided in.
+    state: Arc<ClusterState>,
+    acts: VecDeque<Act>,
+    act: Option<Act>,
+    ops: VecDeque<Op>,
+    /// What the last step was for.
+    asked: Option<Op>,
+    /// The present act's failure, while what it began is cleared away.
+    failure: Option<Failure>,
+    failures: Vec<(Act, Failure)>,
+    remarks: Vec<Remark>,
+    proofs: Proofs,
+    failed: bool,
+    /// A token was spent for nothing.
+    burnt: bool,
+    learnt: Vec<Learnt>,
+}
+
+/// What a flow has collected for its present act.
+#[derive(Debug, Default)]
+struct Proofs {
+    claim: Option<ClaimAck>,
+    confirm: Option<Confirm>,
+    /// When the confirm was asked for, and the lease that was held then.
+    confirm_begun: Option<(u64, u64)>,
+    /// What the next token is to be above.
+    above: Option<Token>,
+    monitor: Option<MonitorView>,
+    /// A monitor was begun and not waited for.
+    building: bool,
+    ready: Option<Ready>,
+    /// Since when something is waited for.
+    waits_since_ns: Option<u64>,
+}
+
+impl Flow {
+    /// Work that was decided in `state` on node `me`.
+    pub fn new(me: NodeId, work: Work, state: Arc<ClusterState>, safeguards: Safeguards) -> Flow {
+        Flow {
+            me,
+            safeguards,
+            acts: work.acts.iter().cloned().collect(),
+            work,
+            state,
+            act: None,
+            ops: VecDeque::new(),
+            asked: None,
+            failure: None,
+            failures: Vec::new(),
+            remarks: Vec::new(),
+            proofs: Proofs::default(),
+            failed: false,
+            burnt: false,
+            learnt: Vec::new(),
+        }
+    }
+
+    /// The machine.
+    pub fn vm(&self) -> VmId {
+        self.work.vm
+    }
+
+    /// The act under way.
+    pub fn act(&self) -> Option<&Act> {
+        self.act.as_ref()
+    }
+
+    /// The state that the acts were decided in.
+    pub fn state(&self) -> &Arc<ClusterState> {
+        &self.state
+    }
+
+    /// The failures of acts since it was last asked, for the executor's log.
+    pub fn take_failures(&mut self) -> Vec<(Act, Failure)> {
+        std::mem::take(&mut self.failures)
+    }
+
+    /// What an operator should hear of, decided since it was last asked, for the executor's log.
+    pub fn take_remarks(&mut self) -> Vec<Remark> {
+        std::mem::take(&mut self.remarks)
+    }
+
+    /// Takes in what came of the last step, and says what comes next.
+    pub fn next(&mut self, answer: Answer, seen: &Seen) -> Next {
+        if let Some(op) = self.asked.take() {
+            self.take_in(op, answer, seen);
+        }
+        loop {
+            while let Some(op) = self.ops.pop_front() {
+                match self.begin(op, seen) {
+                    Begun::Step(step) => return Next::Do(step),
+                    Begun::Done => {}
+                    Begun::Failed(failure) => self.fail(failure),
+                }
+            }
+            self.conclude();
+            let Some(act) = self.acts.pop_front() else {
+                return self.over();
+            };
+            self.proofs = Proofs::default();
+            self.ops = self.program(&act).into();
+            self.act = Some(act);
+        }
+    }
+
+    fn machine(&self) -> Option<&Vm> {
+        self.state.vms.get(&self.work.vm)
+    }
+}
+
+/// How an operation began.
+enum Begun {
+    /// It needs an executor.
+    Step(Step),
+    /// It is done.
+    Done,
+    /// It cannot be done.
+    Failed(Failure),
+}
+
+impl Begun {
+    fn log(why: &(impl std::fmt::Display + ?Sized)) -> Begun {
+        Begun::Failed(Failure::new(FailureKind::Log, why))
+    }
+
+    fn host(why: &str) -> Begun {
+        Begun::Failed(Failure::new(FailureKind::Host, why))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,208 @@
+//! Handles the executor's answers, including failures, and computes the result of a flow.
+
+use super::program::Op;
+use super::{Answer, Failure, FailureKind, Flow, Next, READY_PATIENCE_NS, Seen, program};
+use crate::ids::Token;
+use crate::node::agent::{Act, Ended, Learnt};
+use crate::ownership::permit::{ClaimAck, Confirm};
+use crate::replicated::command::ReleaseReason;
+use crate::replicated::state::{MergeChange, Migration};
+use crate::safeguards::Safeguard;
+
+/// A flow that failed pauses this long before its machine is decided anew, ns, doubling...
+const PAUSE_FIRST_NS: u64 = 50_000_000;
+/// ...up to this...
+const PAUSE_MAX_NS: u64 = 2_000_000_000;
+/// ...and up to this where each try costs a token: a server that answers and refuses does so for long.
+const BURNT_PAUSE_MAX_NS: u64 = 30_000_000_000;
+
+impl Flow {
+    /// A file is under that token, and none is under a newer one.
+    fn looked_at_disks(&mut self, newest: Token, apart: u32) {
+        if newest > self.state.token_last {
+            self.proofs.above = Some(Token(newest.0.saturating_add(apart)));
+        }
+        let unheard = self
+            .machine()
+            .filter(|_| matches!(self.act, Some(Act::Start { .. })));
+        let unheard = unheard.filter(|vm| vm.unheard.is_some_and(|unheard| unheard.has(newest)));
+        if let Some(name) = unheard.map(|vm| vm.name.clone()) {
+            let why = format!(
+                "a disk of {name} was taken under {newest}, of which this cluster has not heard: it was recovered from an older log. \
+                 It may be another machine's by now. If it is {name}'s: clusterctl vm set {name} --accept-disks"
+            );
+            self.fail(Failure::new(FailureKind::NotItsDisks, why));
+        }
+    }
+
+    /// Takes in what came of an operation.
+    pub(super) fn take_in(&mut self, op: Op, answer: Answer, seen: &Seen) {
+        match (op, answer) {
+            (op, Answer::Failed(failure)) => self.step_failed(op, failure),
+            (Op::Claim(token, _), Answer::Done) => {
+                let claim = ClaimAck::acknowledged(self.work.vm, token, seen.now_ns);
+                self.proofs.claim = Some(claim);
+            }
+            (Op::Built, Answer::Monitor(monitor)) => {
+                self.proofs.building = false;
+                self.proofs.monitor = Some(monitor);
+            }
+            (Op::LookAtDisks, Answer::Newest { token, apart }) => {
+                self.looked_at_disks(token, apart)
+            }
+            (Op::Rekey(_), Answer::Monitor(monitor)) => self.proofs.monitor = Some(monitor),
+            (Op::Confirm, Answer::Confirmed(state)) => {
+                if let Some((begun, lease)) = self.proofs.confirm_begun {
+                    self.proofs.confirm = Some(Confirm::read(state, begun, lease));
+                }
+            }
+            (Op::Revert(token, _), Answer::RevertFrom(next)) => {
+                for op in self.revert_from(token, next).into_iter().rev() {
+                    self.ops.push_front(op);
+                }
+            }
+            (Op::Merge(snapshot), Answer::Remaining(remaining)) => {
+                let change = MergeChange::Copied {
+                    snapshot,
+                    remaining,
+                };
+                self.ops.push_front(program::merge(self.work.vm, change));
+            }
+            (Op::AskReady(_), Answer::Ready(ready)) => self.proofs.ready = Some(ready),
+            (Op::AskReady(id), Answer::NotReady { why, for_good }) => {
+                let since = self.proofs.waits_since_ns.unwrap_or(seen.now_ns);
+                let open = seen.state.migrations.get(&id);
+                let ended = !open.is_some_and(Migration::is_active);
+                let late = seen.now_ns.saturating_sub(since) >= READY_PATIENCE_NS;
+                if for_good || ended || late {
+                    let why = format!("the destination has no monitor ready: {why}");
+                    self.step_failed(Op::AskReady(id), Failure::new(FailureKind::Host, why));
+                } else {
+                    self.ops.push_front(Op::AskReady(id));
+                    self.ops.push_front(Op::Pause);
+                }
+            }
+            (
+                op,
+                Answer::Begin | Answer::Monitor(_) | Answer::Confirmed(_) | Answer::Newest { .. },
+            )
+            | (op, Answer::RevertFrom(_) | Answer::Remaining(_))
+            | (op, Answer::Ready(_) | Answer::NotReady { .. }) => {
+                // An executor's mistake; nothing may be built on it.
+                let why = format!("{op:?} was answered with something else");
+                self.fail(Failure::new(FailureKind::Host, why));
+            }
+            (_, Answer::Done) => {}
+        }
+    }
+
+    /// What follows from a step that was not done.
+    fn step_failed(&mut self, op: Op, failure: Failure) {
+        if matches!(op, Op::Built) {
+            self.proofs.building = false;
+        }
+        let claim_failed = match (&op, failure.kind) {
+            (Op::Claim(..), FailureKind::Burnt) => Some(false),
+            (Op::Claim(..), FailureKind::RefusedForGood) => Some(true),
+            _ => None,
+        };
+        if claim_failed == Some(false) && !self.safeguards.hold(Safeguard::ClaimOnce) {
+            return self.ops.push_front(op);
+        }
+        match (&self.act, claim_failed) {
+            // One that does not answer is ended all the same.
+            _ if matches!(op, Op::LookAgain(_)) => {}
+            // The next decision renews the token.
+            (Some(Act::ClaimForCutover { .. }), Some(false)) => self.ops.clear(),
+            // No later token would help: the source runs on after the abort and a re-key.
+            (Some(Act::ClaimForCutover { migration, .. }), Some(true)) => {
+                self.ops = [program::abort(*migration, &failure.why)].into();
+            }
+            (Some(Act::PrepareIncoming { migration, .. }), _)
+                if matches!(op, Op::MakeDisks(..)) =>
+            {
+                self.ops = [program::abort(*migration, &failure.why)].into();
+                self.failure = Some(failure);
+            }
+            // Not tried for ever: whoever wants the move queues it again.
+            (Some(Act::Send { migration, .. }), _)
+                if matches!(op, Op::AskReady(_) | Op::Send(_)) =>
+            {
+                self.ops = [program::abort(*migration, &failure.why)].into();
+                self.failure = Some(failure);
+            }
+            _ => self.fail(failure),
+        }
+    }
+
+    /// The act is given up; a monitor that it has begun and not waited for goes first.
+    pub(super) fn fail(&mut self, failure: Failure) {
+        self.ops.clear();
+        if std::mem::take(&mut self.proofs.building) {
+            self.ops.push_back(Op::Built);
+            self.ops
+                .push_back(Op::EndBuilt("its token was not claimed"));
+        }
+        self.failure.get_or_insert(failure);
+    }
+
+    /// The act is over.
+    pub(super) fn conclude(&mut self) {
+        let Some(act) = self.act.take() else {
+            return;
+        };
+        let Some(failure) = self.failure.take() else {
+            return;
+        };
+        self.failed = true;
+        self.burnt |= failure.kind == FailureKind::Burnt;
+        if let Act::Start { vm, token, .. }
+        | Act::Revert { vm, token, .. }
+        | Act::PrepareIncoming {
+            vm,
+            reserved: token,
+            ..
+        } = act
+            && let Some(reason) = release_after(&failure)
+        {
+            self.learnt.push(Learnt::StartFailed(vm, token, reason));
+        }
+        // What follows an end takes the monitor for gone.
+        if act.ends().is_some() {
+            self.acts.clear();
+        }
+        self.failures.push((act, failure));
+    }
+
+    pub(super) fn over(&mut self) -> Next {
+        if self.work.acts.iter().any(Act::is_merge) {
+            self.learnt.push(Learnt::MergeStepEnded);
+        }
+        let doubled = PAUSE_FIRST_NS.saturating_mul(1 << self.work.failures.min(10));
+        Next::Over {
+            ended: Ended {
+                vm: self.work.vm,
+                nonces: self.work.acts.iter().filter_map(Act::ends).collect(),
+                is_flow: self.work.kind.is_some(),
+                failed: self.failed,
+                learnt: std::mem::take(&mut self.learnt),
+            },
+            pause_ns: match (self.failed, self.burnt) {
+                (false, _) => 0,
+                (true, false) => doubled.min(PAUSE_MAX_NS),
+                (true, true) => doubled.min(BURNT_PAUSE_MAX_NS),
+            },
+        }
+    }
+}
+
+/// What a machine is let go of for after a failed start. A burnt token is answered with a fresh one instead, and who did not
+/// answer is asked again.
+fn release_after(failure: &Failure) -> Option<ReleaseReason> {
+    let why = failure.why.clone();
+    match failure.kind {
+        FailureKind::Burnt | FailureKind::Storage | FailureKind::Log => None,
+        FailureKind::RefusedForGood | FailureKind::Host => Some(ReleaseReason::StartFailed(why)),
+        FailureKind::NotItsDisks => Some(ReleaseReason::NotItsDisks(why)),
+    }
+}

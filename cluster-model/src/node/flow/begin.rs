@@ -1,0 +1,323 @@
+//! Turns each operation of a flow's program into a step for the executor.
+
+use super::program::Op;
+use super::{Begun, Flow, Remark, STOP_PATIENCE_NS, Seen, Step, Waits};
+use crate::ids::{MigrationId, SnapshotId, Token};
+use crate::node::agent::{Act, Learnt, MonitorPhase, MonitorView, Side};
+use crate::ownership::permit::Confirm;
+use crate::ownership::settle::Settle;
+use crate::replicated::command::Command;
+
+/// How often a stopping monitor is looked at, ns.
+const STOP_LOOK_NS: u64 = 50_000_000;
+/// A destination that is not ready is asked again after this pause, ns.
+const READY_PAUSE_NS: u64 = 10_000_000;
+
+impl Flow {
+    /// Begins an operation: it is a step, or it needs nobody.
+    pub(super) fn begin(&mut self, op: Op, seen: &Seen) -> Begun {
+        let vm = self.work.vm;
+        let step = match &op {
+            Op::EnsureBroker => Step::EnsureBroker,
+            Op::MakeDisks(token, incoming) => Step::MakeDisks {
+                vm,
+                token: *token,
+                incoming: *incoming,
+            },
+            Op::Propose(command) => Step::Propose(command.clone()),
+            Op::Claim(token, incoming) => Step::Claim {
+                vm,
+                token: *token,
+                incoming: *incoming,
+            },
+            Op::Settle => match self.settle_time() {
+                Some(settle) => Step::Wait {
+                    ns: settle.ms.saturating_mul(1_000_000),
+                    why: Waits::Settle(settle),
+                },
+                None => return Begun::log("the log knows no such machine"),
+            },
+            Op::VerifyAndCommit(token) => Step::VerifyAndCommit { vm, token: *token },
+            Op::LookAtDisks => Step::LookAtDisks { vm },
+            Op::Revert(token, from) => match self.write_deadline(seen) {
+                Ok(deadline_ns) => Step::Revert {
+                    vm,
+                    token: *token,
+                    from: *from,
+                    deadline_ns,
+                },
+                Err(failure) => return Begun::Failed(failure),
+            },
+            Op::Merge(_) => match self.write_deadline(seen) {
+                Ok(deadline_ns) => Step::Merge { vm, deadline_ns },
+                Err(failure) => return Begun::Failed(failure),
+            },
+            Op::StillMerging(snapshot) => {
+                if !self.is_still_merging(*snapshot) {
+                    self.ops.clear();
+                }
+                return Begun::Done;
+            }
+            Op::ClaimRetired(token) => Step::ClaimRetired { vm, token: *token },
+            Op::CommitRetired(token) => Step::CommitRetired { vm, token: *token },
+            Op::TellWishes(nonce) => Step::TellWishes { nonce: *nonce },
+            Op::SayKept(nonce, token, kept) => {
+                if let Some(say) = self.say_kept(seen.monitor(*nonce), *token, kept) {
+                    self.ops.push_front(say);
+                }
+                return Begun::Done;
+            }
+            Op::KeepMore(snapshots) => {
+                let monitor = self.proofs.monitor.as_ref();
+                let kept = monitor.map_or(&[][..], |monitor| &monitor.snapshots);
+                if snapshots.iter().any(|wanted| !kept.contains(wanted)) {
+                    self.ops.push_front(Op::KeepSnapshots(snapshots.clone()));
+                }
+                return Begun::Done;
+            }
+            Op::KeepSnapshots(snapshots) => match &self.proofs.monitor {
+                Some(monitor) => Step::KeepSnapshots {
+                    nonce: monitor.nonce,
+                    snapshots: snapshots.clone(),
+                },
+                None => return Begun::host("it has no monitor to keep snapshots"),
+            },
+            Op::Build(token, incoming) => {
+                self.proofs.building = true;
+                Step::Build {
+                    vm,
+                    token: *token,
+                    incoming: *incoming,
+                }
+            }
+            Op::Built => Step::Built,
+            Op::Confirm => {
+                self.proofs.confirm_begun = Some((seen.now_ns, seen.lease_deadline_ns));
+                Step::Confirm
+            }
+            Op::ConfirmByDecision => {
+                // The mutant's: what was decided in is taken for what the log says now.
+                let (state, now) = (self.state.clone(), seen.now_ns);
+                self.proofs.confirm = Some(Confirm::read(state, now, seen.lease_deadline_ns));
+                return Begun::Done;
+            }
+            Op::Allowed(token) => return self.allowed(*token),
+            Op::FindMonitor(nonce) => return self.find_monitor(*nonce, seen),
+            Op::ClaimOfOneThatRan => return self.claim_of_one_that_ran(),
+            Op::ClaimByCutover(token) => return self.claim_by_cutover(*token, seen),
+            Op::Rekey(token) => match &self.proofs.monitor {
+                Some(monitor) if monitor.token == *token && self.is_after_cutover() => {
+                    return Begun::Done;
+                }
+                Some(monitor) => Step::Rekey {
+                    nonce: monitor.nonce,
+                    token: *token,
+                },
+                None => return Begun::host("it has no monitor to re-key"),
+            },
+            Op::Run => match self.permit(seen) {
+                Ok(permit) => Step::Run(permit),
+                Err(failure) => return Begun::Failed(failure),
+            },
+            Op::LookAgain(nonce) => {
+                let phase = seen.monitor(*nonce).map(|monitor| monitor.phase);
+                if phase != Some(MonitorPhase::Ready) {
+                    return Begun::Done;
+                }
+                self.ops.push_front(Op::UnlessItRuns(*nonce));
+                Step::Refresh { nonce: *nonce }
+            }
+            Op::UnlessItRuns(nonce) => {
+                let runs = seen.monitor(*nonce).is_some_and(|monitor| {
+                    let record = seen.state.vms.get(&vm).map(|known| &known.ownership);
+                    let mine = record.is_some_and(|record| {
+                        record.owner == Some(self.me) && record.token == monitor.token
+                    });
+                    monitor.phase == MonitorPhase::Running && mine
+                });
+                if runs {
+                    self.ops.clear();
+                }
+                return Begun::Done;
+            }
+            Op::End(nonce, why) => {
+                if seen.monitor(*nonce).is_none() {
+                    return Begun::Done;
+                }
+                Step::End {
+                    nonce: *nonce,
+                    why: why.clone(),
+                }
+            }
+            Op::EndBuilt(why) => match &self.proofs.monitor {
+                Some(monitor) => Step::End {
+                    nonce: monitor.nonce,
+                    why: (*why).to_owned(),
+                },
+                None => return Begun::Done,
+            },
+            Op::Stop(token, forced) => match seen.under(*token) {
+                Some(monitor) => Step::Stop {
+                    nonce: monitor.nonce,
+                    token: *token,
+                    forced: *forced,
+                },
+                None => return Begun::Done,
+            },
+            Op::AwaitStop(token) => return self.await_stop(*token, seen),
+            Op::Refresh(token) => match seen.under(*token) {
+                Some(monitor) => Step::Refresh {
+                    nonce: monitor.nonce,
+                },
+                None => return Begun::Done,
+            },
+            Op::RefreshOne(nonce) => Step::Refresh { nonce: *nonce },
+            Op::UnlessRunning(token, command) => {
+                // What was decided rests on an older status.
+                let runs = seen.under(*token).map(|monitor| monitor.phase);
+                if runs == Some(MonitorPhase::Running) {
+                    return Begun::Done;
+                }
+                let mut command = command.clone();
+                if let Command::Rekey { above, .. } = &mut *command {
+                    *above = self.proofs.above;
+                }
+                self.ops.push_front(Op::Propose(command));
+                return Begun::Done;
+            }
+            Op::AskReady(migration) => return self.ask_ready(*migration, seen),
+            Op::Send(migration) => return self.send(*migration),
+            Op::CancelSend(migration) => {
+                let part_of = |monitor: &&MonitorView| {
+                    let part = monitor.migration.as_ref();
+                    part.is_some_and(|part| part.id == *migration && part.side == Side::Source)
+                };
+                match seen.monitors.iter().find(part_of) {
+                    Some(monitor) => Step::CancelSend {
+                        nonce: monitor.nonce,
+                        migration: *migration,
+                    },
+                    None => return Begun::Done,
+                }
+            }
+            Op::LearnClaimed(token) => {
+                self.learnt.push(Learnt::Claimed(vm, *token));
+                return Begun::Done;
+            }
+            Op::Report(migration) => Step::Report {
+                vm,
+                migration: *migration,
+            },
+            Op::Pause => Step::Wait {
+                ns: READY_PAUSE_NS,
+                why: Waits::Destination,
+            },
+            Op::Waited => return Begun::Done,
+        };
+        self.asked = Some(op);
+        Begun::Step(step)
+    }
+
+    /// Whether the confirmed log still assigns this merge to this node.
+    fn is_still_merging(&self, snapshot: SnapshotId) -> bool {
+        let state = self.proofs.confirm.as_ref().map(Confirm::state);
+        state.is_some_and(|state| {
+            state.vms.get(&self.work.vm).is_some_and(|vm| {
+                vm.merge().is_some_and(|merge| merge.source.id == snapshot)
+                    && state.merging_node(vm) == Some(self.me)
+            })
+        })
+    }
+
+    fn is_after_cutover(&self) -> bool {
+        matches!(self.act, Some(Act::RunAfterCutover { .. }))
+    }
+
+    /// How long the takeover waits: see [`crate::ownership::settle`].
+    fn settle_time(&self) -> Option<Settle> {
+        let vm = self.machine()?;
+        let latency_us = self
+            .proofs
+            .monitor
+            .as_ref()
+            .map_or(0, |monitor| monitor.write_latency_p999_us);
+        Some(match self.act {
+            Some(Act::Start { .. } | Act::Revert { .. } | Act::SealSnapshots { .. }) => {
+                self.state.settle_to_start(vm, latency_us)
+            }
+            _ => self.state.settle(vm, latency_us),
+        })
+    }
+
+    /// Looks until the guest has stopped, and stops it when its patience is over.
+    fn await_stop(&mut self, token: Token, seen: &Seen) -> Begun {
+        let Some(monitor) = seen.under(token) else {
+            return Begun::Done;
+        };
+        // The monitor times a guest's shutdown itself. The flow ends, so that a thaw, a re-key or a forced stop can follow.
+        if monitor.phase != MonitorPhase::Running || monitor.attends.shutdown_timeout_s.is_some() {
+            return Begun::Done;
+        }
+        let since = *self.proofs.waits_since_ns.get_or_insert(seen.now_ns);
+        let waited_ns = seen.now_ns.saturating_sub(since);
+        if waited_ns >= STOP_PATIENCE_NS {
+            let vm = self.work.vm;
+            self.remarks.push(Remark::DidNotStop { vm, waited_ns });
+            self.ops.push_front(Op::RefreshOne(monitor.nonce));
+            self.ops.push_front(Op::Stop(token, true));
+            return Begun::Done;
+        }
+        self.ops.push_front(Op::AwaitStop(token));
+        self.asked = Some(Op::Waited);
+        Begun::Step(Step::Wait {
+            ns: STOP_LOOK_NS,
+            why: Waits::Stop,
+        })
+    }
+
+    /// Asks the destination until it is ready, the migration has ended, or it took too long.
+    fn ask_ready(&mut self, id: MigrationId, seen: &Seen) -> Begun {
+        let running = |monitor: &&MonitorView| monitor.phase == MonitorPhase::Running;
+        let Some(migration) = self.state.migrations.get(&id) else {
+            self.ops.clear();
+            return Begun::Done;
+        };
+        if self.proofs.monitor.is_none() {
+            // Gone or stopped meanwhile: the next look knows what to do.
+            let Some(monitor) = seen.monitors.iter().find(running) else {
+                self.ops.clear();
+                return Begun::Done;
+            };
+            self.proofs.monitor = Some(monitor.clone());
+        }
+        self.proofs.waits_since_ns.get_or_insert(seen.now_ns);
+        let step = Step::AskReady {
+            to: migration.to,
+            migration: id,
+            nonce: self.proofs.monitor.as_ref().map_or(0, |found| found.nonce),
+        };
+        self.asked = Some(Op::AskReady(id));
+        Begun::Step(step)
+    }
+
+    fn send(&mut self, id: MigrationId) -> Begun {
+        let (Some(migration), Some(monitor), Some(ready)) = (
+            self.state.migrations.get(&id),
+            self.proofs.monitor.as_ref(),
+            self.proofs.ready.take(),
+        ) else {
+            return Begun::host("the destination is not known");
+        };
+        let Some(machine) = self.machine() else {
+            return Begun::host("the log knows no such machine");
+        };
+        let step = Step::Send {
+            nonce: monitor.nonce,
+            migration: id,
+            ready,
+            options: migration.options.in_force(machine, &self.state),
+        };
+        self.asked = Some(Op::Send(id));
+        Begun::Step(step)
+    }
+}

@@ -1,0 +1,487 @@
+//! Lists the steps of each action.
+//!
+//! Safety depends on their order: claim, settle, confirm, run. A step takes the results of earlier steps (a claim, a
+//! confirmation, a monitor) from the flow's proofs.
+
+use super::{DiskPosition, Flow};
+use crate::ids::{MigrationId, SnapshotId, Token, VmId};
+use crate::node::agent::{Act, MonitorView};
+use crate::replicated::apply::disk_resize::Growth;
+use crate::replicated::command::Command;
+use crate::replicated::level::{GUEST_TIMEOUTS, SNAPSHOT_MERGES};
+use crate::replicated::state::{MergeChange, MigrationState, Pc, SnapshotChange, Vm};
+use crate::safeguards::Safeguard;
+
+/// One operation of an act; see the [`super::Step`] of the same name.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Op {
+    EnsureBroker,
+    MakeDisks(Token, Option<MigrationId>),
+    Propose(Box<Command>),
+    /// By the destination of a migration: of the disks that the machine will have.
+    Claim(Token, Option<MigrationId>),
+    Settle,
+    VerifyAndCommit(Token),
+    LookAtDisks,
+    /// The disks are as they were at the snapshot that the machine goes back to.
+    Revert(Token, DiskPosition),
+    /// Ends the act unless the confirmed log still has this node merge this snapshot.
+    StillMerging(SnapshotId),
+    Merge(SnapshotId),
+    ClaimRetired(Token),
+    CommitRetired(Token),
+    /// The found monitor keeps these up, and no others.
+    KeepSnapshots(Vec<SnapshotId>),
+    /// The same, unless it keeps all of them up.
+    KeepMore(Vec<SnapshotId>),
+    /// The log hears that this monitor keeps these up, unless it is still saving memory for one.
+    SayKept(u64, Token, Vec<SnapshotId>),
+    TellWishes(u64),
+    Build(Token, Option<MigrationId>),
+    Built,
+    Confirm,
+    /// The mutant's confirm.
+    ConfirmByDecision,
+    /// The confirmed log gives the machine to this node under that token.
+    Allowed(Token),
+    /// The monitor that the act is about, as it last described itself.
+    FindMonitor(u64),
+    ClaimOfOneThatRan,
+    ClaimByCutover(Token),
+    /// The found monitor takes up that token.
+    Rekey(Token),
+    /// The permit is made and handed over.
+    Run,
+    /// A monitor that is taken for one that never ran is asked once more: the last call may have reached it late.
+    LookAgain(u64),
+    /// The act is over if that monitor runs by now, as the log lets it.
+    UnlessItRuns(u64),
+    End(u64, String),
+    /// Ends the monitor that this act has built.
+    EndBuilt(&'static str),
+    Stop(Token, bool),
+    AwaitStop(Token),
+    Refresh(Token),
+    RefreshOne(u64),
+    /// Proposes, unless the monitor under that token runs by now.
+    UnlessRunning(Token, Box<Command>),
+    AskReady(MigrationId),
+    /// A moment before the destination is asked again.
+    Pause,
+    Send(MigrationId),
+    CancelSend(MigrationId),
+    LearnClaimed(Token),
+    Report(MigrationId),
+    /// A wait that another operation goes on after.
+    Waited,
+}
+
+/// Proposes the end of a migration.
+pub(super) fn abort(migration: MigrationId, reason: &str) -> Op {
+    propose(Command::AbortMigration {
+        migration,
+        reason: reason.to_owned(),
+    })
+}
+
+fn propose(command: Command) -> Op {
+    Op::Propose(Box::new(command))
+}
+
+fn snapshots(vm: VmId, change: SnapshotChange) -> Op {
+    propose(Command::Snapshot { vm, change })
+}
+
+pub(super) fn merge(vm: VmId, change: MergeChange) -> Op {
+    snapshots(vm, SnapshotChange::Merge(change))
+}
+
+impl Flow {
+    pub(super) fn program(&self, act: &Act) -> Vec<Op> {
+        let me = self.me;
+        let activated = |vm, token| {
+            propose(Command::Activated {
+                vm,
+                node: me,
+                token,
+            })
+        };
+        match act.clone() {
+            Act::Start { vm, token, settle } => {
+                let Some(machine) = self.machine() else {
+                    return vec![Op::Allowed(token)];
+                };
+                let mut ops = vec![Op::EnsureBroker];
+                let asks = self.safeguards.hold(Safeguard::RecoveryAsksForDisks);
+                if machine.unheard.is_some() && asks {
+                    ops.push(Op::LookAtDisks);
+                }
+                ops.extend(self.make_files(machine, token));
+                // A monitor only looks its disks up before its first permit, so it may be built meanwhile: unless it is built out of
+                // what they hold, which it may read when they are claimed and nothing more comes of their last owner.
+                let resumes = machine.resumes_from.is_some();
+                let reads = resumes || machine.pc().is_some_and(Pc::has_nvram);
+                let claims = self.safeguards.hold(Safeguard::ClaimBeforeRun);
+                ops.extend((!reads || !claims).then_some(Op::Build(token, None)));
+                if claims {
+                    ops.push(Op::Claim(token, None));
+                    ops.extend(self.settle(token, settle));
+                    ops.extend(reads.then_some(Op::Build(token, None)));
+                    ops.push(Op::Built);
+                    ops.extend(resumes.then(|| snapshots(vm, SnapshotChange::Resumed { token })));
+                    ops.push(self.confirm());
+                    ops.push(Op::Run);
+                } else {
+                    ops.extend([Op::Built, self.confirm(), Op::Run, Op::Claim(token, None)]);
+                }
+                ops.push(activated(vm, token));
+                ops
+            }
+            Act::Revert { vm, token, settle } => {
+                let mut ops = vec![Op::EnsureBroker];
+                // What the disks hold now is kept first, where a snapshot was taken of it.
+                let machine = self.machine().into_iter();
+                ops.extend(machine.flat_map(|machine| self.make_files(machine, token)));
+                ops.push(Op::Claim(token, None));
+                ops.extend(self.settle(token, settle));
+                ops.extend(self.revert_from(token, DiskPosition::default()));
+                ops.push(snapshots(vm, SnapshotChange::Reverted { token }));
+                ops
+            }
+            Act::KeepSnapshots { vm, token, nonce } => {
+                let Some(machine) = self.machine() else {
+                    return Vec::new();
+                };
+                if let Some(Growth { sizes, is_made }) = machine.growth() {
+                    // The log has it before the guest does: whoever receives the machine opens what the guest knows of.
+                    let grown = propose(Command::DisksGrown {
+                        vm,
+                        token,
+                        sizes,
+                        told: is_made,
+                    });
+                    return match is_made {
+                        false => vec![Op::EnsureBroker, Op::MakeDisks(token, None), grown],
+                        true => vec![Op::FindMonitor(nonce), Op::KeepSnapshots(Vec::new()), grown],
+                    };
+                }
+                if self.creates_files_first(machine) {
+                    let mut ops = vec![Op::EnsureBroker];
+                    ops.extend(self.make_files(machine, token));
+                    return ops;
+                }
+                let kept = machine.kept_up();
+                vec![
+                    Op::FindMonitor(nonce),
+                    Op::KeepSnapshots(kept.clone()),
+                    Op::SayKept(nonce, token, kept),
+                ]
+            }
+            Act::ReleaseSnapshots {
+                vm,
+                token,
+                nonce,
+                before,
+            } => {
+                let Some(machine) = self.machine() else {
+                    return Vec::new();
+                };
+                let release = MergeChange::Release {
+                    token,
+                    sealed: machine.unsealed(),
+                    closed: machine.unneeded(),
+                };
+                vec![
+                    Op::FindMonitor(nonce),
+                    Op::KeepSnapshots(machine.kept_up_before(before)),
+                    merge(vm, release),
+                ]
+            }
+            Act::AdvanceMerge { vm, change } => vec![merge(vm, change)],
+            Act::SealSnapshots { vm, token } => {
+                let Some(machine) = self.machine() else {
+                    return Vec::new();
+                };
+                let claims = !self.state.files_to_seal(machine).is_empty();
+                let mut ops = match (machine.ownership.settle, claims) {
+                    (false, _) => Vec::new(),
+                    (true, false) => vec![Op::Settle],
+                    (true, true) => vec![
+                        Op::EnsureBroker,
+                        Op::ClaimRetired(token),
+                        Op::Settle,
+                        Op::CommitRetired(token),
+                    ],
+                };
+                let release = MergeChange::Release {
+                    token,
+                    sealed: machine.unsealed(),
+                    closed: Vec::new(),
+                };
+                ops.push(merge(vm, release));
+                ops
+            }
+            Act::MergeSnapshot { .. } => match self.machine().and_then(Vm::merge) {
+                Some(merge) => vec![
+                    Op::EnsureBroker,
+                    self.confirm(),
+                    Op::StillMerging(merge.source.id),
+                    Op::Merge(merge.source.id),
+                ],
+                None => Vec::new(),
+            },
+            Act::TellWishes { nonce, .. } => vec![Op::TellWishes(nonce)],
+            Act::TakeUpToken {
+                vm,
+                token,
+                settle,
+                nonce,
+            } => {
+                let mut ops = vec![
+                    Op::EnsureBroker,
+                    Op::FindMonitor(nonce),
+                    Op::Claim(token, None),
+                ];
+                ops.extend(self.settle(token, settle));
+                ops.extend([
+                    self.confirm(),
+                    Op::Allowed(token),
+                    Op::Rekey(token),
+                    Op::Run,
+                    activated(vm, token),
+                ]);
+                ops
+            }
+            Act::Thaw { nonce, .. } => vec![
+                Op::FindMonitor(nonce),
+                Op::ClaimOfOneThatRan,
+                self.confirm(),
+                Op::Run,
+            ],
+            Act::Kill { nonce, why, .. } => vec![Op::LookAgain(nonce), Op::End(nonce, why)],
+            Act::DiscardIncoming { nonce, .. } => {
+                vec![Op::End(nonce, "its migration was aborted".to_owned())]
+            }
+            Act::StopGuest { token, forced, .. } => {
+                vec![Op::Stop(token, forced), Op::AwaitStop(token)]
+            }
+            Act::Rekey {
+                vm,
+                expects,
+                settle,
+                reason,
+            } => {
+                let command = Command::Rekey {
+                    vm,
+                    node: me,
+                    expects,
+                    above: None,
+                    settle,
+                    reason,
+                };
+                let mut ops = vec![
+                    Op::Refresh(expects),
+                    Op::UnlessRunning(expects, Box::new(command)),
+                ];
+                // No token is spent on a server that does not answer: its claim would burn it.
+                let made = self.machine().is_some_and(Vm::disks_made);
+                if made && (settle || self.work.failures > 0) {
+                    ops.insert(0, Op::LookAtDisks);
+                }
+                ops
+            }
+            Act::Release {
+                vm,
+                expects,
+                reason,
+            } => vec![propose(Command::Release {
+                vm,
+                node: me,
+                expects,
+                reason,
+            })],
+            Act::Activated { vm, token } => vec![activated(vm, token)],
+            Act::Rebooted { vm, token, reboots } => vec![propose(Command::Rebooted {
+                vm,
+                node: me,
+                token,
+                reboots,
+            })],
+            Act::PrepareIncoming { migration, .. } => {
+                match self
+                    .state
+                    .migrations
+                    .get(&migration)
+                    .map(|known| &known.state)
+                {
+                    Some(MigrationState::Active { reserved, .. }) => {
+                        let along = self.state.migrations.get(&migration);
+                        let mut ops = Vec::new();
+                        if along.is_some_and(|along| !along.disks.is_empty()) {
+                            ops.push(Op::EnsureBroker);
+                            ops.push(Op::MakeDisks(*reserved, Some(migration)));
+                        }
+                        ops.extend([Op::Build(*reserved, Some(migration)), Op::Built]);
+                        ops
+                    }
+                    _ => Vec::new(),
+                }
+            }
+            Act::Send { migration, .. } => {
+                match self
+                    .state
+                    .migrations
+                    .get(&migration)
+                    .map(|known| &known.state)
+                {
+                    Some(MigrationState::Active { .. }) => {
+                        vec![Op::AskReady(migration), Op::Send(migration)]
+                    }
+                    _ => Vec::new(),
+                }
+            }
+            Act::CancelSend { migration, .. } => vec![Op::CancelSend(migration)],
+            Act::ClaimForCutover {
+                reserved,
+                migration,
+                ..
+            } => {
+                if self.safeguards.hold(Safeguard::ClaimBeforeCutover) {
+                    let claim = Op::Claim(reserved, Some(migration));
+                    vec![claim, Op::LearnClaimed(reserved)]
+                } else {
+                    vec![Op::LearnClaimed(reserved)]
+                }
+            }
+            Act::RenewToken {
+                migration, burnt, ..
+            } => vec![propose(Command::RenewMigrationToken { migration, burnt })],
+            Act::ProposeCutover {
+                migration,
+                expects,
+                claimed,
+                post_copy,
+                ..
+            } => {
+                let mut ops = vec![propose(Command::Cutover {
+                    migration,
+                    expects,
+                    claimed,
+                    post_copy,
+                })];
+                if !self.safeguards.hold(Safeguard::ClaimBeforeCutover) {
+                    ops.push(Op::Claim(claimed, Some(migration)));
+                }
+                ops
+            }
+            Act::EndPostCopy {
+                migration, lost, ..
+            } => vec![propose(Command::EndPostCopy { migration, lost })],
+            Act::LeaveCopies { migration, .. } => {
+                vec![propose(Command::LeaveCopies { migration })]
+            }
+            Act::ProposeAbort {
+                migration, reason, ..
+            } => vec![abort(migration, &reason)],
+            Act::RunAfterCutover {
+                vm, token, nonce, ..
+            } => {
+                let kept = self.machine().map(Vm::kept_up).unwrap_or_default();
+                vec![
+                    Op::FindMonitor(nonce),
+                    Op::ClaimByCutover(token),
+                    // Where its token was renewed since it was built.
+                    Op::Rekey(token),
+                    // Where a snapshot was taken since: nothing is written before it is kept up here too.
+                    Op::KeepMore(kept),
+                    Op::Run,
+                    activated(vm, token),
+                ]
+            }
+            Act::ReportMigration { migration, .. } => vec![Op::Report(migration)],
+        }
+    }
+
+    /// One part of a revert. Each part confirms the token again, and gets its deadline from that.
+    pub(super) fn revert_from(&self, token: Token, from: DiskPosition) -> [Op; 3] {
+        [self.confirm(), Op::Allowed(token), Op::Revert(token, from)]
+    }
+
+    /// Whether a running VM's missing snapshot files are created before its monitor is told anything.
+    fn creates_files_first(&self, machine: &Vm) -> bool {
+        // Creating files fails on a full volume, so whatever leads to freeing space goes first.
+        let must_wait = match self.state.level >= SNAPSHOT_MERGES {
+            true => machine.first_pending_snapshot().is_some() || machine.must_merge_first(),
+            false => !machine.unneeded().is_empty() && machine.saving().is_none(),
+        };
+        !machine.snapshots_made() && !must_wait
+    }
+
+    /// The files that a machine is to have and has not, of its disks and of its snapshots; and the log's word of them.
+    fn make_files(&self, machine: &Vm, token: Token) -> Vec<Op> {
+        let vm = machine.id;
+        let mut ops = Vec::new();
+        if !machine.disks_made() || !machine.snapshots_made() {
+            ops.push(Op::MakeDisks(token, None));
+        }
+        if !machine.disks_made() {
+            ops.push(propose(Command::DisksMade { vm, token }));
+        }
+        if !machine.snapshots_made() {
+            let until = self.state.applied;
+            ops.push(snapshots(vm, SnapshotChange::Made { token, until }));
+        }
+        ops
+    }
+
+    /// See [`Op::SayKept`].
+    pub(super) fn say_kept(
+        &self,
+        monitor: Option<&MonitorView>,
+        token: Token,
+        kept: &[SnapshotId],
+    ) -> Option<Op> {
+        let machine = self.machine()?;
+        let saved = match machine.saving() {
+            None => None,
+            Some(snapshot) => {
+                let is_done =
+                    |it: &&MonitorView| !it.attends.saving && it.snapshots.contains(&snapshot.id);
+                monitor.filter(is_done)?.attends.saved
+            }
+        };
+        let quiesce = monitor.and_then(|monitor| monitor.attends.quiesce);
+        let change = SnapshotChange::Kept {
+            token,
+            snapshots: kept.to_vec(),
+            saved,
+            quiesce: quiesce.filter(|_| self.state.level >= GUEST_TIMEOUTS),
+        };
+        Some(snapshots(machine.id, change))
+    }
+
+    fn confirm(&self) -> Op {
+        if self.safeguards.hold(Safeguard::ConfirmAfterClaim) {
+            Op::Confirm
+        } else {
+            Op::ConfirmByDecision
+        }
+    }
+
+    /// After a takeover: until nothing of the old owner is under way in the storage server, and what it left there
+    /// is on its disk.
+    fn settle(&self, token: Token, settle: bool) -> Vec<Op> {
+        let has_disks = self.machine().is_some_and(|vm| !vm.disks.is_empty());
+        if !settle || !has_disks {
+            return Vec::new();
+        }
+        let mut ops = Vec::new();
+        if self.safeguards.hold(Safeguard::SettleOnTakeover) {
+            ops.push(Op::Settle);
+        }
+        if self.safeguards.hold(Safeguard::CommitOnTakeover) {
+            ops.push(Op::VerifyAndCommit(token));
+        }
+        ops
+    }
+}

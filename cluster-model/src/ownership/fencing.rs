@@ -1,0 +1,39 @@
+//! Tracks VMs on unfenced storage, which fail over only once their lost host is known to be off.
+//!
+//! ```text
+//!  node lost, volume of fence class none ─► held; Vm::unfenced names the host and its incarnation
+//!      a fence agent powers the host off and verifies it ─┐
+//!      an administrator confirms that it is off ──────────┼─► HostOff ─► started elsewhere
+//!      the host returns with a new incarnation ───────────┘
+//! ```
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Incarnation, NodeId};
+use crate::replicated::state::{ClusterState, Liveness};
+
+/// The life of a host that may still run a machine, and write its disks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Unfenced {
+    /// Whose host.
+    pub node: NodeId,
+    /// Which life.
+    pub incarnation: Incarnation,
+}
+
+impl ClusterState {
+    /// Hosts that machines wait for to be off.
+    pub fn to_switch_off(&self) -> BTreeSet<Unfenced> {
+        let waits = self.vms.values().filter_map(|vm| vm.unfenced);
+        let is_lost = |unfenced: &Unfenced| {
+            let node = self.nodes.get(&unfenced.node);
+            node.is_some_and(|node| {
+                node.incarnation == unfenced.incarnation
+                    && matches!(node.liveness, Liveness::Lost | Liveness::Quarantined)
+            })
+        };
+        waits.filter(is_lost).collect()
+    }
+}

@@ -1,0 +1,173 @@
+//! Decides when a host arms and feeds its watchdog to protect shared directories, such as those of a cluster file
+//! system.
+//!
+//! No server rejects a former owner there, so hosts fence themselves (fence class `time`). A host pauses its VMs when
+//! its lease expires, and its hardware watchdog resets it if that fails.
+//!
+//! ```text
+//!  last renewal        lease runs out: machines stop      reset, if one did not       others may write
+//!       |------- freeze -------|---------- up to WATCHDOG_MS_MAX ------|                      |
+//!                              |-- counted as lost --|------- a takeover's settle time -------|
+//! ```
+
+use crate::ids::NodeId;
+use crate::replicated::level::WATCHDOGS;
+use crate::replicated::state::{ClusterState, FenceClass, Vm, Volume};
+
+// Names in earlier releases.
+#[doc(hidden)]
+pub use self::WatchdogState as Dog;
+
+/// A watchdog that was not fed resets its host after this long at most, ms.
+pub const WATCHDOG_MS_MAX: u32 = 60_000;
+/// `clusterd` has at least this long to restart before its host is reset, ms.
+pub const WATCHDOG_MS_MIN: u32 = 30_000;
+/// How long a takeover settles after the loss of such a host, ms. Its lease ran out before it was lost.
+pub const TAKEOVER_MS: u32 = WATCHDOG_MS_MAX + 5_000;
+
+/// The device timeout that Baton requests, ms.
+pub const DEVICE_TIMEOUT_MS: u32 = 10_000;
+/// A safety check that began at most this long ago permits one keepalive with any timeout, ms. [`TAKEOVER_MS`] has room for it.
+pub const FRESH_MS: u32 = 2_000;
+
+/// How long after the last successful safety check a device with this timeout is still fed, ms.
+///
+/// The timeout counts twice, because the kernel feeds the device once more if the process that holds it dies.
+pub fn grace_ms(timeout_ms: u32) -> u32 {
+    WATCHDOG_MS_MAX.saturating_sub(timeout_ms.saturating_mul(2))
+}
+
+/// The required state of a host's watchdog.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WatchdogState {
+    /// Nothing here needs it, and nothing that was written is on its way any more: it is disarmed.
+    Disarmed,
+    /// It is armed, and fed.
+    Fed,
+    /// It is armed, and not fed: something may be written without a lease.
+    Left,
+}
+
+/// What a host does about its watchdog. `machines`: whether any here has a disk in a shared directory; `safe`: whether each that this node
+/// has no lease for stands still, and everything that such ones wrote has left the host.
+pub fn dog(machines: bool, safe: bool) -> WatchdogState {
+    match (machines, safe) {
+        (false, true) => WatchdogState::Disarmed,
+        (true, true) => WatchdogState::Fed,
+        (_, false) => WatchdogState::Left,
+    }
+}
+
+impl ClusterState {
+    /// The directory of a volume that more than one node writes to.
+    pub fn shared_directory<'a>(&self, volume: &'a Volume) -> Option<&'a str> {
+        let directory = volume.url.strip_prefix("dir:")?;
+        let reach = self.nodes.keys().filter(|node| volume.reaches(**node));
+        (reach.count() > 1).then_some(directory)
+    }
+
+    /// What keeps former owners from writing to a volume. In a shared directory that is time, if the host of every node that reaches it has a
+    /// watchdog.
+    pub fn fence_of(&self, volume: &Volume) -> FenceClass {
+        if self.level < WATCHDOGS || !volume.url.starts_with("dir:") {
+            return volume.fence;
+        }
+        let has_watchdog = |node: &NodeId| self.nodes[node].facts.watchdog;
+        let mut reach = self.nodes.keys().filter(|node| volume.reaches(**node));
+        match self.shared_directory(volume).is_some() && reach.all(has_watchdog) {
+            true => FenceClass::Time,
+            false => FenceClass::None,
+        }
+    }
+
+    /// Whether a host that is lost may be one that only its watchdog keeps from writing there: as long as any node has one, the time that it
+    /// takes is waited, whatever has become of the others since.
+    pub fn has_watchdogs(&self, volume: &Volume) -> bool {
+        let mut nodes = self.nodes.values();
+        self.shared_directory(volume).is_some() && nodes.any(|node| node.facts.watchdog)
+    }
+
+    /// The shared directories in which a machine has disks.
+    pub fn shared_directories<'a>(&'a self, vm: &'a Vm) -> impl Iterator<Item = &'a str> {
+        let volumes = vm
+            .disks
+            .iter()
+            .filter_map(|disk| self.volumes.get(&disk.volume));
+        volumes.filter_map(|volume| self.shared_directory(volume))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::replicated::command::Command;
+    use crate::testing::{World, name};
+
+    #[test]
+    fn a_watchdog_is_fed_while_nothing_is_written_without_a_lease_and_armed_for_machines_alone() {
+        for (machines, safe, due) in [
+            (false, true, WatchdogState::Disarmed),
+            (true, true, WatchdogState::Fed),
+            // The last machine has gone, and what it wrote has not.
+            (false, false, WatchdogState::Left),
+            (true, false, WatchdogState::Left),
+        ] {
+            assert_eq!(dog(machines, safe), due);
+        }
+    }
+
+    #[test]
+    fn with_any_timeout_the_reset_follows_a_restart_and_precedes_the_takeover() {
+        for timeout_ms in (1_000..=WATCHDOG_MS_MAX).step_by(1_000) {
+            let reset_ms = grace_ms(timeout_ms).max(FRESH_MS) + timeout_ms;
+            assert!(
+                (WATCHDOG_MS_MIN..TAKEOVER_MS).contains(&reset_ms),
+                "{timeout_ms}"
+            );
+            let after_holder_death_ms = reset_ms + timeout_ms;
+            assert!(timeout_ms > WATCHDOG_MS_MIN || after_holder_death_ms < TAKEOVER_MS);
+        }
+    }
+
+    #[test]
+    fn a_directory_is_fenced_by_time_where_all_who_mount_it_have_a_watchdog() {
+        let mut world = World::new(3, 1_024);
+        let mut add = |label: &str, nodes: &[u64]| {
+            let nodes: BTreeSet<NodeId> = nodes.iter().map(|node| NodeId(*node)).collect();
+            world.done(Command::AddVolume {
+                name: name(label),
+                url: format!("dir:/mnt/{label}"),
+                uuid: label.into(),
+                // What the broker says of any directory.
+                fence: FenceClass::None,
+                settle_ms: 0,
+                size_bytes: 1 << 40,
+                nodes,
+                tls_ca: None,
+            });
+        };
+        add("everywhere", &[]);
+        add("two", &[1, 2]);
+        add("own", &[1]);
+        let state = &mut world.state;
+        let fences = |state: &ClusterState| {
+            let fence = |label: &str| {
+                let volume = state.volumes.values().find(|one| one.name == name(label));
+                state.fence_of(volume.unwrap())
+            };
+            ["everywhere", "two", "own", "shared"].map(fence)
+        };
+        let (none, time, token) = (FenceClass::None, FenceClass::Time, FenceClass::GidToken);
+        assert_eq!(fences(state), [none, none, none, token]);
+        for (node, due) in [
+            (1, [none, none, none, token]),
+            (2, [none, time, none, token]),
+            (3, [time, time, none, token]),
+        ] {
+            state.nodes.get_mut(&NodeId(node)).unwrap().facts.watchdog = true;
+            assert_eq!(fences(state), due, "n{node}");
+        }
+    }
+}

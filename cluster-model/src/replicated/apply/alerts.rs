@@ -1,0 +1,38 @@
+//! Records the start and the end of each alert, with an event for both.
+
+use super::{Applied, DETAIL_BYTES_MAX, Entry, clip};
+use crate::replicated::event::Severity;
+use crate::replicated::event::{ALERTS_MAX, Alert, AlertKind};
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::ClusterState;
+
+impl ClusterState {
+    pub(super) fn set_alert(
+        &mut self,
+        entry: &mut Entry<'_>,
+        kind: &AlertKind,
+        says: Option<&str>,
+    ) -> Applied {
+        let stands = self.alerts.iter().position(|alert| alert.kind == *kind);
+        let (severity, event, detail) = match (stands, says) {
+            (None, Some(_)) if self.alerts.len() >= ALERTS_MAX => return Ok(Outcome::Nothing),
+            (None, Some(says)) => {
+                let says = clip(says.to_owned(), DETAIL_BYTES_MAX);
+                self.alerts.push(Alert {
+                    kind: kind.clone(),
+                    since_ms: entry.at_ms,
+                    says: says.clone(),
+                });
+                (Severity::Warn, format!("alert.{}", kind.as_str()), says)
+            }
+            (Some(at), None) => {
+                let alert = self.alerts.remove(at);
+                let detail = format!("over: {}", alert.says);
+                (Severity::Info, "alert.over".to_owned(), detail)
+            }
+            (Some(_), Some(_)) | (None, None) => return Ok(Outcome::Nothing),
+        };
+        self.note(entry, severity, kind.objects(), &event, detail, None);
+        Ok(Outcome::Nothing)
+    }
+}

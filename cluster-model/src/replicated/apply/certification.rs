@@ -1,0 +1,101 @@
+//! Records the result of a repeated fence test, since a reconfigured server may no longer fence.
+
+use super::{Applied, Entry};
+use crate::ids::VolumeId;
+use crate::replicated::command::Command;
+use crate::replicated::event::{Object, Severity};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::settings::SETTLE_MS_MAX;
+use crate::replicated::state::{ClusterState, FenceClass, Volume};
+
+impl Volume {
+    /// What is to be written down of a fence that was tried again. A quick trial sees late WRITEs by luck alone, so it never shortens
+    /// the time that they are given.
+    pub fn certified(&self, fence: FenceClass, settle_ms: u32, thorough: bool) -> Option<Command> {
+        let settle_ms = match thorough {
+            true => settle_ms,
+            false => settle_ms.max(self.settle_ms),
+        };
+        let differs = (fence, settle_ms) != (self.fence, self.settle_ms);
+        differs.then_some(Command::CertifyVolume {
+            volume: self.id,
+            fence,
+            settle_ms,
+        })
+    }
+}
+
+impl ClusterState {
+    pub(super) fn certify_volume(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: VolumeId,
+        fence: FenceClass,
+        settle_ms: u32,
+    ) -> Applied {
+        if settle_ms > SETTLE_MS_MAX {
+            return Err(Rejection::TooLarge {
+                what: "volume's settle time (ms)".into(),
+                max: u64::from(SETTLE_MS_MAX),
+            });
+        }
+        let Some(volume) = self.volumes.get_mut(&id) else {
+            return Err(Rejection::Unknown {
+                kind: "volume".into(),
+                what: id.to_string(),
+            });
+        };
+        let before = std::mem::replace(&mut volume.fence, fence);
+        let settled_ms = std::mem::replace(&mut volume.settle_ms, settle_ms);
+        if (before, settled_ms) == (fence, settle_ms) {
+            return Ok(Outcome::Nothing);
+        }
+        // The strongest comes first.
+        let severity = match fence > before {
+            true => Severity::Error,
+            false => Severity::Info,
+        };
+        let detail = format!(
+            "{} has fence class {} (it had {}), and takeovers settle for {settle_ms} ms (they did for {settled_ms})",
+            volume.name,
+            fence.as_str(),
+            before.as_str()
+        );
+        let objects = vec![Object::Volume(id)];
+        self.note(entry, severity, objects, "volume.fence", detail, None);
+        Ok(Outcome::Nothing)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::NodeId;
+    use crate::testing::World;
+
+    #[test]
+    fn a_server_that_keeps_nobody_out_any_more_ends_failover_until_it_does_again() {
+        let mut world = World::new(3, 1_024);
+        let vm = world.running("db", 64, NodeId(1));
+        let volume = |world: &World| world.state.volumes[&world.volume()].clone();
+        let known = volume(&world);
+        assert_eq!(known.certified(known.fence, known.settle_ms, true), None);
+        // Seen by luck: a quick trial makes the time no shorter.
+        assert_eq!(known.certified(known.fence, 0, false), None);
+
+        let lost = known.certified(FenceClass::None, 1_000, false);
+        world.done(lost.expect("another class"));
+        let allows = |world: &World| world.state.fence_allows_failover(world.vm(vm));
+        assert!(!allows(&world));
+        let back = volume(&world).certified(FenceClass::GidToken, 2_000, true);
+        world.done(back.expect("another class"));
+        assert!(allows(&world));
+        assert_eq!(volume(&world).settle_ms, 2_000);
+        world.refused(Command::CertifyVolume {
+            volume: known.id,
+            fence: FenceClass::GidToken,
+            settle_ms: SETTLE_MS_MAX + 1,
+        });
+    }
+}

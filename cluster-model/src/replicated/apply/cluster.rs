@@ -1,0 +1,529 @@
+//! Applies the commands that create and upgrade the cluster, and that register, lose and remove nodes.
+
+use std::collections::BTreeSet;
+
+use super::{Applied, Entry};
+use crate::access::Sha256;
+use crate::cluster::quorum;
+use crate::ids::{Incarnation, LogIndex, Name, NodeId, VmId};
+use crate::ownership::fencing::Unfenced;
+use crate::replicated::event::{Object, Severity, Why, counted};
+use crate::replicated::level::FENCING;
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{
+    Absence, ClusterInfo, ClusterState, Duty, LOSSES_MAX, Liveness, Node, NodeFacts, NodeRole,
+    OwnershipCause,
+};
+use crate::safeguards::Safeguard;
+use crate::{ABSENT_MS_MAX, FIRST_NODE};
+
+/// Nodes in a cluster at most.
+pub(super) const NODES_MAX: usize = 1_000;
+
+/// Losses older than this do not count towards quarantine, ms.
+const LOSS_WINDOW_MS: u64 = 3_600_000;
+/// Added to the broker's uid and a node's number to make the node's uid.
+const NODE_UID_STEP: u32 = 1;
+
+impl ClusterState {
+    pub(super) fn init_cluster(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: &str,
+        name: &Name,
+        broker_uid: u32,
+        node_name: &Name,
+        address: &str,
+    ) -> Applied {
+        if let Some(cluster) = &self.cluster {
+            return Err(Rejection::AlreadyInitialised(cluster.name.clone()));
+        }
+        self.cluster = Some(ClusterInfo {
+            id: id.to_owned(),
+            name: name.clone(),
+            broker_uid,
+        });
+        self.lost_ms_longest = self.settings.lost_ms;
+        self.insert_node(FIRST_NODE, node_name, address, NodeRole::Voter, None);
+        self.voters = BTreeSet::from([FIRST_NODE]);
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Cluster, Object::Node(FIRST_NODE)],
+            "cluster.made",
+            format!("cluster {name} with its first node {node_name}"),
+            None,
+        );
+        Ok(Outcome::Node(FIRST_NODE))
+    }
+
+    pub(super) fn insert_node(
+        &mut self,
+        id: NodeId,
+        name: &Name,
+        address: &str,
+        role: NodeRole,
+        key: Option<Sha256>,
+    ) {
+        let broker_uid = self
+            .cluster
+            .as_ref()
+            .map_or(0, |cluster| cluster.broker_uid);
+        // Below the token range, above the broker, one for each node: the data calls' uid.
+        let spread = u32::try_from(id.0 % 1_000_000).unwrap_or(0) + NODE_UID_STEP;
+        self.nodes.insert(
+            id,
+            Node {
+                id,
+                name: name.clone(),
+                address: address.to_owned(),
+                incarnation: Incarnation(0),
+                role,
+                liveness: Liveness::Joining,
+                up_since: LogIndex(0),
+                duty: Duty::Active,
+                facts: NodeFacts::default(),
+                uid: broker_uid.saturating_add(spread),
+                absence: None,
+                losses: Vec::new(),
+                key,
+            },
+        );
+    }
+
+    pub(super) fn remove_node(&mut self, entry: &mut Entry<'_>, node: NodeId) -> Applied {
+        let name = self.node(node)?.name.clone();
+        let owned: Vec<String> = self.owned_by(node).map(|vm| vm.name.to_string()).collect();
+        if !owned.is_empty() {
+            return Err(Rejection::NodeInUse {
+                node,
+                reason: format!(
+                    "still has {}; empty it first: clusterctl drain {name}",
+                    owned.join(", ")
+                ),
+            });
+        }
+        let open = self
+            .migrations
+            .values()
+            .any(|m| m.is_open() && (m.from == node || m.to == node));
+        if let Some(vm) = self.served_by(node).next() {
+            return Err(Rejection::NodeInUse {
+                node,
+                reason: format!(
+                    "still has memory of {}, which runs elsewhere; wait",
+                    vm.name
+                ),
+            });
+        }
+        if open {
+            return Err(Rejection::NodeInUse {
+                node,
+                reason: "has migrations under way; wait, or: clusterctl migration list".into(),
+            });
+        }
+        if self.nodes.len() == 1 {
+            return Err(Rejection::NodeInUse {
+                node,
+                reason: "is the last node of the cluster".into(),
+            });
+        }
+        if self.voters.contains(&node) {
+            quorum::may_go(self, node)?;
+            let known = self.node_mut(node)?;
+            if known.duty != Duty::Leaving {
+                known.duty = Duty::Leaving;
+                self.forget_home(node);
+                self.note(
+                    entry,
+                    Severity::Info,
+                    vec![Object::Node(node)],
+                    "node.leaving",
+                    format!("{name} is to leave the cluster: its vote goes first"),
+                    None,
+                );
+            }
+            return Ok(Outcome::Nothing);
+        }
+        self.forget_node(entry, node);
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn forget_node(&mut self, entry: &mut Entry<'_>, node: NodeId) {
+        let Some(gone) = self.nodes.remove(&node) else {
+            return;
+        };
+        self.drains.remove(&node);
+        for volume in self.volumes.values_mut() {
+            volume
+                .redirected
+                .retain(|from, way| *from != node && way.through != node);
+        }
+        self.forget_home(node);
+        self.leave_copies_on(entry, node);
+        self.trust
+            .join_tokens
+            .retain(|_, token| token.node != gone.name);
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Node(node)],
+            "node.removed",
+            format!("{} left the cluster", gone.name),
+            None,
+        );
+    }
+
+    pub(super) fn voters_changed(
+        &mut self,
+        entry: &mut Entry<'_>,
+        voters: &BTreeSet<NodeId>,
+    ) -> Applied {
+        if self.voters != *voters {
+            let before = self.labels(&self.voters);
+            self.voters = voters.clone();
+            let after = self.labels(voters);
+            let why =
+                Why::rule("an odd number of healthy voters, at most five; lost ones are replaced")
+                    .with("before", before)
+                    .with("after", &after);
+            self.note(
+                entry,
+                Severity::Info,
+                voters.iter().map(|node| Object::Node(*node)).collect(),
+                "raft.voters",
+                format!("voters: {after}"),
+                Some(why),
+            );
+        }
+        let leaving: Vec<NodeId> = self
+            .nodes
+            .values()
+            .filter(|node| node.duty == Duty::Leaving && !voters.contains(&node.id))
+            .map(|node| node.id)
+            .collect();
+        for node in leaving {
+            self.forget_node(entry, node);
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    fn labels(&self, nodes: &BTreeSet<NodeId>) -> String {
+        let labels: Vec<String> = nodes.iter().map(|&node| self.node_label(node)).collect();
+        labels.join(", ")
+    }
+
+    pub(super) fn register_node(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        (incarnation, replaces): (Incarnation, Incarnation),
+        address: &str,
+        facts: &NodeFacts,
+    ) -> Applied {
+        let known = self.node(node)?;
+        if !facts.levels.include(self.level) {
+            return Err(Rejection::TooOld {
+                node,
+                level: self.level,
+            });
+        }
+        if known.incarnation != incarnation && known.incarnation != replaces {
+            return Err(Rejection::OtherIncarnation { node });
+        }
+        let rebooted = known.incarnation != Incarnation(0) && known.incarnation != incarnation;
+        let (before, former) = (known.liveness, known.incarnation);
+        let name = known.name.clone();
+        let mut ended: Vec<VmId> = Vec::new();
+        if rebooted {
+            ended.extend(self.owned_by(node).map(|vm| vm.id));
+            self.tokens_left(ended.len())?;
+            self.take_machines_from(entry, node, OwnershipCause::NodeRebooted)?;
+            self.abort_migrations_of(entry, node, &format!("{name} rebooted"));
+        }
+        let quarantine = before == Liveness::Quarantined;
+        let known = self.node_mut(node)?;
+        known.incarnation = incarnation;
+        known.address = address.to_owned();
+        known.facts = facts.clone();
+        // Monitors of a former life of the host ended with it; those of this one may still go by an absence.
+        if rebooted
+            || !entry
+                .safeguards
+                .hold(Safeguard::AbsenceOutlivesRegistration)
+        {
+            known.absence = None;
+        }
+        if !quarantine {
+            known.liveness = Liveness::Up;
+            if before != Liveness::Up || rebooted {
+                known.up_since = entry.index;
+            }
+        }
+        if rebooted {
+            self.free_unfenced(node, former);
+        }
+        if before != Liveness::Up || rebooted {
+            let reboot = match (rebooted, ended.len()) {
+                (false, _) => String::new(),
+                (true, 0) => ", after a reboot of its host".into(),
+                (true, some) => format!(
+                    ", after a reboot of its host, which ended {}",
+                    counted(some, "machine")
+                ),
+            };
+            let severity = match ended.is_empty() {
+                true => Severity::Info,
+                false => Severity::Error,
+            };
+            let mut objects = vec![Object::Node(node)];
+            objects.extend(ended.iter().map(|&vm| Object::Vm(vm)));
+            let why = (!ended.is_empty()).then(|| {
+                Why::rule("a host that rebooted runs nothing of its former life: its machines are placed anew, each under the next token")
+                    .with("former life", former)
+                    .with("present life", incarnation)
+            });
+            self.note(
+                entry,
+                severity,
+                objects,
+                "node.up",
+                format!(
+                    "{name} is up: {} CPUs, {} MiB{reboot}",
+                    facts.cpus, facts.memory_mib
+                ),
+                why,
+            );
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn raise_level(&mut self, entry: &mut Entry<'_>, to: u32) -> Applied {
+        if to != self.level + 1 {
+            // Asked again, or one was left out.
+            return match to <= self.level {
+                true => Ok(Outcome::Nothing),
+                false => Err(Rejection::TooNew {
+                    needs: to,
+                    level: self.level,
+                }),
+            };
+        }
+        if let Some(node) = self.behind(to).next() {
+            return Err(Rejection::TooOld {
+                node: node.id,
+                level: to,
+            });
+        }
+        self.level = to;
+        if to == crate::replicated::level::LOSSLESS_RECOVERY && self.last_recovery().is_some() {
+            self.distrust_disk_sizes();
+        }
+        if to == crate::scheduling::memory::OVERHEAD_LEVEL {
+            self.overhead_since = Some(entry.index);
+        }
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Cluster],
+            "cluster.upgraded",
+            format!("the cluster works at level {to}; no node goes back below it"),
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn absent(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        incarnation: Incarnation,
+        duration_ms: u32,
+    ) -> Applied {
+        if duration_ms > ABSENT_MS_MAX {
+            return Err(Rejection::TooLarge {
+                what: "announced absence (ms)".into(),
+                max: u64::from(ABSENT_MS_MAX),
+            });
+        }
+        let known = self.node_mut(node)?;
+        if known.incarnation != incarnation {
+            return Err(Rejection::OtherIncarnation { node });
+        }
+        if known.liveness != Liveness::Up {
+            return Err(Rejection::NodeUnfit {
+                node,
+                reason: "it is not up".into(),
+            });
+        }
+        // Monitors that did not hear of the second announcement may still go by the first.
+        let earlier_ms = known.absence.map_or(0, |absence| absence.duration_ms);
+        known.absence = Some(Absence {
+            since: entry.index,
+            duration_ms: duration_ms.max(earlier_ms),
+        });
+        let name = known.name.clone();
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Node(node)],
+            "node.absent",
+            format!("clusterd of {name} stops for up to {duration_ms} ms; its machines run on"),
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn returned(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+        absence: LogIndex,
+    ) -> Applied {
+        let known = self.node_mut(node)?;
+        if known.incarnation != incarnation {
+            return Err(Rejection::OtherIncarnation { node });
+        }
+        // One that was announced since goes on.
+        if known.absence.is_some_and(|known| known.since == absence) {
+            known.absence = None;
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn node_lost(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        incarnation: Incarnation,
+        why: &Why,
+    ) -> Applied {
+        let known = self.node(node)?;
+        if known.incarnation != incarnation {
+            return Err(Rejection::OtherIncarnation { node });
+        }
+        if matches!(known.liveness, Liveness::Lost | Liveness::Quarantined) {
+            return Ok(Outcome::Nothing);
+        }
+        let name = known.name.clone();
+        let owned: Vec<VmId> = self.owned_by(node).map(|vm| vm.id).collect();
+        self.tokens_left(owned.len())?;
+        let losses_max = usize::from(self.settings.losses_max);
+        let at_ms = entry.at_ms;
+        let known = self.node_mut(node)?;
+        known.absence = None;
+        known.losses.push(at_ms);
+        let surplus = known.losses.len().saturating_sub(LOSSES_MAX);
+        known.losses.drain(..surplus);
+        let recent = known
+            .losses
+            .iter()
+            .filter(|&&lost| at_ms.saturating_sub(lost) < LOSS_WINDOW_MS)
+            .count();
+        let quarantine = recent >= losses_max;
+        known.liveness = if quarantine {
+            Liveness::Quarantined
+        } else {
+            Liveness::Lost
+        };
+        let mut objects = vec![Object::Node(node)];
+        objects.extend(owned.iter().map(|&vm| Object::Vm(vm)));
+        self.note(
+            entry,
+            Severity::Error,
+            objects,
+            "node.lost",
+            format!("{name} is lost with {}", counted(owned.len(), "machine")),
+            Some(why.clone()),
+        );
+        if quarantine {
+            self.note(
+                entry,
+                Severity::Warn,
+                vec![Object::Node(node)],
+                "node.quarantined",
+                format!("{name} was lost {recent} times within an hour; clear it: clusterctl node uncordon {name}"),
+                None,
+            );
+        }
+        self.take_machines_from(entry, node, OwnershipCause::NodeLost)?;
+        self.abort_migrations_of(entry, node, &format!("{name} was lost"));
+        Ok(Outcome::Nothing)
+    }
+
+    /// Takes every machine from a node, each under the next token, to be settled before it runs again.
+    pub(super) fn take_machines_from(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        cause: OwnershipCause,
+    ) -> Result<(), Rejection> {
+        let owned: Vec<VmId> = self.owned_by(node).map(|vm| vm.id).collect();
+        for vm in owned {
+            self.change_owner(entry, vm, None, cause, true)?;
+            if cause == OwnershipCause::NodeLost {
+                self.hold_after_loss(entry, vm, node)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Holds a machine that must not be restarted by itself after its node was lost: where the storage
+    /// cannot fence the lost owner, or where its spec says so. A person's `vm start` lifts the hold.
+    fn hold_after_loss(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        node: NodeId,
+    ) -> Result<(), Rejection> {
+        let known = self.vm(vm)?;
+        let unfenced = !self.fence_allows_failover(known);
+        let reason = if unfenced {
+            Rejection::NoFence { vm }.to_string()
+        } else if !known.spec.failover {
+            "its node was lost and failover is off for it; to run it elsewhere: clusterctl vm start"
+                .to_owned()
+        } else {
+            return Ok(());
+        };
+        // Where it would not be restarted in any case, a person starts it.
+        let waits = unfenced && known.spec.failover && self.level >= FENCING;
+        let name = known.name.clone();
+        let host = self.nodes.get(&node).map(|host| Unfenced {
+            node,
+            incarnation: host.incarnation,
+        });
+        let known = self.vm_mut(vm)?;
+        known.held = Some(reason.clone());
+        known.unfenced = host.filter(|_| waits);
+        self.note(
+            entry,
+            Severity::Error,
+            vec![Object::Vm(vm)],
+            "vm.held",
+            format!("{name} is not restarted: {reason}"),
+            None,
+        );
+        Ok(())
+    }
+
+    pub(super) fn abort_migrations_of(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        reason: &str,
+    ) {
+        let open: Vec<_> = self
+            .migrations
+            .values()
+            .filter(|migration| {
+                migration.is_open() && (migration.from == node || migration.to == node)
+            })
+            .map(|migration| migration.id)
+            .collect();
+        for migration in open {
+            self.end_migration_aborted(entry, migration, reason);
+        }
+    }
+}

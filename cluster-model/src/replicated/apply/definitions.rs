@@ -1,0 +1,306 @@
+//! Applies changes to a VM's definition, immediately or at its next start.
+//!
+//! ```text
+//!  defined anew ─► name, policies, tags, CDs, balloon: at once
+//!              └─► all else: Vm::pending ─► its owner has let go of it, or it is off ─► Vm::spec, Vm::disks
+//! ```
+//!
+//! [`Vm::spec`] therefore always describes the running VM, and a migration's destination matches its source. A
+//! failover or crash does not apply pending changes: capacity was reserved for the old definition, and the lost host
+//! may still have the disks open.
+
+#[cfg(test)]
+mod tests;
+
+use super::specs::bad;
+use super::{Applied, Entry, name_taken};
+use crate::ids::{LogIndex, Name, VmId};
+use crate::replicated::event::{Object, Severity};
+use crate::replicated::level::PENDING_DISKS_FOLLOW;
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{
+    ClusterState, Definition, Disk, DiskSpec, LEFTOVERS_MAX, OwnershipCause, Vm, VmSpec, own_ending,
+};
+use crate::scheduling::placement;
+
+fn are_same_disks(one: &[Disk], other: &[Disk]) -> bool {
+    one.iter()
+        .map(|disk| disk.id)
+        .eq(other.iter().map(|disk| disk.id))
+}
+
+/// Those of `disks` that are not among `others`.
+fn not_among<'d>(disks: impl IntoIterator<Item = &'d Disk>, others: &[Disk]) -> Vec<Disk> {
+    let goes = |disk: &&Disk| others.iter().all(|other| other.id != disk.id);
+    disks.into_iter().filter(goes).cloned().collect()
+}
+
+impl Vm {
+    /// The kept files that it is to get.
+    pub(super) fn files_promised(&self) -> impl Iterator<Item = Disk> {
+        let promised = self.disks_spoken_for().skip(self.disks.len());
+        promised.filter(|disk| disk.made).cloned()
+    }
+}
+
+impl ClusterState {
+    /// Why a machine cannot have these other disks now.
+    fn keeps_its_disks(&self, vm: &Vm, others: &[Disk]) -> Option<&'static str> {
+        let was_lost =
+            vm.ownership.cause == OwnershipCause::NodeLost && !self.fence_allows_failover(vm);
+        if vm.has_contents_kept() {
+            Some("it has snapshots, which are of the disks that it has; delete them first")
+        } else if was_lost || vm.unfenced.is_some() || vm.unheard.is_some() {
+            Some("another host may still have its disks; have it run first")
+        } else if placement::possible_owners(self, vm.id, others)
+            .next()
+            .is_none()
+        {
+            Some("no node reaches all the disks that it would have; look: clusterctl volume list")
+        } else {
+            None
+        }
+    }
+
+    /// After a recovery: a file that a machine was to get may have gone to another since.
+    pub(super) fn forget_pending(&mut self, entry: &Entry<'_>) {
+        let waiting = self.vms.values().filter(|vm| vm.pending.is_some());
+        for vm in waiting.cloned().collect::<Vec<_>>() {
+            self.keep_disks(entry, &vm, &vm.files_promised().collect::<Vec<_>>());
+            self.vms.insert(
+                vm.id,
+                Vm {
+                    pending: None,
+                    ..vm
+                },
+            );
+        }
+    }
+
+    /// Those of these disks that a machine has not, and is not to get, as it stands.
+    pub fn new_disks(&self, vm: VmId, disks: &[DiskSpec]) -> Vec<DiskSpec> {
+        let is_new = |disk: &&DiskSpec| self.own_disk(vm, disk).is_none();
+        disks.iter().filter(is_new).cloned().collect()
+    }
+
+    /// A machine as it would be at once, if it were defined so by the entry `index`; what has to wait is its [`Vm::pending`].
+    ///
+    /// # Errors
+    /// Why it cannot be so.
+    pub fn defined_anew(
+        &self,
+        index: LogIndex,
+        vm: VmId,
+        name: &Name,
+        asked: (&VmSpec, &[DiskSpec]),
+    ) -> Result<Vm, Rejection> {
+        let known = self.vm(vm)?;
+        if self.vm_named(name).is_some_and(|other| other.id != vm) {
+            return Err(name_taken("machine", name));
+        }
+        let mut wanted = self.definition(index, (vm, name), asked)?;
+        if !are_same_disks(&wanted.disks, &known.wanted().disks)
+            && !are_same_disks(&wanted.disks, &known.disks)
+        {
+            if let Some(why) = self.keeps_its_disks(known, &wanted.disks) {
+                return bad("disks", why);
+            }
+            if self.leftovers.len() + known.disks_spoken_for().count() > LEFTOVERS_MAX {
+                return bad(
+                    "disks",
+                    "too many files wait to be deleted or taken; look: clusterctl volume files",
+                );
+            }
+        }
+        let is_new = |disk: &&mut Disk| known.disks_spoken_for().all(|it| it.id != disk.id);
+        for disk in wanted
+            .disks
+            .iter_mut()
+            .filter(is_new)
+            .filter(|disk| !disk.made)
+        {
+            // What lies under a token that was given before is another's.
+            disk.since = self.token_last.next().ok_or(Rejection::TokensUsedUp)?;
+        }
+        let mut changed = Vm {
+            name: name.clone(),
+            spec: known.spec.at_once(&wanted.spec),
+            defined: index,
+            ..known.clone()
+        };
+        if known.ownership.owner.is_some() && known.pc().is_some() {
+            let less = wanted.spec.memory_mib < known.spec.memory_mib;
+            changed.wishes.balloon_mib = less.then_some(wanted.spec.memory_mib);
+            let cdroms = |vm: &Vm| vm.pc().map(|pc| pc.cdroms.clone());
+            if changed.wishes != known.wishes || cdroms(&changed) != cdroms(known) {
+                self.takes_wishes(known)?;
+                self.reaches_images(&changed)?;
+                changed.wishes.since = index;
+            }
+        }
+        let waits = wanted.spec != changed.spec || wanted.disks != changed.disks;
+        changed.pending = waits.then(|| Box::new(wanted));
+        Ok(changed)
+    }
+
+    fn reaches_images(&self, vm: &Vm) -> Result<(), Rejection> {
+        let Some(node) = vm.ownership.owner else {
+            return Ok(());
+        };
+        match self.filled_from(vm).find(|volume| !volume.reaches(node)) {
+            Some(volume) => Err(Rejection::VolumeUnreachable {
+                node,
+                volume: volume.id,
+            }),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn define_vm(
+        &mut self,
+        entry: &mut Entry<'_>,
+        (vm, expects): (VmId, LogIndex),
+        name: &Name,
+        asked: (&VmSpec, &[DiskSpec]),
+    ) -> Applied {
+        let before = self.vm(vm)?.clone();
+        if before.defined != expects {
+            return bad(
+                "machine",
+                format!(
+                    "somebody else has just changed {}; look at it, and ask again",
+                    before.name
+                ),
+            );
+        }
+        let changed = self.defined_anew(entry.index, vm, name, asked)?;
+        let spoken_for: Vec<Disk> = changed.disks_spoken_for().cloned().collect();
+        let mut given_back = not_among(before.disks_spoken_for(), &spoken_for);
+        given_back.retain(|disk| disk.made);
+        self.keep_disks(entry, &before, &given_back);
+        self.take_kept_files(&spoken_for);
+        let detail = changes_in_words(&before, &changed);
+        self.vms.insert(vm, changed);
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Vm(vm)],
+            "vm.changed",
+            detail,
+            None,
+        );
+        self.take_up_pending(entry, vm);
+        Ok(Outcome::Nothing)
+    }
+
+    /// A disk that has no file yet joins the VM's other disks if those have moved out of reach of its volume.
+    fn relocate_new_disks(&self, vm: &Vm, disks: &mut [Disk]) {
+        let has_host = |disks: &[Disk]| {
+            placement::possible_owners(self, vm.id, disks)
+                .next()
+                .is_some()
+        };
+        let mut volumes = vm
+            .disks
+            .iter()
+            .filter_map(|disk| self.volumes.get(&disk.volume));
+        let Some(volume) = volumes.find(|volume| !volume.is_device()) else {
+            return;
+        };
+        for disk in disks {
+            // Only a generated name is known to be free on every volume.
+            let is_movable = !disk.made
+                && disk.path.ends_with(&own_ending(disk.id))
+                && vm.disks.iter().all(|known| known.id != disk.id);
+            if is_movable && !has_host(&[&vm.disks[..], std::slice::from_ref(disk)].concat()) {
+                disk.volume = volume.id;
+            }
+        }
+    }
+
+    /// A machine that nothing runs becomes what it is to be.
+    pub(super) fn take_up_pending(&mut self, entry: &mut Entry<'_>, vm: VmId) {
+        let Some(known) = self
+            .vms
+            .get(&vm)
+            .filter(|it| it.pending.is_some() && !it.goes_on())
+        else {
+            return;
+        };
+        let Definition { spec, mut disks } = known.wanted();
+        if self.level >= PENDING_DISKS_FOLLOW {
+            self.relocate_new_disks(known, &mut disks);
+        }
+        let other_disks = !are_same_disks(&disks, &known.disks);
+        if other_disks && let Some(why) = self.keeps_its_disks(known, &disks) {
+            let detail = format!(
+                "{} stays as it was, and its changes wait: {why}",
+                known.name
+            );
+            return self.note(
+                entry,
+                Severity::Warn,
+                vec![Object::Vm(vm)],
+                "vm.change-waits",
+                detail,
+                None,
+            );
+        }
+        let Some(known) = self.vms.get_mut(&vm) else {
+            return;
+        };
+        let gone = not_among(&known.disks, &disks);
+        // A kept file may hold what its last owner left unstable in the server.
+        known.ownership.settle |= not_among(&disks, &known.disks).iter().any(|disk| disk.made);
+        (known.spec, known.disks, known.pending) = (spec, disks, None);
+        if other_disks {
+            // What notes changes for the next backup does so for the disks that there were.
+            for snapshot in &mut known.snapshots {
+                snapshot.deleted = true;
+            }
+            let known = known.clone();
+            self.keep_disks(entry, &known, &gone);
+            self.rest_snapshots(entry.at_ms, vm);
+        }
+    }
+}
+
+impl Vm {
+    /// Whether its guest is in the middle of its life, on a node or in a snapshot: its hardware stays as it is.
+    pub fn goes_on(&self) -> bool {
+        self.ownership.owner.is_some() || self.resumes_from.is_some()
+    }
+}
+
+/// As `web: memory_mib 512, nics`.
+fn changes_in_words(before: &Vm, after: &Vm) -> String {
+    let (was, is) = (before.wanted(), after.wanted());
+    let fields = |spec| match serde_json::to_value(spec) {
+        Ok(serde_json::Value::Object(fields)) => fields,
+        _ => serde_json::Map::new(),
+    };
+    let (old, new) = (fields(&was.spec), fields(&is.spec));
+    let changed = new
+        .iter()
+        .filter(|(field, value)| old.get(*field) != Some(value));
+    let mut words: Vec<String> = changed
+        .map(
+            |(field, value)| match value.is_object() || value.is_array() {
+                true => field.clone(),
+                false => format!("{field} {}", value.to_string().trim_matches('"')),
+            },
+        )
+        .collect();
+    words.extend(
+        old.keys()
+            .filter(|field| !new.contains_key(*field))
+            .cloned(),
+    );
+    words.extend((was.disks != is.disks).then(|| "disks".to_owned()));
+    words.extend((before.name != after.name).then(|| format!("is called {} now", after.name)));
+    if words.is_empty() {
+        words.push("stays as it is".into());
+    }
+    format!("{}: {}", before.name, words.join(", "))
+}

@@ -1,0 +1,275 @@
+//! Applies the steps of growing a disk.
+//!
+//! ```text
+//!  asked for ─► the owner has its file grown ─► in the log ─► its monitor tells the guest ─► in the log
+//!  VM off: when it runs next
+//! ```
+//!
+//! The size in the log never exceeds the size of the file.
+//!
+//! An unanswered resize call may execute late, and would truncate the file if it followed a later resize. A new token
+//! therefore separates two resizes, so that the storage rejects the earlier call.
+
+use super::{Applied, Entry};
+use crate::ids::{Token, VmId};
+use crate::replicated::event::{Object, Severity};
+use crate::replicated::limits;
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{Bus, ClusterState, Keeps, OwnershipCause, Vm, Volume};
+
+fn bad<T>(problem: impl Into<String>) -> Result<T, Rejection> {
+    Err(Rejection::BadSpec {
+        field: "disk".into(),
+        problem: problem.into(),
+    })
+}
+
+/// What is to be done about a machine's disks that grow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Growth {
+    /// The size that each disk is to have, or has.
+    pub sizes: Vec<u64>,
+    /// Whether the files have it, and only the guest is yet to know.
+    pub is_made: bool,
+}
+
+impl Vm {
+    /// What is to be done, if anything is. Not while there are snapshots: their files are made for a disk of one size.
+    pub fn growth(&self) -> Option<Growth> {
+        let grows = self.disks.iter().any(|disk| disk.grows_to.is_some());
+        if !grows || !self.snapshots.is_empty() || !self.disks_made() {
+            return None;
+        }
+        let sizes = self.disks.iter();
+        let sizes = sizes.map(|disk| disk.grows_to.unwrap_or(disk.size_bytes));
+        let sizes: Vec<u64> = sizes.collect();
+        let mut disks = self.disks.iter().zip(&sizes);
+        let is_made = disks.all(|(disk, to)| disk.size_bytes == *to);
+        Some(Growth { sizes, is_made })
+    }
+}
+
+impl ClusterState {
+    /// Whether disks of a machine are to grow, or have and its guest is yet to know. Not while it moves.
+    pub fn growth_due(&self, vm: &Vm) -> bool {
+        vm.growth().is_some() && self.active_migration(vm.id).is_none()
+    }
+
+    pub(super) fn grow_disk(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        number: u32,
+        size_bytes: u64,
+    ) -> Applied {
+        let known = self.vm(vm)?;
+        let name = known.name.clone();
+        let Some(disk) = known.disks.get(number as usize) else {
+            return bad(format!("{name} has no disk {number}"));
+        };
+        if disk.grows_to == Some(size_bytes) {
+            // Asked for twice; the guest may be yet to hear of it.
+            return Ok(Outcome::Nothing);
+        }
+        if disk.bus == Bus::Nvram {
+            return bad(format!(
+                "disk {number} of {name} is its NVRAM, which has one size"
+            ));
+        }
+        let has = disk.size_bytes;
+        if size_bytes < has || (size_bytes == has && disk.grows_to.is_none()) {
+            return bad(format!(
+                "disk {number} of {name} has {has} bytes already; disks only grow"
+            ));
+        }
+        let sizes = known.disks.iter().enumerate().map(|(at, disk)| {
+            let grows = at == number as usize;
+            if grows { size_bytes } else { disk.size_bytes }
+        });
+        limits::check_spec(&known.spec, sizes)?;
+        let volume = self.volumes.get(&disk.volume);
+        if volume.is_some_and(Volume::is_device) {
+            return bad(format!(
+                "disk {number} of {name} is a whole device, and has the device's size"
+            ));
+        }
+        let keeps = |known: &&crate::Snapshot| known.keeps == Keeps::Contents && !known.deleted;
+        if let Some(snapshot) = known.snapshots.iter().find(keeps) {
+            return bad(format!(
+                "{name} has snapshots, which are of disks of one size; delete them first, {} too",
+                snapshot.name
+            ));
+        }
+        if self.open_migration(vm).is_some() {
+            return bad(format!("{name} is moving; ask again when it has arrived"));
+        }
+        let owner = known.ownership.owner;
+        // Another size may be under way to its file.
+        if disk.grows_to.is_some() || disk.grown_under == Some(known.ownership.token) {
+            self.tokens_left(1)?;
+            self.change_owner(entry, vm, owner, OwnershipCause::Rekey, true)?;
+        }
+        let known = self.vm_mut(vm)?;
+        // What notes changes for the next backup does so for disks of the old size.
+        for snapshot in &mut known.snapshots {
+            snapshot.deleted = true;
+        }
+        if let Some(disk) = known.disks.get_mut(number as usize) {
+            disk.grows_to = (size_bytes > has).then_some(size_bytes);
+        }
+        if owner.is_none() {
+            self.rest_snapshots(entry.at_ms, vm);
+        }
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Vm(vm)],
+            "vm.disk-grows",
+            format!("disk {number} of {name}, from {has} to {size_bytes} bytes"),
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+
+    /// The files of a machine's disks have these sizes, or its guest knows of them.
+    pub(super) fn disks_grown(
+        &mut self,
+        vm: VmId,
+        token: Token,
+        sizes: &[u64],
+        told: bool,
+    ) -> Applied {
+        if self.active_migration(vm).is_some() {
+            // Who receives it has opened them as they were.
+            return bad("the machine moves");
+        }
+        let known = self.under(vm, token)?;
+        let grown = known.disks.iter_mut().zip(sizes);
+        for (disk, size_bytes) in grown.filter(|(disk, to)| disk.grows_to == Some(**to)) {
+            match told {
+                true if disk.size_bytes == *size_bytes => disk.grows_to = None,
+                true => {}
+                false => {
+                    disk.size_bytes = *size_bytes;
+                    disk.grown_under = Some(token);
+                }
+            }
+        }
+        Ok(Outcome::Nothing)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::NodeId;
+    use crate::replicated::command::Command;
+    use crate::replicated::state::SnapshotChange;
+    use crate::testing::{World, name};
+
+    fn grow(vm: VmId, size_bytes: u64) -> Command {
+        Command::GrowDisk {
+            vm,
+            disk: 0,
+            size_bytes,
+        }
+    }
+
+    /// A machine that runs on disks that are there.
+    fn running(world: &mut World, label: &str) -> VmId {
+        let vm = world.running(label, 64, NodeId(1));
+        let token = world.token(vm);
+        world.done(Command::DisksMade { vm, token });
+        vm
+    }
+
+    fn take(vm: VmId, keeps: Keeps) -> Command {
+        let name = name("before");
+        Command::Snapshot {
+            vm,
+            change: SnapshotChange::Take { name, keeps },
+        }
+    }
+
+    /// What the owner says next, as it was decided now.
+    fn next(world: &World, vm: VmId) -> Command {
+        let growth = world.vm(vm).growth().expect("something to do");
+        Command::DisksGrown {
+            vm,
+            token: world.token(vm),
+            sizes: growth.sizes,
+            told: growth.is_made,
+        }
+    }
+
+    #[test]
+    fn a_disk_has_its_new_size_when_its_file_has_and_not_while_its_machine_moves() {
+        let mut world = World::new(3, 1_024);
+        let vm = running(&mut world, "db");
+        let before = world.vm(vm).disks[0].size_bytes;
+        let size = |world: &World| world.vm(vm).disks[0].size_bytes / before;
+        world.refused(grow(vm, before));
+        world.done(grow(vm, 2 * before));
+        assert_eq!(size(&world), 1);
+        let (migration, _) = world.migrate(vm, NodeId(2));
+        world.refused(next(&world, vm));
+        world.refused(grow(vm, 3 * before));
+        world.cutover(migration);
+        world.activate(vm);
+        let made = next(&world, vm);
+        world.done(made.clone());
+        assert_eq!(size(&world), 2);
+        // Said twice, it does not mean that the guest knows; nor does asking again take anything back.
+        world.done(made);
+        let token = world.token(vm);
+        world.done(grow(vm, 2 * before));
+        assert_eq!(world.token(vm), token);
+        assert!(world.state.growth_due(world.vm(vm)));
+        world.done(next(&world, vm));
+        assert!(!world.state.growth_due(world.vm(vm)));
+    }
+
+    #[test]
+    fn between_two_sizes_of_a_file_there_is_a_new_token() {
+        let mut world = World::new(3, 1_024);
+        let vm = running(&mut world, "db");
+        let before = world.vm(vm).disks[0].size_bytes;
+        let first = world.token(vm);
+        world.done(grow(vm, 2 * before));
+        assert_eq!(world.token(vm), first);
+        let late = next(&world, vm);
+        // Thought better of, before anybody knows whether it was done.
+        world.done(grow(vm, 3 * before));
+        assert!(world.token(vm) > first);
+        world.refused(late);
+        world.done(grow(vm, before));
+        assert!(!world.state.growth_due(world.vm(vm)));
+        world.done(grow(vm, 2 * before));
+        world.done(next(&world, vm));
+        world.done(next(&world, vm));
+        let second = world.token(vm);
+        world.done(grow(vm, 3 * before));
+        assert!(world.token(vm) > second);
+    }
+
+    #[test]
+    fn snapshots_are_of_disks_of_one_size() {
+        let mut world = World::new(1, 1_024);
+        let vm = running(&mut world, "db");
+        let before = world.vm(vm).disks[0].size_bytes;
+        world.done(take(vm, Keeps::Changes));
+        world.done(grow(vm, 2 * before));
+        // The notes go first, and nothing new is taken until the disk has grown.
+        assert!(world.vm(vm).snapshots.iter().all(|known| known.deleted));
+        assert_eq!(world.vm(vm).growth(), None);
+        world.refused(take(vm, Keeps::Contents));
+        let other = running(&mut world, "web");
+        world.done(take(other, Keeps::Contents));
+        let refused = world.refused(grow(other, 2 * before));
+        assert!(
+            refused.to_string().contains("delete them first"),
+            "{refused}"
+        );
+    }
+}

@@ -1,0 +1,265 @@
+//! Applies the commands that drain and uncordon a node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Applied, Entry, REASON_BYTES_MAX};
+use crate::cluster::quorum;
+use crate::ids::{NodeId, VmId};
+use crate::replicated::event::{Object, Severity, counted};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{
+    ClusterState, Desired, Drain, Duty, Liveness, MigrationCause, MigrationState,
+};
+use crate::safeguards::Safeguard;
+
+impl ClusterState {
+    pub(super) fn start_drain(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        reason: &str,
+        with_storage: bool,
+    ) -> Applied {
+        if reason.len() > REASON_BYTES_MAX {
+            return Err(Rejection::TooLarge {
+                what: "reason (bytes)".into(),
+                max: REASON_BYTES_MAX as u64,
+            });
+        }
+        let known = self.node(node)?;
+        let name = known.name.clone();
+        let running = self
+            .drains
+            .get(&node)
+            .is_some_and(|drain| drain.ended_at_ms == 0);
+        // One that ended with machines left may be tried again.
+        if running {
+            return Err(Rejection::DrainState {
+                node,
+                is: "being drained already".into(),
+                hint: "watch it: clusterctl node show".into(),
+            });
+        }
+        self.failbacks.remove(&node);
+        let machines: BTreeSet<VmId> = self.owned_by(node).map(|vm| vm.id).collect();
+        for &vm in &machines {
+            let known = self.vm_mut(vm)?;
+            known.home = known.home.or(Some(node));
+        }
+        self.node_mut(node)?.duty = Duty::Draining;
+        self.drains.insert(
+            node,
+            Drain {
+                node,
+                actor: entry.actor.to_owned(),
+                reason: reason.to_owned(),
+                since: entry.index,
+                started_at_ms: entry.at_ms,
+                ended_at_ms: 0,
+                failures: BTreeMap::new(),
+                counted: BTreeMap::new(),
+                stuck: BTreeMap::new(),
+                machines,
+                with_storage,
+            },
+        );
+        // What was on its way there stays where it is.
+        let coming: Vec<_> = self
+            .migrations
+            .values()
+            .filter(|migration| migration.to == node && migration.is_open())
+            .map(|migration| migration.id)
+            .collect();
+        for migration in coming {
+            self.end_migration_aborted(entry, migration, &format!("{name} is being drained"));
+        }
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Node(node)],
+            "drain.started",
+            if reason.is_empty() {
+                format!("{name} is being emptied")
+            } else {
+                format!("{name} is being emptied: {reason}")
+            },
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn drain_trouble(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        vm: VmId,
+        reason: &str,
+        stuck: bool,
+    ) -> Applied {
+        self.running_drain(node)?;
+        let label = self.vm_label(vm);
+        if self.vm(vm)?.ownership.owner != Some(node) {
+            return Err(Rejection::DrainState {
+                node,
+                is: format!("no longer where {label} is"),
+                hint: "look again: clusterctl vm show".into(),
+            });
+        }
+        let reason = &super::clip(reason.to_owned(), REASON_BYTES_MAX);
+        let tries_max = self.settings.drain_tries_max;
+        let drain = self.running_drain(node)?;
+        let failures = drain.failures.entry(vm).or_default();
+        *failures = failures.saturating_add(1);
+        let tries = *failures;
+        drain.counted.insert(vm, entry.index);
+        let stays = stuck || tries >= tries_max;
+        if stays {
+            drain.stuck.insert(vm, reason.to_owned());
+        }
+        self.note(
+            entry,
+            Severity::Warn,
+            vec![Object::Vm(vm), Object::Node(node)],
+            if stays { "drain.stuck" } else { "drain.retry" },
+            if stays {
+                format!("{label} stays: {reason}")
+            } else {
+                format!("{label} will be tried again ({tries} of {tries_max} failed): {reason}")
+            },
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+
+    fn running_drain(&mut self, node: NodeId) -> Result<&mut Drain, Rejection> {
+        match self.drains.get_mut(&node) {
+            Some(drain) if drain.ended_at_ms == 0 => Ok(drain),
+            _ => Err(Rejection::DrainState {
+                node,
+                is: "not being drained".into(),
+                hint: "begin: clusterctl drain".into(),
+            }),
+        }
+    }
+
+    pub(super) fn end_drain(&mut self, entry: &mut Entry<'_>, node: NodeId) -> Applied {
+        let left: Vec<VmId> = self.owned_by(node).map(|vm| vm.id).collect();
+        let served = self.served_by(node).map(|vm| vm.name.clone()).next();
+        let at_ms = entry.at_ms;
+        let name = self.node(node)?.name.clone();
+        let drain = self.running_drain(node)?;
+        if let Some(vm) = left.iter().find(|vm| !drain.stuck.contains_key(vm)) {
+            return Err(Rejection::NodeInUse {
+                node,
+                reason: format!("still has {vm}, which can move"),
+            });
+        }
+        if let Some(vm) = &served {
+            return Err(Rejection::NodeInUse {
+                node,
+                reason: format!("still has memory of {vm}, which runs elsewhere already"),
+            });
+        }
+        drain.ended_at_ms = at_ms.max(1);
+        let machines = drain.machines.clone();
+        if left.is_empty() || !entry.safeguards.hold(Safeguard::DrainedIsEmpty) {
+            self.node_mut(node)?.duty = Duty::Drained;
+            self.note(
+                entry,
+                Severity::Info,
+                vec![Object::Node(node)],
+                "drain.done",
+                match quorum::may_power_off(self, node) {
+                    Ok(()) => format!(
+                        "{name} is drained and safe to power off; {}",
+                        self.where_they_went(&machines)
+                    ),
+                    Err(why) => format!(
+                        "{name} is drained, {}; {why}",
+                        self.where_they_went(&machines)
+                    ),
+                },
+                None,
+            );
+        } else {
+            self.note(
+                entry,
+                Severity::Warn,
+                vec![Object::Node(node)],
+                "drain.incomplete",
+                format!(
+                    "{name} keeps {} that cannot move",
+                    counted(left.len(), "machine")
+                ),
+                None,
+            );
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    /// What became of a drained node's machines: moved is what the drain did, the rest happened meanwhile.
+    fn where_they_went(&self, machines: &BTreeSet<VmId>) -> String {
+        let (mut moved, mut stopped, mut waits) = (0, 0, 0);
+        for vm in machines {
+            match self.vms.get(vm) {
+                Some(vm) if vm.ownership.owner.is_some() => moved += 1,
+                Some(vm) if vm.desired == Desired::Running => waits += 1,
+                _ => stopped += 1,
+            }
+        }
+        let mut words = format!("{} moved", counted(moved, "machine"));
+        if stopped > 0 {
+            words += &format!(", {stopped} stopped meanwhile");
+        }
+        if waits > 0 {
+            words += &format!(", {waits} ended and waiting for a node");
+        }
+        words
+    }
+
+    pub(super) fn uncordon(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        failback: bool,
+    ) -> Applied {
+        let known = self.node_mut(node)?;
+        let name = known.name.clone();
+        known.duty = Duty::Active;
+        if known.liveness == Liveness::Quarantined {
+            known.losses.clear();
+            // It counts as lost until it registers; a living one does that at its next heartbeat.
+            known.liveness = Liveness::Lost;
+        }
+        let drain = self.drains.remove(&node);
+        let with_storage = drain.is_some_and(|drain| drain.with_storage);
+        // What the drain had queued stays; what is under way already goes on to its end.
+        let queued: Vec<_> = self
+            .migrations
+            .values()
+            .filter(|migration| {
+                migration.state == MigrationState::Queued
+                    && migration.cause == MigrationCause::Drain(node)
+            })
+            .map(|migration| migration.id)
+            .collect();
+        for migration in queued {
+            self.end_migration_aborted(entry, migration, "the drain was ended by uncordon");
+        }
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Node(node)],
+            "node.uncordoned",
+            format!("{name} takes machines again"),
+            None,
+        );
+        if failback {
+            self.begin_failback(entry, node, with_storage);
+        } else {
+            self.forget_home(node);
+        }
+        Ok(Outcome::Nothing)
+    }
+}

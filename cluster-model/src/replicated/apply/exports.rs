@@ -1,0 +1,202 @@
+//! Applies disk exports, which serve a VM's disks over NBD instead of running its guest.
+//!
+//! ```text
+//!  off ─► asked for ─► placed and started as any VM is, under a token of its own ─► stopped, or its owner lost: off
+//! ```
+//!
+//! An export has an owner, leases and a deadline like a running VM, so nothing else uses its disks. It ends with its
+//! owner and is not restarted elsewhere.
+
+use super::{Applied, Entry};
+use crate::ids::{NodeId, VmId};
+use crate::replicated::event::{Object, Severity};
+use crate::replicated::level::EXCLUSIVE_EXPORTS;
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{ClusterState, Desired, Vm};
+
+impl Vm {
+    /// It has no owner any more: whatever its disks were served for is over.
+    pub(super) fn is_released(&mut self) {
+        self.export = None;
+        if std::mem::take(&mut self.exported) {
+            self.desired = Desired::Stopped;
+        }
+    }
+}
+
+impl ClusterState {
+    pub(super) fn end_export(&mut self, entry: &mut Entry<'_>, vm: VmId) -> Applied {
+        if self.vm(vm)?.exported {
+            return self.set_desired(entry, vm, Desired::Stopped, false, None);
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn export_disks(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        on: Option<NodeId>,
+    ) -> Applied {
+        if let Some(node) = on {
+            self.node(node)?;
+        }
+        let is_exclusive = self.level >= EXCLUSIVE_EXPORTS;
+        let known = self.vm_mut(vm)?;
+        if known.exported {
+            return match is_exclusive {
+                true => Err(Rejection::Exported { vm }),
+                false => Ok(Outcome::Nothing),
+            };
+        }
+        if let Some(owner) = known.ownership.owner {
+            return Err(Rejection::Owned { vm, owner });
+        }
+        let problem = match known.desired {
+            Desired::Running => "it is to run: stop it first",
+            Desired::Stopped if known.disks.is_empty() => "it has none",
+            Desired::Stopped => "",
+        };
+        if !problem.is_empty() {
+            return Err(Rejection::BadSpec {
+                field: "disks".into(),
+                problem: problem.into(),
+            });
+        }
+        known.exported = true;
+        known.export = is_exclusive.then_some(entry.index);
+        // Programs may change what that memory remembers.
+        known.resumes_from = None;
+        known.is_wanted(on);
+        let name = known.name.clone();
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Vm(vm)],
+            "vm.export-asked",
+            format!("the disks of {name} are to be served to programs"),
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replicated::command::{Command, ReleaseReason};
+    use crate::replicated::state::MigrationCause;
+    use crate::testing::World;
+
+    fn export(vm: VmId) -> Command {
+        Command::ExportDisks {
+            vm,
+            on: None,
+            ends: false,
+        }
+    }
+
+    fn end(vm: VmId) -> Command {
+        Command::ExportDisks {
+            vm,
+            on: None,
+            ends: true,
+        }
+    }
+
+    /// A machine that is off, and what it takes to have it exported by a node.
+    fn exported(world: &mut World, label: &str, node: NodeId) -> VmId {
+        let vm = world.running(label, 64, node);
+        let refused = world.refused(export(vm));
+        assert!(refused.to_string().contains("stop it first"), "{refused}");
+        world.desire(vm, Desired::Stopped);
+        release(world, vm, node);
+        world.done(export(vm));
+        assert_eq!(world.refused(export(vm)), Rejection::Exported { vm });
+        world.start(vm, node);
+        world.activate(vm);
+        vm
+    }
+
+    fn release(world: &mut World, vm: VmId, node: NodeId) {
+        let expects = world.token(vm);
+        world.done(Command::Release {
+            vm,
+            node,
+            expects,
+            reason: ReleaseReason::Stopped,
+        });
+    }
+
+    #[test]
+    fn a_machine_whose_disks_are_served_neither_runs_nor_moves_until_it_was_stopped() {
+        let mut world = World::new(3, 1_024);
+        let vm = exported(&mut world, "db", NodeId(1));
+        let refused = world.refused(Command::SetDesired {
+            vm,
+            desired: Desired::Running,
+            forced: false,
+            on: None,
+        });
+        assert!(refused.to_string().contains("served"), "{refused}");
+        let away = World::queue_command(vm, NodeId(2), MigrationCause::Asked);
+        let refused = world.refused(away);
+        assert!(refused.to_string().contains("served"), "{refused}");
+        world.done(end(vm));
+        assert!(world.vm(vm).exported);
+        release(&mut world, vm, NodeId(1));
+        assert!(!world.vm(vm).exported);
+        world.desire(vm, Desired::Running);
+        world.start(vm, NodeId(2));
+        assert!(!world.vm(vm).exported);
+        // Whoever had its disks hears late that this is over.
+        world.done(end(vm));
+        assert_eq!(world.vm(vm).desired, Desired::Running);
+    }
+
+    #[test]
+    fn nobody_begins_an_export_anew_whose_node_is_lost_or_whose_monitor_ended() {
+        let mut world = World::new(3, 1_024);
+        let lost = exported(&mut world, "db", NodeId(1));
+        let broken = exported(&mut world, "web", NodeId(2));
+        world.lose(NodeId(1));
+        let expects = world.token(broken);
+        world.done(Command::Release {
+            vm: broken,
+            node: NodeId(2),
+            expects,
+            reason: ReleaseReason::MonitorEnded("killed".into()),
+        });
+        for vm in [lost, broken] {
+            let vm = world.vm(vm);
+            assert_eq!((vm.exported, vm.desired), (false, Desired::Stopped));
+            assert!(vm.ownership.settle, "its last writes may be under way");
+        }
+    }
+
+    #[test]
+    fn one_that_was_never_placed_is_off_when_it_is_told_to_stop() {
+        let mut world = World::new(1, 1_024);
+        let vm = world.running("db", 64, NodeId(1));
+        world.desire(vm, Desired::Stopped);
+        release(&mut world, vm, NodeId(1));
+        world.done(export(vm));
+        world.desire(vm, Desired::Stopped);
+        assert!(!world.vm(vm).exported);
+    }
+
+    #[test]
+    fn a_late_end_request_does_not_end_the_next_export() {
+        let mut world = World::new(1, 1_024);
+        let vm = exported(&mut world, "db", NodeId(1));
+        let first = world.vm(vm).export.unwrap();
+        world.desire(vm, Desired::Stopped);
+        release(&mut world, vm, NodeId(1));
+        world.done(export(vm));
+        world.done(Command::EndExport { vm, export: first });
+        let export = world.vm(vm).export.expect("the second export continues");
+        world.done(Command::EndExport { vm, export });
+        assert!(!world.vm(vm).exported);
+    }
+}

@@ -1,0 +1,120 @@
+//! Records that a lost host is powered off; see [`crate::ownership::fencing`].
+
+use super::{Applied, Entry};
+use crate::ids::{Incarnation, NodeId, VmId};
+use crate::ownership::fencing::Unfenced;
+use crate::replicated::event::{Object, Severity, counted};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{ClusterState, Liveness};
+
+impl ClusterState {
+    pub(super) fn host_off(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        incarnation: Incarnation,
+        says: &str,
+    ) -> Applied {
+        let known = self.node(node)?;
+        if known.incarnation != incarnation {
+            return Err(Rejection::OtherIncarnation { node });
+        }
+        if !matches!(known.liveness, Liveness::Lost | Liveness::Quarantined) {
+            return Err(Rejection::NodeInUse {
+                node,
+                reason: "is not lost: it answers, and so its host is not off".into(),
+            });
+        }
+        let name = known.name.clone();
+        let freed = self.free_unfenced(node, incarnation);
+        let mut objects = vec![Object::Node(node)];
+        objects.extend(freed.iter().map(|&vm| Object::Vm(vm)));
+        let machines = match freed.len() {
+            0 => String::new(),
+            count => format!("; {} may run elsewhere", counted(count, "machine")),
+        };
+        let detail = format!("the host of {name} is off: {says}{machines}");
+        self.note(entry, Severity::Warn, objects, "node.off", detail, None);
+        Ok(Outcome::Nothing)
+    }
+
+    /// Nothing of that life of a host runs any more: what waited for it is held no longer.
+    pub(super) fn free_unfenced(&mut self, node: NodeId, incarnation: Incarnation) -> Vec<VmId> {
+        let ended = Unfenced { node, incarnation };
+        let mut freed = Vec::new();
+        for vm in self.vms.values_mut() {
+            if vm.unfenced == Some(ended) {
+                vm.unfenced = None;
+                vm.held = None;
+                freed.push(vm.id);
+            }
+        }
+        freed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::ids::{Incarnation, NodeId, VmId};
+    use crate::ownership::fencing::Unfenced;
+    use crate::replicated::command::Command;
+    use crate::replicated::state::FenceClass;
+    use crate::scheduling::failover;
+    use crate::scheduling::fleet::Observed;
+    use crate::testing::World;
+
+    const LOST: NodeId = NodeId(2);
+
+    /// A machine whose storage keeps nobody out, and whose node was lost.
+    fn lost() -> (World, VmId) {
+        let mut world = World::with_fence(3, 1_024, FenceClass::None);
+        let vm = world.running("db", 64, LOST);
+        world.lose(LOST);
+        (world, vm)
+    }
+
+    fn starts(world: &World) -> usize {
+        let plan = failover::plan(&world.state, &Observed::default());
+        let starts = plan.iter();
+        starts
+            .filter(|command| matches!(command, Command::StartVm { .. }))
+            .count()
+    }
+
+    fn off(incarnation: u64) -> Command {
+        Command::HostOff {
+            node: LOST,
+            incarnation: Incarnation(incarnation),
+            says: "fence_ipmilan".into(),
+        }
+    }
+
+    #[test]
+    fn a_machine_waits_until_its_lost_host_is_known_to_be_off() {
+        let (mut world, vm) = lost();
+        let wanted = Unfenced {
+            node: LOST,
+            incarnation: Incarnation(1),
+        };
+        assert_eq!(world.state.to_switch_off(), [wanted].into());
+        assert_eq!(starts(&world), 0);
+        world.refused(off(7));
+        world.done(off(1));
+        assert_eq!((starts(&world), world.vm(vm).held.clone()), (1, None));
+        assert!(world.state.to_switch_off().is_empty());
+        let told = &world.state.events.back().expect("an event").detail;
+        assert!(told.contains("1 machine may run elsewhere"), "{told}");
+    }
+
+    #[test]
+    fn a_host_that_came_back_as_another_life_runs_nothing_of_the_last() {
+        let (mut world, _) = lost();
+        // The same life may have its monitors still.
+        world.register(LOST, Incarnation(1), 1_024);
+        assert_eq!((starts(&world), world.state.to_switch_off().len()), (0, 0));
+        world.refused(off(1));
+        world.register(LOST, Incarnation(2), 1_024);
+        assert_eq!(starts(&world), 1);
+    }
+}

@@ -1,0 +1,424 @@
+//! Tracks files that belong to no VM: those left by a deleted VM, and those that an administrator adopted.
+//!
+//! ```text
+//!  machine deleted ──► to be deleted ──► a node that reaches the volume deletes it ──► FileGone
+//!        └ disks kept ──► kept ──► a new machine takes it
+//!  found by a person ──► kept, or to be deleted
+//! ```
+
+use super::snapshots::left_files;
+use super::{Applied, Entry};
+use crate::ids::{DiskId, NodeId, Token, VolumeId};
+use crate::replicated::event::{Object, Severity, counted};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{
+    ClusterState, Disk, DiskSpec, LEFTOVERS_MAX, Leftover, Liveness, NodeRole, Vm, Volume,
+};
+
+impl ClusterState {
+    /// Disks that a machine has no more: their files wait for whoever takes them.
+    pub(super) fn keep_disks(&mut self, entry: &Entry<'_>, vm: &Vm, disks: &[Disk]) {
+        self.leave_files_of(entry, vm, disks, true);
+    }
+
+    /// Kept files that are a machine's disks now.
+    pub(super) fn take_kept_files(&mut self, disks: &[Disk]) {
+        for disk in disks.iter().filter(|disk| disk.made) {
+            self.leftovers
+                .remove(&Leftover::key(disk.volume, &disk.path));
+        }
+    }
+
+    fn leave_files_of(&mut self, entry: &Entry<'_>, vm: &Vm, disks: &[Disk], keep: bool) {
+        // What may be another machine's by now is not removed with this one.
+        let anothers = vm.unheard.is_some();
+        for disk in disks {
+            // A device is no file: the next machine takes it as it is.
+            if self
+                .volumes
+                .get(&disk.volume)
+                .is_some_and(Volume::is_device)
+            {
+                continue;
+            }
+            let leftover = Leftover {
+                volume: disk.volume,
+                path: disk.path.clone(),
+                size_bytes: disk.size_bytes,
+                of: vm.name.to_string(),
+                since: disk.since,
+                // One that it was given after its last token may be under any that was given before.
+                token: match disk.id.0 / DiskId::EACH == vm.id.0 {
+                    true => vm.ownership.token,
+                    false => self.token_last,
+                },
+                at_ms: entry.at_ms,
+                // Never made: there is nothing to keep. What a start began is deleted in any case.
+                keep: anothers || (keep && disk.made),
+            };
+            self.leftovers
+                .insert(Leftover::key(disk.volume, &disk.path), leftover);
+        }
+    }
+
+    /// The disks of a machine that was just forgotten.
+    pub(super) fn leave_disks(&mut self, entry: &mut Entry<'_>, vm: &Vm, keep: bool) {
+        // One that it was to give up was promised to be kept, and one that it was to get is not its own yet.
+        let (wanted, mut disks) = (vm.wanted().disks, vm.disks.clone());
+        let leaves = |disk: &mut Disk| wanted.iter().all(|it| it.id != disk.id);
+        let kept: Vec<Disk> = disks
+            .extract_if(.., leaves)
+            .chain(vm.files_promised())
+            .collect();
+        self.leave_files_of(entry, vm, &disks, keep);
+        self.keep_disks(entry, vm, &kept);
+        let anothers = vm.unheard.is_some();
+        let (of, token) = (vm.name.to_string(), self.token_last);
+        for snapshot in &vm.snapshots {
+            for mut left in left_files(snapshot, &of, token, entry.at_ms) {
+                left.keep = anothers;
+                self.leftovers
+                    .insert(Leftover::key(left.volume, &left.path), left);
+            }
+        }
+    }
+
+    pub(super) fn leave_file(
+        &mut self,
+        entry: &mut Entry<'_>,
+        volume: VolumeId,
+        path: &str,
+        (size_bytes, token): (u64, Token),
+        keep: bool,
+    ) -> Applied {
+        let Some(name) = self.volumes.get(&volume).map(|known| known.name.clone()) else {
+            return Err(Rejection::Unknown {
+                kind: "volume".into(),
+                what: volume.to_string(),
+            });
+        };
+        if !super::specs::file_name_is_plain(path) {
+            return Err(Rejection::BadSpec {
+                field: "file".into(),
+                problem: format!("`{path}` is no name of a disk file"),
+            });
+        }
+        if token.0 >= Token::LIMIT {
+            return Err(Rejection::TokensUsedUp);
+        }
+        if let Some(vm) = self.disk_user(volume, path) {
+            return Err(Rejection::BadSpec {
+                field: "file".into(),
+                problem: format!("{path} on {name} is a disk of {}", vm.name),
+            });
+        }
+        if let Some(image) = self.image_at(volume, path) {
+            return Err(Rejection::BadSpec {
+                field: "file".into(),
+                problem: format!("{path} on {name} is the image {image}: clusterctl image delete"),
+            });
+        }
+        if let Some(operation) = self.operation_at(volume, path) {
+            return Err(Rejection::BadSpec {
+                field: "file".into(),
+                problem: format!(
+                    "{path} on {name} is being written by operation {operation}; to stop it: clusterctl operation cancel {operation}"
+                ),
+            });
+        }
+        let key = Leftover::key(volume, path);
+        let goes = self.leftovers.get(&key).is_some_and(|known| !known.keep);
+        if keep && goes {
+            return Err(Rejection::BadSpec {
+                field: "file".into(),
+                problem: format!("{path} on {name} is being deleted, and may be gone already"),
+            });
+        }
+        if self.leftovers.len() >= LEFTOVERS_MAX && !self.leftovers.contains_key(&key) {
+            return Err(Rejection::TooLarge {
+                what: "files that belong to no machine".into(),
+                max: LEFTOVERS_MAX as u64,
+            });
+        }
+        let of = match self.leftovers.get(&key) {
+            Some(known) => known.of.clone(),
+            None => entry.maker(),
+        };
+        // Whoever takes it claims it under a newer token than any that was ever on it.
+        self.token_last = self.token_last.max(token);
+        self.leftovers.insert(
+            key,
+            Leftover {
+                volume,
+                path: path.to_owned(),
+                size_bytes,
+                of,
+                since: token,
+                token,
+                at_ms: entry.at_ms,
+                keep,
+            },
+        );
+        let (kind, words) = match keep {
+            true => ("file.kept", "waits for a machine that takes it"),
+            false => ("file.to-delete", "is to be deleted"),
+        };
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Volume(volume)],
+            kind,
+            format!("{path} on {name} {words}"),
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn file_gone(
+        &mut self,
+        entry: &mut Entry<'_>,
+        volume: VolumeId,
+        path: &str,
+        token: Token,
+    ) -> Applied {
+        let key = Leftover::key(volume, path);
+        let same = |known: &Leftover| !known.keep && known.token == token;
+        if !self.leftovers.get(&key).is_some_and(same) {
+            return Ok(Outcome::Nothing);
+        }
+        if let Some(gone) = self.leftovers.remove(&key) {
+            self.note(
+                entry,
+                Severity::Info,
+                vec![Object::Volume(volume)],
+                "file.deleted",
+                format!("{path} on {}, of {}", self.volume_label(volume), gone.of),
+                None,
+            );
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    /// What a removed volume leaves is nobody's to delete.
+    pub(super) fn forget_files_on(&mut self, volume: VolumeId) -> Option<String> {
+        let before = self.leftovers.len();
+        self.leftovers.retain(|_, known| known.volume != volume);
+        let gone = before - self.leftovers.len();
+        (gone > 0).then(|| format!("; {} of no machine stay there", counted(gone, "file")))
+    }
+
+    /// Whether a node is to delete a file that is left, and as which of those that reach it: 0 begins. The leader goes
+    /// first; where it does not reach the volume, or is not up, another does it a little later.
+    pub fn turn_to_delete(
+        &self,
+        me: NodeId,
+        leader: Option<NodeId>,
+        file: &Leftover,
+    ) -> Option<u32> {
+        let volume = self.volumes.get(&file.volume)?;
+        let mut able: Vec<NodeId> = self
+            .nodes
+            .values()
+            .filter(|node| {
+                node.liveness == Liveness::Up
+                    && node.role != NodeRole::Witness
+                    && volume.reaches(node.id)
+            })
+            .map(|node| node.id)
+            .collect();
+        able.sort_by_key(|node| (Some(*node) != leader, *node));
+        let turn = able.iter().position(|node| *node == me)?;
+        u32::try_from(turn).ok()
+    }
+
+    /// Whether a file is still to be deleted. While it is, no machine gets a disk of that name: whoever has looked which
+    /// file has the name, and then finds this true in the log as it is now, has seen the deleted machine's.
+    pub fn is_to_delete(&self, file: &Leftover) -> bool {
+        let known = self.leftovers.get(&Leftover::key(file.volume, &file.path));
+        !file.keep && known == Some(file)
+    }
+
+    /// The machine that has that file as a disk: now, or when it has moved, or until it runs where it has moved to.
+    pub fn disk_user(&self, volume: VolumeId, path: &str) -> Option<&Vm> {
+        let is_it = |disk: &Disk| disk.volume == volume && disk.path == path;
+        let was_it = |left: &Leftover| left.volume == volume && left.path == path;
+        let mut vms = self.vms.values();
+        let user = vms.find(|vm| {
+            let mut snapshots = vm.snapshots.iter().flat_map(|known| &known.files);
+            vm.disks_spoken_for().any(is_it)
+                || vm.left_behind.iter().any(was_it)
+                || snapshots.any(is_it)
+        });
+        user.or_else(|| {
+            let mut migrations = self.migrations.values();
+            let coming = migrations.find(|known| known.disks.iter().any(is_it));
+            self.vms.get(&coming?.vm)
+        })
+    }
+
+    /// The kept file that a disk of a new machine is to be, if it can be that.
+    pub(super) fn existing<'s>(
+        &self,
+        disk: &DiskSpec,
+        left: Option<&'s Leftover>,
+        field: &str,
+    ) -> Result<&'s Leftover, Rejection> {
+        let bad = |problem: String| {
+            Err(Rejection::BadSpec {
+                field: field.to_owned(),
+                problem,
+            })
+        };
+        match left {
+            Some(known) if !known.keep => {
+                bad(format!("{} on {} is being deleted", disk.path, disk.volume))
+            }
+            Some(known) if known.size_bytes != disk.size_bytes => bad(format!(
+                "{} on {} has {} bytes, not {}",
+                disk.path, disk.volume, known.size_bytes, disk.size_bytes
+            )),
+            Some(known) => Ok(known),
+            None => bad(format!(
+                "no kept file {} is known on {}; look: clusterctl volume files {}",
+                disk.path, disk.volume, disk.volume
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::ids::VmId;
+    use crate::replicated::command::Command;
+    use crate::replicated::state::{Desired, DiskSource};
+    use crate::testing::{World, disk, name, spec};
+
+    fn create(label: &str, path: &str, source: DiskSource) -> Command {
+        Command::CreateVm {
+            name: name(label),
+            spec: spec(64),
+            disks: vec![DiskSpec {
+                path: path.into(),
+                source,
+                ..disk(label)
+            }],
+            desired: Desired::Stopped,
+        }
+    }
+
+    fn made(world: &mut World, command: Command) -> VmId {
+        match world.done(command) {
+            Outcome::Vm(vm) => vm,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// A machine whose disk was made, gone again.
+    fn deleted(world: &mut World, label: &str, keep_disks: bool) -> Leftover {
+        let vm = made(world, create(label, "", DiskSource::Blank));
+        let token = world.token(vm);
+        world.done(Command::DisksMade { vm, token });
+        world.done(Command::DeleteVm { vm, keep_disks });
+        let left = world.state.leftovers.values();
+        left.last().cloned().expect("a file")
+    }
+
+    #[test]
+    fn a_deleted_machines_files_wait_to_be_deleted_and_its_name_is_free_at_once() {
+        let mut world = World::new(2, 1_024);
+        let left = deleted(&mut world, "web-1", false);
+        assert!(!left.keep);
+        // The new one has files of its own.
+        let vm = made(&mut world, create("web-1", "", DiskSource::Blank));
+        assert_ne!(world.vm(vm).disks[0].path, left.path);
+        let gone = |token| Command::FileGone {
+            volume: left.volume,
+            path: left.path.clone(),
+            token,
+        };
+        // Of another one of that name nothing was said.
+        world.done(gone(Token(left.token.0 + 1)));
+        assert_eq!(world.state.leftovers.len(), 1);
+        world.done(gone(left.token));
+        assert!(world.state.leftovers.is_empty());
+    }
+
+    #[test]
+    fn a_kept_disk_goes_into_a_new_machine_under_the_token_that_it_has() {
+        let mut world = World::new(1, 1_024);
+        let left = deleted(&mut world, "db-1", true);
+        assert!(left.keep);
+        let refused = world.refused(create("db-2", &left.path, DiskSource::Blank));
+        assert!(refused.to_string().contains(":existing:"), "{refused}");
+        let vm = made(&mut world, create("db-2", &left.path, DiskSource::Existing));
+        assert!(world.state.leftovers.is_empty());
+        let known = world.vm(vm);
+        assert!(known.disks_made(), "there is nothing to make");
+        assert_eq!(known.disks[0].since, left.since);
+        // Deleted in its turn, it is found under any token that it ever had there.
+        world.done(Command::DeleteVm {
+            vm,
+            keep_disks: false,
+        });
+        let again = world.state.leftovers.values().next().unwrap();
+        assert_eq!((again.since, again.keep), (left.since, false));
+    }
+
+    #[test]
+    fn a_file_that_a_person_found_is_kept_and_tokens_go_on_above_it() {
+        let mut world = World::new(1, 1_024);
+        let volume = world.state.volumes.keys().next().copied().unwrap();
+        let leave = |path: &str, keep| Command::LeaveFile {
+            volume,
+            path: path.into(),
+            size_bytes: 1 << 20,
+            token: Token(5_000),
+            keep,
+        };
+        let vm = made(&mut world, create("a", "a.raw", DiskSource::Blank));
+        world.refused(leave("a.raw", false));
+        world.refused(leave("../a.raw", true));
+        world.done(leave("old.raw", true));
+        let vm_of_it = made(&mut world, create("b", "old.raw", DiskSource::Existing));
+        assert!(world.token(vm_of_it) > Token(5_000) && world.token(vm) < Token(5_000));
+    }
+
+    #[test]
+    fn the_leader_deletes_first_where_it_reaches_the_volume() {
+        let mut world = World::new(3, 1_024);
+        let left = deleted(&mut world, "a", false);
+        let turn = |world: &World, me, leader| {
+            world
+                .state
+                .turn_to_delete(NodeId(me), Some(NodeId(leader)), &left)
+        };
+        assert_eq!(turn(&world, 2, 2), Some(0));
+        assert_eq!(turn(&world, 1, 2), Some(1));
+        world.lose(NodeId(2));
+        assert_eq!(turn(&world, 2, 2), None);
+        let volume = world.state.volumes.get_mut(&left.volume).unwrap();
+        volume.nodes = BTreeSet::from([NodeId(3)]);
+        assert_eq!((turn(&world, 3, 1), turn(&world, 1, 1)), (Some(0), None));
+    }
+
+    #[test]
+    fn what_is_being_deleted_is_not_taken_back_and_a_kept_disk_settles_before_its_first_start() {
+        let mut world = World::new(1, 1_024);
+        let left = deleted(&mut world, "a", false);
+        let refused = world.refused(Command::LeaveFile {
+            volume: left.volume,
+            path: left.path,
+            size_bytes: left.size_bytes,
+            token: left.token,
+            keep: true,
+        });
+        assert!(refused.to_string().contains("being deleted"), "{refused}");
+        let kept = deleted(&mut world, "b", true);
+        let vm = made(&mut world, create("c", &kept.path, DiskSource::Existing));
+        assert!(world.vm(vm).ownership.settle);
+    }
+}

@@ -1,0 +1,179 @@
+//! Assigns and validates a VM's UUID and device slots.
+
+use std::collections::BTreeSet;
+
+use super::specs::bad;
+use crate::ids::VmId;
+use crate::replicated::limits::NICS_MAX;
+use crate::replicated::rejection::Rejection;
+use crate::replicated::state::{Bus, ClusterState, Definition, DiskSpec, VmSpec};
+
+impl ClusterState {
+    /// Checks the UUID and slots that a definition states, and records them in it.
+    pub(super) fn identify(
+        &self,
+        vm: VmId,
+        wanted: &mut Definition,
+        asked: &[DiskSpec],
+    ) -> Result<(), Rejection> {
+        self.assign_uuid(vm, &mut wanted.spec)?;
+        let Some(pc) = wanted.spec.boot.pc() else {
+            return Ok(());
+        };
+        if !self.vms.contains_key(&vm) {
+            let slots = wanted.spec.nics.iter().filter_map(|nic| nic.slot);
+            check_slots("nic_slots", slots, NICS_MAX)?;
+        }
+        if asked.iter().all(|disk| disk.slot.is_none()) {
+            return Ok(());
+        }
+        for (disk, asked) in wanted.disks.iter_mut().zip(asked) {
+            disk.slot = asked.slot.or(disk.slot).filter(|_| disk.bus != Bus::Nvram);
+        }
+        let slots = wanted.disks.iter().filter_map(|disk| disk.slot);
+        check_slots("disks", slots, pc.hardware_revision.disks_max())
+    }
+
+    fn assign_uuid(&self, vm: VmId, spec: &mut VmSpec) -> Result<(), Rejection> {
+        if let Some(known) = self.vms.get(&vm) {
+            let (name, uuid) = (&known.name, known.uuid());
+            if spec.uuid.is_some_and(|stated| stated != uuid) {
+                return bad(
+                    "uuid",
+                    format!(
+                        "{name} has the UUID {uuid}, which cannot change; remove `uuid` from the specification"
+                    ),
+                );
+            }
+            spec.uuid = known.spec.uuid;
+        } else if let Some(uuid) = spec.uuid
+            && let Some(other) = self.vms.values().find(|other| other.uuid() == uuid)
+        {
+            return bad(
+                "uuid",
+                format!(
+                    "{uuid} is already the UUID of {}; remove `uuid` from the specification, or restore under a new name, to get a new one",
+                    other.name
+                ),
+            );
+        }
+        Ok(())
+    }
+}
+
+fn check_slots(
+    field: &str,
+    slots: impl Iterator<Item = u8>,
+    count: usize,
+) -> Result<(), Rejection> {
+    let mut taken = BTreeSet::new();
+    for slot in slots {
+        if usize::from(slot) >= count {
+            return bad(
+                field,
+                format!("slot {slot} does not exist; use 0 to {}", count - 1),
+            );
+        }
+        if !taken.insert(slot) {
+            return bad(
+                field,
+                format!("two devices have slot {slot}; omit the slot of the new one"),
+            );
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{NodeId, SnapshotId};
+    use crate::replicated::command::{Command, ReleaseReason};
+    use crate::replicated::state::{Desired, NicSpec, VmUuid};
+    use crate::testing::{World, disk, name, pc, spec};
+
+    fn create(label: &str, spec: VmSpec, slots: &[Option<u8>]) -> Command {
+        let disks = slots.iter().enumerate().map(|(number, slot)| DiskSpec {
+            slot: *slot,
+            ..disk(&format!("{label}{number}"))
+        });
+        Command::CreateVm {
+            name: name(label),
+            spec,
+            disks: disks.collect(),
+            desired: Desired::Stopped,
+        }
+    }
+
+    fn with_uuid(uuid: Option<VmUuid>) -> VmSpec {
+        VmSpec { uuid, ..spec(64) }
+    }
+
+    #[test]
+    fn a_uuid_is_unique_and_never_changes() {
+        let mut world = World::new(1, 1_024);
+        for (label, uuid) in [("old", None), ("new", Some(VmUuid(7)))] {
+            let vm = world.create_with(label, with_uuid(uuid));
+            let shown = Some(world.vm(vm).uuid());
+            let refused = world.refused(create("twin", with_uuid(shown), &[]));
+            assert!(refused.to_string().contains(label), "{refused}");
+            let define = |world: &World, uuid| Command::DefineVm {
+                vm,
+                expects: world.vm(vm).defined,
+                name: name(label),
+                spec: with_uuid(uuid),
+                disks: vec![disk(label)],
+            };
+            for stated in [None, shown] {
+                world.done(define(&world, stated));
+                assert_eq!(
+                    (world.vm(vm).spec.uuid, &world.vm(vm).pending),
+                    (uuid, &None)
+                );
+            }
+            world.refused(define(&world, Some(VmUuid(8))));
+        }
+    }
+
+    #[test]
+    fn stated_slots_are_kept_and_the_others_are_the_lowest_free_ones() {
+        let mut world = World::new(1, 1_024);
+        let mut spec = pc(|_| ());
+        spec.nics.push(NicSpec {
+            bridge: "br0".into(),
+            mac: "52:54:00:00:00:01".into(),
+            slot: Some(2),
+            ..NicSpec::default()
+        });
+        for slots in [[Some(1), Some(1)], [None, Some(8)]] {
+            world.refused(create("a", spec.clone(), &slots));
+        }
+        let command = create("a", spec, &[Some(3), None, Some(0)]);
+        assert_eq!(command.level(), 3);
+        world.done(command);
+        let vm = world.state.vm_named(&name("a")).unwrap();
+        let slots: Vec<_> = vm.disks.iter().filter_map(|disk| disk.slot).collect();
+        assert_eq!((slots, vm.spec.nics[0].slot), (vec![3, 1, 0], Some(2)));
+    }
+
+    #[test]
+    fn only_a_revert_begins_a_new_generation() {
+        let mut world = World::new(2, 1_024);
+        let vm = world.running("a", 64, NodeId(1));
+        let (migration, _) = world.migrate(vm, NodeId(2));
+        world.cutover(migration);
+        world.done(Command::Release {
+            vm,
+            node: NodeId(2),
+            expects: world.token(vm),
+            reason: ReleaseReason::Stopped,
+        });
+        assert_eq!(world.vm(vm).generation, None);
+        world.state.vms.get_mut(&vm).unwrap().reverts_to = Some(SnapshotId(1));
+        let token = world.start(vm, NodeId(1));
+        world.state.vms.get_mut(&vm).unwrap().reverts_to = None;
+        world.lose(NodeId(1));
+        world.start(vm, NodeId(2));
+        assert_eq!(world.vm(vm).generation, Some(token));
+    }
+}

@@ -1,0 +1,404 @@
+//! Applies the commands that import and delete images.
+//!
+//! ```text
+//!  asked for ─► its file is filled ─► whole ─► disks are made from it ─► deleted, once none is yet to be
+//!                     └ given up, or whoever filled it is gone ─► to be deleted
+//!                     └ meant as a disk ─► kept, for the VM that takes it
+//! ```
+
+use super::{Applied, Entry, name_taken};
+use crate::access::Sha256;
+use crate::ids::{Name, NodeId, Token, VolumeId};
+use crate::replicated::event::{Object, Severity};
+use crate::replicated::limits::{DISK_BYTES, FIRMWARE_BYTES_MAX, SECTOR_BYTES};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{
+    ClusterState, Image, ImageChange, ImageKind, LEFTOVERS_MAX, Leftover, Liveness, Pc, Vm, Volume,
+};
+
+/// Images of a cluster.
+const IMAGES_MAX: usize = 1_000;
+
+fn bad<T>(problem: impl Into<String>) -> Result<T, Rejection> {
+    Err(Rejection::BadSpec {
+        field: "image".into(),
+        problem: problem.into(),
+    })
+}
+
+fn unknown(kind: &str, what: impl ToString) -> Rejection {
+    Rejection::Unknown {
+        kind: kind.into(),
+        what: what.to_string(),
+    }
+}
+
+/// The file of an image: no other has its name.
+pub(super) fn file_of(name: &Name, token: Token) -> String {
+    format!("image-{name}-{token}.raw")
+}
+
+impl ClusterState {
+    pub(super) fn change_image(
+        &mut self,
+        entry: &mut Entry<'_>,
+        name: &Name,
+        change: &ImageChange,
+    ) -> Applied {
+        match change {
+            ImageChange::Begin {
+                volume,
+                size_bytes,
+                through,
+                kind,
+            } => self.begin_image(entry, (name, *kind), *volume, *size_bytes, *through),
+            ImageChange::Whole { token, content } => {
+                self.image_whole(entry, name, *token, *content)
+            }
+            ImageChange::Leave { token, keep } => {
+                self.coming_image(name, *token)?;
+                self.leave_image(entry, name, *keep)
+            }
+            ImageChange::Delete => self.delete_image(entry, name),
+        }
+    }
+
+    fn begin_image(
+        &mut self,
+        entry: &Entry<'_>,
+        (name, kind): (&Name, ImageKind),
+        volume: VolumeId,
+        size_bytes: u64,
+        through: NodeId,
+    ) -> Applied {
+        self.check_new_image((name, kind), volume, size_bytes, Some(through))?;
+        let token = self.take_token()?;
+        let image = Image {
+            kind,
+            volume,
+            path: file_of(name, token),
+            size_bytes,
+            token,
+            through,
+            at_ms: entry.at_ms,
+            content: None,
+        };
+        self.images.insert(name.clone(), image);
+        Ok(Outcome::Token(token))
+    }
+
+    pub(super) fn check_new_image(
+        &self,
+        (name, kind): (&Name, ImageKind),
+        volume: VolumeId,
+        size_bytes: u64,
+        through: Option<NodeId>,
+    ) -> Result<(), Rejection> {
+        if self.images.contains_key(name) {
+            return Err(name_taken("image", name));
+        }
+        if self.images.len() >= IMAGES_MAX {
+            return Err(Rejection::TooLarge {
+                what: "images of a cluster".into(),
+                max: IMAGES_MAX as u64,
+            });
+        }
+        through.map(|node| self.node(node)).transpose()?;
+        let there = self.volumes.get(&volume);
+        let there = there.ok_or_else(|| unknown("volume", volume))?;
+        if there.is_device() {
+            return bad(format!(
+                "{} is a whole device, which holds no files",
+                there.name
+            ));
+        }
+        if let Some(node) = through.filter(|node| !there.reaches(*node)) {
+            return Err(Rejection::VolumeUnreachable { node, volume });
+        }
+        if !DISK_BYTES.contains(&size_bytes) || !size_bytes.is_multiple_of(SECTOR_BYTES) {
+            return bad(format!(
+                "{size_bytes} bytes; a disk has {} to {}, in sectors of {SECTOR_BYTES}",
+                DISK_BYTES.start(),
+                DISK_BYTES.end()
+            ));
+        }
+        if kind == ImageKind::Firmware && size_bytes > FIRMWARE_BYTES_MAX {
+            return bad(format!(
+                "{size_bytes} bytes; a firmware has {FIRMWARE_BYTES_MAX} at most"
+            ));
+        }
+        Ok(())
+    }
+
+    /// The image of that name that is on its way under that token.
+    fn coming_image(&mut self, name: &Name, token: Token) -> Result<&mut Image, Rejection> {
+        let known = self.images.get_mut(name);
+        let known = known.filter(|known| known.token == token && known.content.is_none());
+        known.ok_or_else(|| unknown("image", name))
+    }
+
+    pub(super) fn image_whole(
+        &mut self,
+        entry: &mut Entry<'_>,
+        name: &Name,
+        token: Token,
+        content: Sha256,
+    ) -> Applied {
+        let at_ms = entry.at_ms;
+        let known = self.coming_image(name, token)?;
+        known.content = Some(content);
+        known.at_ms = at_ms;
+        let volume = known.volume;
+        let detail = format!("image {name} on {}", self.volume_label(volume));
+        let objects = vec![Object::Volume(volume)];
+        self.note(entry, Severity::Info, objects, "image.added", detail, None);
+        Ok(Outcome::Nothing)
+    }
+
+    fn leave_image(&mut self, entry: &Entry<'_>, name: &Name, keep: bool) -> Applied {
+        if self.leftovers.len() >= LEFTOVERS_MAX {
+            return Err(Rejection::TooLarge {
+                what: "files that belong to no machine".into(),
+                max: LEFTOVERS_MAX as u64,
+            });
+        }
+        let gone = self.images.remove(name);
+        let gone = gone.ok_or_else(|| unknown("image", name))?;
+        let left = Leftover {
+            volume: gone.volume,
+            path: gone.path,
+            size_bytes: gone.size_bytes,
+            of: name.to_string(),
+            since: gone.token,
+            token: gone.token,
+            at_ms: entry.at_ms,
+            keep,
+        };
+        self.leftovers
+            .insert(Leftover::key(left.volume, &left.path), left);
+        Ok(Outcome::Nothing)
+    }
+
+    fn delete_image(&mut self, entry: &mut Entry<'_>, name: &Name) -> Applied {
+        if let Some(vm) = self.to_be_filled_from(name) {
+            return bad(format!(
+                "the disks of {} are yet to be made from {name}: start it first, or delete it",
+                vm.name
+            ));
+        }
+        let reads_it = |vm: &&Vm| {
+            let pcs = vm.specs().filter_map(|spec| spec.boot.pc());
+            pcs.flat_map(Pc::images).any(|image| image == name)
+        };
+        if let Some(vm) = self.vms.values().find(reads_it) {
+            return bad(format!(
+                "{0} has {name} as a CD or as its firmware; take it out first: clusterctl vm set {0} --eject",
+                vm.name
+            ));
+        }
+        let volume = match self.images.get(name) {
+            Some(known) => known.volume,
+            None => return self.give_up_disk(name),
+        };
+        self.leave_image(entry, name, false)?;
+        let detail = format!("image {name} on {}", self.volume_label(volume));
+        let objects = vec![Object::Volume(volume)];
+        let kind = "image.deleted";
+        self.note(entry, Severity::Info, objects, kind, detail, None);
+        Ok(Outcome::Nothing)
+    }
+
+    /// One that came as a disk, and that no machine took.
+    fn give_up_disk(&mut self, name: &Name) -> Applied {
+        let is_it = |left: &&mut Leftover| {
+            left.keep && left.of == name.as_str() && left.path == file_of(name, left.token)
+        };
+        let known = self.leftovers.values_mut().find(is_it);
+        known.ok_or_else(|| unknown("image", name))?.keep = false;
+        Ok(Outcome::Nothing)
+    }
+
+    fn to_be_filled_from(&self, name: &Name) -> Option<&Vm> {
+        let mut vms = self.vms.values();
+        vms.find(|vm| {
+            let mut unmade = vm.disks_spoken_for().filter(|disk| !disk.made);
+            unmade.any(|disk| disk.image.as_deref() == Some(name.as_str()))
+        })
+    }
+
+    /// The image that a new disk of that size is to be filled from, if it can be.
+    pub(super) fn image_for(&self, name: &str, disk_bytes: u64) -> Result<(), String> {
+        let known = Name::new(name).ok();
+        let known = known.and_then(|name| self.images.get(&name));
+        match known {
+            None => Err(format!(
+                "there is no image `{name}` (clusterctl image list); a file on the nodes is named by its whole path"
+            )),
+            Some(known) if known.content.is_none() => {
+                Err(format!("image {name} is still being brought in"))
+            }
+            Some(known) if known.size_bytes > disk_bytes => Err(format!(
+                "image {name} has {} bytes, more than the disk's {disk_bytes}",
+                known.size_bytes
+            )),
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// The image whose file that is.
+    pub fn image_at(&self, volume: VolumeId, path: &str) -> Option<&Name> {
+        let mut images = self.images.iter();
+        let found = images.find(|(_, image)| image.volume == volume && image.path == path);
+        found.map(|(name, _)| name)
+    }
+
+    /// Images that nobody brings in any more, for `me` to say so: those that came through itself and that it does not know of, and,
+    /// if it leads, those of nodes that are gone.
+    pub fn stranded_images<'s>(
+        &'s self,
+        me: NodeId,
+        leads: bool,
+        brings: impl Fn(&Name) -> bool + 's,
+    ) -> impl Iterator<Item = (&'s Name, Token)> {
+        let is_gone = move |node: NodeId| {
+            let known = self.nodes.get(&node);
+            known.is_none_or(|node| matches!(node.liveness, Liveness::Lost | Liveness::Quarantined))
+        };
+        let coming = self.images.iter();
+        let coming = coming.filter(|(_, image)| image.content.is_none());
+        let stranded = coming.filter(move |(name, image)| match image.through == me {
+            true => !brings(name),
+            false => leads && is_gone(image.through),
+        });
+        stranded.map(|(name, image)| (name, image.token))
+    }
+
+    /// Volumes that a node needs for making a machine's disks, and for the images that it reads while it runs.
+    pub fn filled_from<'s>(&'s self, vm: &'s Vm) -> impl Iterator<Item = &'s Volume> {
+        let unmade = vm.disks.iter().filter(|disk| !disk.made);
+        let images = unmade.filter_map(|disk| Name::new(disk.image.as_deref()?).ok());
+        let images = images.chain(vm.pc().into_iter().flat_map(Pc::images).cloned());
+        let images = images.filter_map(|name| self.images.get(&name));
+        images.filter_map(|image| self.volumes.get(&image.volume))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::VmId;
+    use crate::replicated::command::Command;
+    use crate::replicated::state::{Desired, DiskSource, DiskSpec};
+    use crate::testing::{World, disk, hash, name, spec};
+
+    const BYTES: u64 = 1 << 20;
+    const THROUGH: NodeId = NodeId(2);
+
+    fn change(change: ImageChange) -> Command {
+        Command::Image {
+            name: name("debian-12"),
+            change,
+        }
+    }
+
+    fn begin(world: &World) -> Command {
+        let volumes = world.state.volumes.keys();
+        change(ImageChange::Begin {
+            volume: volumes.copied().next().unwrap(),
+            size_bytes: BYTES,
+            through: THROUGH,
+            kind: Default::default(),
+        })
+    }
+
+    fn comes(world: &mut World) -> Token {
+        match world.done(begin(world)) {
+            Outcome::Token(token) => token,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn whole(token: Token) -> Command {
+        change(ImageChange::Whole {
+            token,
+            content: hash("content"),
+        })
+    }
+
+    fn create(size_bytes: u64) -> Command {
+        Command::CreateVm {
+            name: name("web"),
+            spec: spec(64),
+            disks: vec![DiskSpec {
+                source: DiskSource::Image("debian-12".into()),
+                size_bytes,
+                ..disk("web")
+            }],
+            desired: Desired::Stopped,
+        }
+    }
+
+    #[test]
+    fn machines_get_their_disks_from_an_image_that_is_whole_and_it_stays_until_they_have_them() {
+        let mut world = World::new(3, 1_024);
+        let nowhere = world.refused(create(BYTES));
+        assert!(nowhere.to_string().contains("no image"), "{nowhere}");
+        let token = comes(&mut world);
+        let early = world.refused(create(BYTES));
+        assert!(early.to_string().contains("still being"), "{early}");
+        world.refused(begin(&world));
+        world.refused(whole(Token(token.0 + 1)));
+        world.done(whole(token));
+        let small = world.refused(create(BYTES / 2));
+        assert!(
+            small.to_string().contains("more than the disk's"),
+            "{small}"
+        );
+        let vm: VmId = match world.done(create(BYTES)) {
+            Outcome::Vm(vm) => vm,
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(world.state.filled_from(world.vm(vm)).count(), 1);
+        let needed = world.refused(change(ImageChange::Delete));
+        assert!(needed.to_string().contains("web are yet"), "{needed}");
+        world.done(Command::SetDesired {
+            vm,
+            desired: Desired::Running,
+            forced: false,
+            on: None,
+        });
+        world.start(vm, THROUGH);
+        let token = world.token(vm);
+        world.done(Command::DisksMade { vm, token });
+        world.done(change(ImageChange::Delete));
+        let mut left = world.state.leftovers.values();
+        assert!(left.all(|left| !left.keep) && world.state.images.is_empty());
+    }
+
+    #[test]
+    fn what_nobody_brings_in_any_more_is_deleted_and_what_is_a_disk_waits_for_its_machine() {
+        let mut world = World::new(3, 1_024);
+        let token = comes(&mut world);
+        let stranded = |world: &World, me, leads, brings| {
+            let stranded = world.state.stranded_images(me, leads, move |_| brings);
+            stranded.count()
+        };
+        assert_eq!(stranded(&world, THROUGH, false, true), 0);
+        assert_eq!(stranded(&world, THROUGH, false, false), 1);
+        assert_eq!(stranded(&world, NodeId(1), true, false), 0);
+        world.lose(THROUGH);
+        assert_eq!(stranded(&world, NodeId(1), true, false), 1);
+        assert_eq!(stranded(&world, NodeId(3), false, false), 0);
+        world.done(change(ImageChange::Leave { token, keep: false }));
+        world.refused(whole(token));
+        let token = comes(&mut world);
+        world.done(change(ImageChange::Leave { token, keep: true }));
+        let mut left: Vec<bool> = world.state.leftovers.values().map(|it| it.keep).collect();
+        left.sort_unstable();
+        assert_eq!(left, [false, true]);
+        world.done(change(ImageChange::Delete));
+        assert!(world.state.leftovers.values().all(|left| !left.keep));
+        world.refused(change(ImageChange::Delete));
+    }
+}

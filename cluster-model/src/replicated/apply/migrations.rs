@@ -1,0 +1,616 @@
+//! Applies live migration commands. The start reserves a token; then the first cutover or abort in the log wins.
+
+use super::{Applied, Entry, REASON_BYTES_MAX, clip};
+use crate::ids::{MigrationId, NodeId, Token, VmId};
+use crate::migration::summary::MigrationSummary;
+use crate::replicated::event::{Object, Severity, Why};
+use crate::replicated::level::TRANSPORTS;
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{
+    ClusterState, ENDED_MIGRATIONS_MAX, Liveness, Migration, MigrationCause, MigrationOptions,
+    MigrationState, NodeRole, OwnershipCause, Remainder,
+};
+use crate::safeguards::Safeguard;
+use crate::scheduling::placement;
+use crate::storage::migration::StorageMove;
+use crate::{RENEWALS_MAX, SUMMARY_BYTES_MAX};
+
+/// Queued and active migrations at most.
+const OPEN_MIGRATIONS_MAX: usize = 10_000;
+/// A ticket: 32 bytes in hex.
+const TICKET_HEX_LEN: usize = 64;
+
+/// Whether a text is a ticket.
+pub(super) fn is_ticket(text: &str) -> bool {
+    text.len() == TICKET_HEX_LEN && text.bytes().all(|b| b.is_ascii_hexdigit())
+}
+
+impl ClusterState {
+    pub(super) fn queue_migration(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        to: NodeId,
+        options: &MigrationOptions,
+        cause: &MigrationCause,
+        why: &Why,
+    ) -> Applied {
+        let known = self.vm(vm)?;
+        let Some(from) = known.ownership.owner else {
+            return Err(Rejection::NotRunning { vm });
+        };
+        if let Some(migration) = self.open_migration(vm) {
+            return Err(Rejection::AlreadyMigrating {
+                vm,
+                migration: migration.id,
+            });
+        }
+        if self
+            .migrations
+            .values()
+            .filter(|migration| migration.is_open())
+            .count()
+            >= OPEN_MIGRATIONS_MAX
+        {
+            return Err(Rejection::TooLarge {
+                what: "open migrations".into(),
+                max: OPEN_MIGRATIONS_MAX as u64,
+            });
+        }
+        let storage = options.storage.as_ref();
+        if let Some(volume) = storage.and_then(|storage| storage.volume) {
+            let known = self
+                .volumes
+                .get(&volume)
+                .ok_or_else(|| Rejection::Unknown {
+                    kind: "volume".into(),
+                    what: volume.to_string(),
+                })?;
+            if known.is_device() {
+                return Err(Rejection::BadSpec {
+                    field: "to-volume".into(),
+                    problem: format!("{} is a device, and takes no files", known.name),
+                });
+            }
+        }
+        self.may_migrate(vm, from, to, storage)?;
+        let id = MigrationId(entry.index.0);
+        self.migrations.insert(
+            id,
+            Migration {
+                id,
+                vm,
+                from,
+                to,
+                state: MigrationState::Queued,
+                options: options.clone(),
+                cause: cause.clone(),
+                actor: entry.actor.to_owned(),
+                queued_at_ms: entry.at_ms,
+                started_at_ms: 0,
+                ended_at_ms: 0,
+                summary: None,
+                disks: Vec::new(),
+            },
+        );
+        let detail = format!(
+            "{} {} → {}",
+            self.vm_label(vm),
+            self.node_label(from),
+            self.node_label(to)
+        );
+        self.note(
+            entry,
+            Severity::Info,
+            vec![
+                Object::Migration(id),
+                Object::Vm(vm),
+                Object::Node(from),
+                Object::Node(to),
+            ],
+            "migration.queued",
+            detail,
+            Some(why.clone()),
+        );
+        Ok(Outcome::Migration(id))
+    }
+
+    /// Preflight, as far as the log knows: everything that would make the migration fail later.
+    ///
+    /// # Errors
+    /// The first thing that forbids it.
+    pub fn may_migrate(
+        &self,
+        vm: VmId,
+        from: NodeId,
+        to: NodeId,
+        storage: Option<&StorageMove>,
+    ) -> Result<(), Rejection> {
+        let known = self.vm(vm)?;
+        let (source, destination) = (self.node(from)?, self.node(to)?);
+        let known = self.along(known, destination, storage, MigrationId(0));
+        placement::preflight(self, &known, source, destination).try_for_each(|(_, result)| result)
+    }
+
+    pub(super) fn start_migration(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: MigrationId,
+        expects: Token,
+        ticket: &str,
+    ) -> Applied {
+        let migration = self.migration(id)?;
+        let (vm, from, to) = (migration.vm, migration.from, migration.to);
+        match &migration.state {
+            MigrationState::Queued => {}
+            // The same start again, after its answer was lost.
+            MigrationState::Active { reserved, .. } => return Ok(Outcome::Token(*reserved)),
+            _ => return Err(wrong_state(migration, "it cannot start")),
+        }
+        if !is_ticket(ticket) {
+            return Err(Rejection::BadSpec {
+                field: "ticket".into(),
+                problem: "32 bytes in hex".into(),
+            });
+        }
+        self.check_owner(vm, from, expects)?;
+        if !self.vm(vm)?.ownership.activated {
+            return Err(Rejection::MigrationState {
+                migration: id,
+                is: "queued".into(),
+                cannot: "it cannot start before its machine runs".into(),
+            });
+        }
+        if self.node(from)?.liveness != Liveness::Up {
+            return Err(Rejection::NodeUnfit {
+                node: from,
+                reason: "the source is not up".into(),
+            });
+        }
+        let storage = self.migration(id)?.options.storage.clone();
+        self.may_migrate(vm, from, to, storage.as_ref())?;
+        self.migration_slot(from, true)?;
+        self.migration_slot(to, false)?;
+        // Written down as it is from now on, whatever a setting becomes.
+        let transport = match self.level >= TRANSPORTS {
+            true => {
+                let options = &self.migration(id)?.options;
+                options.in_force(self.vm(vm)?, self).transport
+            }
+            false => None,
+        };
+        let disks = self.disks_along(id)?;
+        let reserved = self.take_token()?;
+        let (index, at_ms) = (entry.index, entry.at_ms);
+        if let Some(migration) = self.migrations.get_mut(&id) {
+            migration.state = MigrationState::Active {
+                expects,
+                reserved,
+                reserved_at: index,
+                renewals: 0,
+                ticket: ticket.to_owned(),
+            };
+            migration.started_at_ms = at_ms;
+            migration.options.transport = transport;
+            migration.disks = disks;
+            for disk in migration.disks.iter_mut().filter(|disk| !disk.made) {
+                disk.since = reserved;
+            }
+        }
+        let detail = format!(
+            "{} {} ({expects}) → {} ({reserved})",
+            self.vm_label(vm),
+            self.node_label(from),
+            self.node_label(to)
+        );
+        self.note(
+            entry,
+            Severity::Info,
+            vec![
+                Object::Migration(id),
+                Object::Vm(vm),
+                Object::Node(from),
+                Object::Node(to),
+            ],
+            "migration.started",
+            detail,
+            None,
+        );
+        Ok(Outcome::Token(reserved))
+    }
+
+    /// Whether a node has a slot left for one more migration out of it, or into it.
+    ///
+    /// # Errors
+    /// [`Rejection::TooManyMigrations`].
+    pub fn migration_slot(&self, node: NodeId, out: bool) -> Result<(), Rejection> {
+        let running = self
+            .migrations
+            .values()
+            .filter(|migration| migration.is_active())
+            .filter(|migration| {
+                if out {
+                    migration.from == node
+                } else {
+                    migration.to == node
+                }
+            })
+            .count();
+        let running = u32::try_from(running).unwrap_or(u32::MAX);
+        let direction = if out { "out" } else { "in" };
+        let max = self.migrations_max(node, out);
+        if running < max {
+            Ok(())
+        } else {
+            Err(Rejection::TooManyMigrations {
+                node,
+                direction: direction.into(),
+                running,
+                max,
+            })
+        }
+    }
+
+    pub(super) fn renew_migration_token(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: MigrationId,
+        burnt: Token,
+    ) -> Applied {
+        let migration = self.migration(id)?;
+        let MigrationState::Active {
+            reserved, renewals, ..
+        } = &migration.state
+        else {
+            return Err(wrong_state(migration, "its token cannot be renewed"));
+        };
+        if *reserved != burnt {
+            // Replaced since: by a re-key of the source, or by this very request.
+            return Ok(Outcome::Token(*reserved));
+        }
+        if *renewals >= RENEWALS_MAX {
+            return Err(Rejection::RenewalsUsedUp {
+                migration: id,
+                tries: RENEWALS_MAX + 1,
+            });
+        }
+        let vm = migration.vm;
+        let fresh = self.take_token()?;
+        if let Some(migration) = self.migrations.get_mut(&id)
+            && let MigrationState::Active {
+                reserved,
+                reserved_at,
+                renewals,
+                ..
+            } = &mut migration.state
+        {
+            *reserved = fresh;
+            *reserved_at = entry.index;
+            *renewals += 1;
+        }
+        self.note(
+            entry,
+            Severity::Warn,
+            vec![Object::Migration(id), Object::Vm(vm)],
+            "migration.token-renewed",
+            format!("a claim of {burnt} got no good answer; the destination claims {fresh}"),
+            None,
+        );
+        Ok(Outcome::Token(fresh))
+    }
+
+    pub(super) fn cutover(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: MigrationId,
+        (expects, claimed): (Token, Token),
+        post_copy: bool,
+    ) -> Applied {
+        let compares = entry.safeguards.hold(Safeguard::CutoverCompares);
+        let migration = self.migration(id)?;
+        let (vm, from, to) = (migration.vm, migration.from, migration.to);
+        match &migration.state {
+            MigrationState::Active {
+                expects: expected,
+                reserved,
+                ..
+            } => {
+                if (*expected != expects || *reserved != claimed) && compares {
+                    return Err(Rejection::MigrationState {
+                        migration: id,
+                        is: format!("active from {expected} to {reserved}"),
+                        cannot: format!("it cannot cut over from {expects} to {claimed}"),
+                    });
+                }
+            }
+            // The same cutover again, after its answer was lost.
+            MigrationState::CutOver { token, .. } if *token == claimed => {
+                return Ok(Outcome::Token(claimed));
+            }
+            MigrationState::Aborted { .. } if !compares => {}
+            _ => return Err(wrong_state(migration, "it cannot cut over")),
+        }
+        if compares {
+            self.check_owner(vm, from, expects)?;
+        }
+        if self.node(to)?.liveness != Liveness::Up || self.node(to)?.role == NodeRole::Witness {
+            return Err(Rejection::NodeUnfit {
+                node: to,
+                reason: "the destination is not up".into(),
+            });
+        }
+        let moves = entry.safeguards.hold(Safeguard::LeasesMove);
+        let owner = if moves { to } else { from };
+        self.grant(
+            entry,
+            vm,
+            Some(owner),
+            OwnershipCause::Cutover,
+            false,
+            claimed,
+        )?;
+        let (index, at_ms) = (entry.index, entry.at_ms);
+        if let Some(migration) = self.migrations.get_mut(&id) {
+            migration.state = MigrationState::CutOver {
+                at: index,
+                expects,
+                token: claimed,
+            };
+            migration.ended_at_ms = at_ms;
+        }
+        self.take_disks_along(entry, id, expects)?;
+        // A person's move is where it belongs from now on; so is a return.
+        let home = self.vm(vm)?.home;
+        let settled = self
+            .migrations
+            .get(&id)
+            .is_some_and(|migration| migration.cause == MigrationCause::Asked || home == Some(to));
+        let known = self.vm_mut(vm)?;
+        known.moved_at_ms = at_ms;
+        if settled {
+            known.home = None;
+        }
+        known.remainder = post_copy.then_some(Remainder {
+            migration: id,
+            with: from,
+            lost: None,
+        });
+        let detail = format!(
+            "{} passed from {} ({expects}) to {} ({claimed}) with all its leases{}",
+            self.vm_label(vm),
+            self.node_label(from),
+            self.node_label(to),
+            match post_copy {
+                true => "; the rest of its memory follows",
+                false => "",
+            }
+        );
+        self.note(
+            entry,
+            Severity::Info,
+            vec![
+                Object::Migration(id),
+                Object::Vm(vm),
+                Object::Node(from),
+                Object::Node(to),
+            ],
+            "migration.cut-over",
+            detail,
+            None,
+        );
+        self.forget_old_migrations();
+        Ok(Outcome::Token(claimed))
+    }
+
+    /// What it is told twice, or of an image that is gone, changes nothing.
+    pub(super) fn end_post_copy(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: MigrationId,
+        lost: Option<&str>,
+    ) -> Applied {
+        let migration = self.migration(id)?;
+        let (vm, from, to) = (migration.vm, migration.from, migration.to);
+        let (from_name, to_name) = (self.node_label(from), self.node_label(to));
+        let lost = lost.map(|reason| clip(reason.to_owned(), REASON_BYTES_MAX));
+        let Some(known) = self.vms.get_mut(&vm) else {
+            return Ok(Outcome::Nothing);
+        };
+        let name = &known.name;
+        let left = known.remainder.as_ref();
+        let Some(left) = left.filter(|left| left.migration == id) else {
+            return Ok(Outcome::Nothing);
+        };
+        let (severity, kind, detail) = match &lost {
+            None => (
+                Severity::Info,
+                "migration.memory-whole",
+                format!("all memory of {name} is on {to_name}"),
+            ),
+            Some(_) if left.lost.is_some() => return Ok(Outcome::Nothing),
+            Some(reason) => (
+                Severity::Error,
+                "migration.memory-lost",
+                format!("the memory that {name} has left on {from_name} is lost: {reason}"),
+            ),
+        };
+        known.remainder = lost.map(|reason| Remainder {
+            lost: Some(reason),
+            ..left.clone()
+        });
+        let objects = vec![Object::Migration(id), Object::Vm(vm), Object::Node(from)];
+        self.note(entry, severity, objects, kind, detail, None);
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn abort_migration(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: MigrationId,
+        reason: &str,
+    ) -> Applied {
+        let migration = self.migration(id)?;
+        match migration.state {
+            MigrationState::Queued | MigrationState::Active { .. } => {
+                let reason: String = reason.chars().take(512).collect();
+                if !entry.safeguards.hold(Safeguard::AbortsEnd) {
+                    return Err(wrong_state(migration, "it cannot be aborted"));
+                }
+                self.end_migration_aborted(entry, id, &reason);
+                Ok(Outcome::Nothing)
+            }
+            MigrationState::CutOver { .. }
+                if !entry.safeguards.hold(Safeguard::OpenAloneAborts) =>
+            {
+                self.end_migration_aborted(entry, id, reason);
+                Ok(Outcome::Nothing)
+            }
+            MigrationState::Aborted { .. } => Ok(Outcome::Nothing),
+            MigrationState::CutOver { .. } => {
+                Err(wrong_state(migration, "it can no longer be cancelled"))
+            }
+        }
+    }
+
+    pub(super) fn limit_migration(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: MigrationId,
+        bandwidth_max_bytes_s: u64,
+    ) -> Applied {
+        let migration = self.migration(id)?;
+        if !migration.is_open() {
+            return Err(wrong_state(migration, "it sends nothing any more"));
+        }
+        let (vm, from) = (migration.vm, migration.from);
+        if let Some(migration) = self.migrations.get_mut(&id) {
+            migration.options.bandwidth_max_bytes_s = bandwidth_max_bytes_s;
+        }
+        let detail = match bandwidth_max_bytes_s {
+            0 => "it may send as much as its node".to_owned(),
+            limit => format!("it may send {} KiB a second", limit >> 10),
+        };
+        let objects = vec![Object::Migration(id), Object::Vm(vm), Object::Node(from)];
+        self.note(
+            entry,
+            Severity::Info,
+            objects,
+            "migration.limited",
+            detail,
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+
+    /// Ends an open migration; changes no token and no owner.
+    pub(super) fn end_migration_aborted(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: MigrationId,
+        reason: &str,
+    ) {
+        let (index, at_ms) = (entry.index, entry.at_ms);
+        let Some(migration) = self.migrations.get_mut(&id).filter(|migration| {
+            migration.is_open() || !entry.safeguards.hold(Safeguard::OpenAloneAborts)
+        }) else {
+            return;
+        };
+        migration.state = MigrationState::Aborted {
+            at: index,
+            reason: reason.to_owned(),
+        };
+        migration.ended_at_ms = at_ms;
+        let (vm, from, to) = (migration.vm, migration.from, migration.to);
+        let cause = migration.cause.clone();
+        let detail = format!(
+            "{} stays on {}: {reason}",
+            self.vm_label(vm),
+            self.node_label(from)
+        );
+        self.note(
+            entry,
+            Severity::Warn,
+            vec![
+                Object::Migration(id),
+                Object::Vm(vm),
+                Object::Node(from),
+                Object::Node(to),
+            ],
+            "migration.aborted",
+            detail,
+            None,
+        );
+        if let MigrationCause::Failback(node) = cause {
+            self.failback_failed(entry, node, vm, reason);
+        }
+        self.forget_old_migrations();
+    }
+
+    fn forget_old_migrations(&mut self) {
+        let ended: Vec<MigrationId> = self
+            .migrations
+            .values()
+            .filter(|migration| !migration.is_open())
+            // Its end is still to be told of.
+            .filter(|migration| {
+                let left = self
+                    .vms
+                    .get(&migration.vm)
+                    .and_then(|vm| vm.remainder.as_ref());
+                left.is_none_or(|left| left.migration != migration.id)
+            })
+            // So are the copies that its destination has.
+            .filter(|migration| migration.disks.is_empty())
+            .map(|migration| migration.id)
+            .collect();
+        for id in ended
+            .iter()
+            .take(ended.len().saturating_sub(ENDED_MIGRATIONS_MAX))
+        {
+            self.migrations.remove(id);
+        }
+    }
+
+    pub(super) fn report_migration(
+        &mut self,
+        id: MigrationId,
+        summary: &MigrationSummary,
+    ) -> Applied {
+        if summary.bytes() > SUMMARY_BYTES_MAX {
+            return Err(Rejection::TooLarge {
+                what: "migration summary (bytes)".into(),
+                max: SUMMARY_BYTES_MAX as u64,
+            });
+        }
+        let migration = self.migration(id)?;
+        if migration.is_open() {
+            return Err(wrong_state(migration, "it has no summary yet"));
+        }
+        if let Some(migration) = self.migrations.get_mut(&id) {
+            migration.summary = Some(summary.clone());
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn migration(&self, id: MigrationId) -> Result<&Migration, Rejection> {
+        self.migrations.get(&id).ok_or_else(|| Rejection::Unknown {
+            kind: "migration".into(),
+            what: id.to_string(),
+        })
+    }
+}
+
+pub(super) fn wrong_state(migration: &Migration, cannot: &str) -> Rejection {
+    let is = match &migration.state {
+        MigrationState::Queued => "queued".to_owned(),
+        MigrationState::Active { .. } => "under way".to_owned(),
+        MigrationState::CutOver { at, .. } => format!("through (cutover was entry {at})"),
+        MigrationState::Aborted { reason, .. } => format!("aborted ({reason})"),
+    };
+    Rejection::MigrationState {
+        migration: migration.id,
+        is,
+        cannot: cannot.to_owned(),
+    }
+}

@@ -1,0 +1,471 @@
+//! Applies the commands of [operations](crate::operations).
+
+mod finish;
+mod schedules;
+mod start;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use super::{Applied, DETAIL_BYTES_MAX, Entry, clip};
+use crate::ids::{MigrationId, Name, NodeId, OperationId, SnapshotId, Token, VolumeId};
+use crate::operations::{
+    ENDED_MAX, Ending, Failure, Operation, OperationCommand, Report, SourceFiles, TargetFile, Task,
+};
+use crate::replicated::event::{Object, Severity};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{
+    ClusterState, Desired, FenceClass, Leftover, SnapshotChange, moved_file,
+};
+use crate::storage::snapshots::snapshot_file;
+
+fn refuse<T>(problem: impl Into<String>) -> Result<T, Rejection> {
+    Err(Rejection::BadSpec {
+        field: "operation".into(),
+        problem: problem.into(),
+    })
+}
+
+fn unknown(kind: &str, what: impl ToString) -> Rejection {
+    Rejection::Unknown {
+        kind: kind.into(),
+        what: what.to_string(),
+    }
+}
+
+fn clipped(text: &str) -> String {
+    clip(text.to_owned(), DETAIL_BYTES_MAX)
+}
+
+impl From<Rejection> for Ending {
+    fn from(rejection: Rejection) -> Ending {
+        Ending::Failed(Failure::new("E-FAILED", rejection.to_string()))
+    }
+}
+
+impl ClusterState {
+    pub(super) fn apply_operation(
+        &mut self,
+        entry: &mut Entry<'_>,
+        command: &OperationCommand,
+    ) -> Applied {
+        match command {
+            OperationCommand::Start {
+                task,
+                client_key,
+                resume,
+            } => {
+                let id = self.start_or_resume(entry, task, client_key.as_deref(), *resume)?;
+                return Ok(Outcome::Operation(id));
+            }
+            OperationCommand::Cancel { id } => {
+                let operation = self.open_operation(*id)?;
+                if matches!(operation.task, Task::Apply { .. }) || operation.forced {
+                    return refuse(format!("{id} has already taken effect"));
+                }
+                let reason = format!("cancelled by {}", entry.maker());
+                self.end_operation(entry, *id, Ending::Cancelled(reason));
+            }
+            OperationCommand::SetSchedule { name, spec } => {
+                self.set_schedule(entry, name, spec.as_ref())?;
+            }
+            OperationCommand::RunSchedule { name, vm } => self.run_schedule(entry, name, *vm)?,
+            OperationCommand::Prepare { id } => {
+                let operation = self.open_operation(*id)?;
+                if let Err(rejection) = self.prepare(entry, &operation) {
+                    self.end_operation(entry, *id, rejection.into());
+                }
+            }
+            OperationCommand::Assign { id, after, node } => {
+                let operation = self.operation(*id)?;
+                if operation.attempt != *after || !(operation.is_open() || operation.needs_cleanup)
+                {
+                    return refuse(format!("{id} has moved on"));
+                }
+                self.node(*node)?;
+                if let Err(rejection) = self.assign(entry, &operation, *node) {
+                    self.end_operation(entry, *id, rejection.into());
+                }
+            }
+            OperationCommand::PowerOff { id } => {
+                let operation = self.open_operation(*id)?;
+                if let Err(rejection) = self.power_off(entry, &operation) {
+                    self.end_operation(entry, *id, rejection.into());
+                }
+            }
+            OperationCommand::End { id, ending } => {
+                self.open_operation(*id)?;
+                self.end_operation(entry, *id, ending.clone());
+            }
+            OperationCommand::Report {
+                id,
+                attempt,
+                report,
+            } => self.report_operation(entry, *id, *attempt, report)?,
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    fn operation(&self, id: OperationId) -> Result<Arc<Operation>, Rejection> {
+        let operation = self.operations.records.get(&id).cloned();
+        operation.ok_or_else(|| unknown("operation", id))
+    }
+
+    fn open_operation(&self, id: OperationId) -> Result<Arc<Operation>, Rejection> {
+        let operation = self.operation(id)?;
+        match operation.is_open() {
+            true => Ok(operation),
+            false => refuse(format!("{id} has already ended")),
+        }
+    }
+
+    fn update_operation(&mut self, id: OperationId, update: impl FnOnce(&mut Operation)) {
+        if let Some(operation) = self.operations.records.get_mut(&id) {
+            update(Arc::make_mut(operation));
+        }
+    }
+
+    fn prepare(&mut self, entry: &mut Entry<'_>, operation: &Operation) -> Result<(), Rejection> {
+        match operation.task {
+            Task::Backup { vm, .. } if operation.snapshot.is_none() => {
+                let snapshot = self.take_operation_snapshot(entry, vm, operation.id)?;
+                self.update_operation(operation.id, |it| it.snapshot = Some(snapshot));
+            }
+            Task::MoveDisks { vm, to } if self.vm(vm)?.ownership.owner.is_none() => {
+                let source = SourceFiles::of(self.vm(vm)?);
+                if operation.source.as_ref() != Some(&source) {
+                    self.leave_targets(entry, operation, &operation.files, false);
+                    self.update_operation(operation.id, |it| {
+                        it.total_bytes = source.to_copy(to).map(|file| file.size_bytes).sum();
+                        (it.source, it.files) = (Some(source), Vec::new());
+                        (it.runner, it.done_bytes) = (None, 0);
+                    });
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn take_operation_snapshot(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: crate::VmId,
+        id: OperationId,
+    ) -> Result<SnapshotId, Rejection> {
+        self.check_sizes(self.vm(vm)?)?;
+        let name = Name::new(id.to_string()).or_else(|error| refuse(error.to_string()))?;
+        self.change_snapshots(entry, vm, &SnapshotChange::TakeTemporary { name })?;
+        Ok(SnapshotId::of(entry.index))
+    }
+
+    /// Starts a new attempt. A partial file is kept only if its former writer cannot harm the VM that gets it: because it is
+    /// the same host, or because the storage rejects the file's token once the VM has claimed it.
+    fn assign(
+        &mut self,
+        entry: &Entry<'_>,
+        operation: &Operation,
+        node: NodeId,
+    ) -> Result<(), Rejection> {
+        let mut files = operation.files.clone();
+        if operation.is_open() {
+            let is_safe = |file: &TargetFile| {
+                let volume = self.volumes.get(&file.volume);
+                let is_fenced = volume.is_some_and(|it| it.fence == FenceClass::GidToken);
+                file.complete || is_fenced || operation.last_runner == Some(node)
+            };
+            let kept: Vec<bool> = files.iter().map(is_safe).collect();
+            if files.is_empty() || kept.contains(&false) {
+                let fresh = self.new_targets(entry, operation)?;
+                for (index, fresh) in fresh.into_iter().enumerate() {
+                    match files.get_mut(index) {
+                        None => files.push(fresh),
+                        Some(old) if !kept[index] => {
+                            let old = std::mem::replace(old, fresh);
+                            self.leave_targets(entry, operation, &[old], false);
+                        }
+                        Some(_) => {}
+                    }
+                }
+            }
+        }
+        self.update_operation(operation.id, |it| {
+            (it.runner, it.last_runner) = (Some(node), Some(node));
+            it.attempt += 1;
+            it.files = files;
+        });
+        Ok(())
+    }
+
+    /// Names the files that an operation fills. The fresh token makes each name unique, even after a recovery.
+    fn new_targets(
+        &mut self,
+        entry: &Entry<'_>,
+        operation: &Operation,
+    ) -> Result<Vec<TargetFile>, Rejection> {
+        let token = self.token_last.next().ok_or(Rejection::TokensUsedUp)?;
+        let file = |volume: VolumeId, path: String, size_bytes: u64| TargetFile {
+            volume,
+            path,
+            size_bytes,
+            token,
+            checkpoint: 0,
+            complete: false,
+        };
+        let mut files = Vec::new();
+        match &operation.task {
+            Task::Clone { target, .. } | Task::Restore { target, .. } => {
+                for (number, disk) in target.disks.iter().enumerate() {
+                    let volume = self.volume_named(&disk.volume);
+                    let volume = volume.ok_or_else(|| unknown("volume", &disk.volume))?;
+                    let path = format!("{}-op{}-{number}-{token}.raw", target.name, operation.id.0);
+                    files.push(file(volume.id, path, disk.size_bytes));
+                }
+            }
+            Task::ImportImage {
+                name,
+                volume,
+                size_bytes,
+                ..
+            } => files.push(file(
+                *volume,
+                super::images::file_of(name, token),
+                *size_bytes,
+            )),
+            Task::MoveDisks { vm, to } => {
+                let vm = self.vm(*vm)?;
+                for source in operation.source.iter().flat_map(|it| it.to_copy(*to)) {
+                    let path = match vm.disks.iter().any(|disk| disk.id == source.id) {
+                        true => moved_file(&self.base_name(source), MigrationId(entry.index.0)),
+                        false => moved_snapshot_file(&vm.name, source.id.0, token),
+                    };
+                    files.push(file(*to, path, source.size_bytes));
+                }
+            }
+            Task::Backup { .. }
+            | Task::Verify { .. }
+            | Task::Prune { .. }
+            | Task::Shutdown { .. }
+            | Task::Apply { .. } => {}
+        }
+        if !files.is_empty() {
+            self.take_token()?;
+        }
+        Ok(files)
+    }
+
+    /// Hands files over to the cluster: to be deleted, or kept for a VM.
+    fn leave_targets(
+        &mut self,
+        entry: &Entry<'_>,
+        operation: &Operation,
+        files: &[TargetFile],
+        keep: bool,
+    ) {
+        for file in files {
+            if self.volumes.contains_key(&file.volume) {
+                let leftover = Leftover {
+                    volume: file.volume,
+                    path: file.path.clone(),
+                    size_bytes: file.size_bytes,
+                    of: operation.subject.to_string(),
+                    since: file.token,
+                    token: file.token,
+                    at_ms: entry.at_ms,
+                    keep,
+                };
+                let key = Leftover::key(file.volume, &file.path);
+                self.leftovers.insert(key, leftover);
+            }
+        }
+    }
+
+    fn power_off(&mut self, entry: &mut Entry<'_>, operation: &Operation) -> Result<(), Rejection> {
+        if let Task::Shutdown {
+            vm, force: true, ..
+        } = operation.task
+            && self.vm(vm)?.started == operation.guest_started
+            && (self.vm(vm)?.ownership.owner.is_some() || self.vm(vm)?.desired == Desired::Running)
+        {
+            self.set_desired(entry, vm, Desired::Stopped, true, None)?;
+            self.update_operation(operation.id, |it| it.forced = true);
+        }
+        Ok(())
+    }
+
+    fn report_operation(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: OperationId,
+        attempt: u32,
+        report: &Report,
+    ) -> Result<(), Rejection> {
+        let operation = self.operation(id)?;
+        if operation.attempt != attempt || operation.runner.is_none() {
+            return refuse(format!("attempt {attempt} of {id} is over"));
+        }
+        if operation.is_open() == (*report == Report::CleanedUp) {
+            return refuse(format!("the report does not fit the state of {id}"));
+        }
+        match report {
+            Report::Progress {
+                done_bytes,
+                total_bytes,
+            } => self.update_operation(id, |it| {
+                (it.done_bytes, it.total_bytes) = (*done_bytes, *total_bytes);
+                it.last_error = None;
+            }),
+            Report::Checkpoint {
+                file,
+                offset,
+                complete,
+            } => self.update_operation(id, |it| {
+                if let Some(file) = it.files.get_mut(*file as usize) {
+                    file.checkpoint = file.checkpoint.max(*offset).min(file.size_bytes);
+                    file.complete |= *complete;
+                }
+            }),
+            Report::BackedUp { disk, file } => {
+                let disks = self
+                    .vm_of_operation(&operation)
+                    .map_or(0, |vm| vm.disks.len());
+                let texts = [&file.file, &file.checksum]
+                    .into_iter()
+                    .chain(&file.based_on);
+                if *disk as usize >= disks || texts.into_iter().any(|text| text.len() > 255) {
+                    return refuse(format!("{id} has no such disk"));
+                }
+                self.update_operation(id, |it| drop(it.backed_up.insert(*disk, file.clone())));
+            }
+            Report::Retry(error) => self.update_operation(id, |it| {
+                (it.runner, it.last_error) = (None, Some(clipped(error)));
+            }),
+            Report::Fail(failure) => self.end_operation(entry, id, Ending::Failed(failure.clone())),
+            Report::Finish {
+                summary,
+                replaces,
+                content,
+            } => match self.finish(entry, &operation, replaces.as_ref(), *content) {
+                Ok(true) => self.end_operation(entry, id, Ending::Succeeded(summary.clone())),
+                Ok(false) => self.update_operation(id, |it| it.runner = None),
+                Err(rejection) => self.end_operation(entry, id, rejection.into()),
+            },
+            Report::CleanedUp => self.update_operation(id, |it| {
+                (it.runner, it.needs_cleanup) = (None, false);
+            }),
+        }
+        Ok(())
+    }
+
+    /// Ends an open operation, and deletes everything that it still owns.
+    fn end_operation(&mut self, entry: &mut Entry<'_>, id: OperationId, ending: Ending) {
+        let Ok(operation) = self.open_operation(id) else {
+            return;
+        };
+        let (ending, severity, kind, text) = match ending {
+            Ending::Succeeded(summary) => {
+                let text = clipped(&summary);
+                (
+                    Ending::Succeeded(text.clone()),
+                    Severity::Info,
+                    "operation.succeeded",
+                    text,
+                )
+            }
+            Ending::Failed(Failure { code, message }) => {
+                let text = clipped(&message);
+                let failure = Failure::new(&clip(code, 32), &text);
+                (
+                    Ending::Failed(failure),
+                    Severity::Warn,
+                    "operation.failed",
+                    text,
+                )
+            }
+            Ending::Cancelled(reason) => {
+                let text = clipped(&reason);
+                (
+                    Ending::Cancelled(text.clone()),
+                    Severity::Info,
+                    "operation.cancelled",
+                    text,
+                )
+            }
+        };
+        let succeeded = matches!(ending, Ending::Succeeded(_));
+        let tracker = operation.tracker.filter(|_| !succeeded);
+        for snapshot in operation.snapshot.into_iter().chain(tracker) {
+            self.delete_operation_snapshot(entry, &operation, snapshot);
+        }
+        self.leave_targets(entry, &operation, &operation.files, false);
+        self.record_scheduled(&operation, (!succeeded).then_some(text.as_str()));
+        let wrote_backup = matches!(operation.task, Task::Backup { to: Some(_), .. });
+        let at_ms = entry.at_ms;
+        self.update_operation(id, |it| {
+            it.needs_cleanup = wrote_backup && !succeeded && it.attempt > 0;
+            it.runner = it.runner.filter(|_| it.needs_cleanup);
+            if succeeded {
+                it.done_bytes = it.total_bytes;
+            }
+            (it.ending, it.ended_at_ms, it.last_error) = (Some(ending), at_ms, None);
+            (it.files, it.source) = (Vec::new(), None);
+        });
+        let vm = self.vm_of_operation(&operation);
+        let vm = vm.or_else(|| {
+            operation
+                .task
+                .target()
+                .and_then(|it| self.vm_named(&it.name))
+        });
+        let object = vm.map_or(Object::Cluster, |vm| Object::Vm(vm.id));
+        let detail = format!(
+            "{} {} ({id}): {text}",
+            operation.task.kind(),
+            operation.subject
+        );
+        self.note(entry, severity, vec![object], kind, detail, None);
+        self.forget_old_operations();
+    }
+
+    fn delete_operation_snapshot(
+        &mut self,
+        entry: &mut Entry<'_>,
+        operation: &Operation,
+        snapshot: SnapshotId,
+    ) {
+        if let Some(vm) = operation.task.vm() {
+            // The snapshot or the VM may be gone already.
+            let _ = self.change_snapshots(entry, vm, &SnapshotChange::Delete { snapshot });
+        }
+    }
+
+    fn forget_old_operations(&mut self) {
+        let ended = self.operations.records.values().filter(|it| !it.is_open());
+        let mut ended: Vec<_> = ended
+            .map(|it| (it.needs_cleanup, it.ended_at_ms, it.id))
+            .collect();
+        let excess = ended.len().saturating_sub(ENDED_MAX);
+        ended.sort_unstable();
+        for (.., id) in ended.into_iter().take(excess) {
+            self.operations.records.remove(&id);
+        }
+    }
+
+    /// After a recovery, an open operation may have completed without this log's knowledge. Its files are therefore kept.
+    pub(super) fn abandon_operations(&mut self, entry: &mut Entry<'_>) {
+        let open: Vec<Operation> = self.open_operations().cloned().collect();
+        for operation in open {
+            self.leave_targets(entry, &operation, &operation.files, true);
+            self.update_operation(operation.id, |it| it.files.clear());
+            let failure = Failure::new("E-FAILED", "the cluster was recovered; start it again");
+            self.end_operation(entry, operation.id, Ending::Failed(failure));
+        }
+    }
+}
+
+/// The name of a snapshot's file after a move.
+fn moved_snapshot_file(vm: &Name, file: u64, token: Token) -> String {
+    snapshot_file(vm.as_str(), SnapshotId(file), token)
+}

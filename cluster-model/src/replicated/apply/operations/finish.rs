@@ -1,0 +1,161 @@
+//! Hands the files of a completed operation to their VM or image.
+
+use super::refuse;
+use crate::access::Sha256;
+use crate::ids::{Name, SnapshotId, VmId, VolumeId};
+use crate::operations::{NewVm, Operation, SourceFiles, TRACKERS_MAX, Task};
+use crate::replicated::apply::Entry;
+use crate::replicated::rejection::Rejection;
+use crate::replicated::state::{
+    ClusterState, Desired, Disk, DiskSource, Image, Keeps, Leftover, OwnershipCause,
+};
+
+impl ClusterState {
+    /// Returns `false` if the source has changed and the copy must be repeated.
+    pub(super) fn finish(
+        &mut self,
+        entry: &mut Entry<'_>,
+        operation: &Operation,
+        replaces: Option<&Name>,
+        content: Option<Sha256>,
+    ) -> Result<bool, Rejection> {
+        if !operation.files.iter().all(|file| file.complete) {
+            return refuse("a disk is incomplete");
+        }
+        match &operation.task {
+            Task::Clone { target, .. } | Task::Restore { target, .. } => {
+                self.create_from_files(entry, operation, target)?;
+            }
+            Task::Backup { .. } => self.expire_trackers(entry, operation, replaces),
+            Task::ImportImage {
+                name,
+                kind,
+                volume,
+                size_bytes,
+            } => {
+                self.check_new_image((name, *kind), *volume, *size_bytes, None)?;
+                let (Some(file), Some(through), Some(content)) =
+                    (operation.files.first(), operation.runner, content)
+                else {
+                    return refuse("the image has no checksum");
+                };
+                let image = Image {
+                    kind: *kind,
+                    volume: *volume,
+                    path: file.path.clone(),
+                    size_bytes: *size_bytes,
+                    token: file.token,
+                    through,
+                    at_ms: entry.at_ms,
+                    content: None,
+                };
+                self.images.insert(name.clone(), image);
+                self.image_whole(entry, name, file.token, content)?;
+            }
+            Task::MoveDisks { vm, to } => {
+                let known = self.vm(*vm)?;
+                let is_stopped =
+                    known.desired == Desired::Stopped && known.ownership.owner.is_none();
+                if !is_stopped || operation.source != Some(SourceFiles::of(known)) {
+                    return Ok(false);
+                }
+                self.switch_to_copies(entry, operation, *vm, *to)?;
+            }
+            Task::Verify { .. } | Task::Prune { .. } => {}
+            Task::Shutdown { .. } | Task::Apply { .. } => return refuse("it has no runner"),
+        }
+        self.update_operation(operation.id, |it| it.files.clear());
+        Ok(true)
+    }
+
+    /// If this fails, ending the operation marks the files for deletion again.
+    fn create_from_files(
+        &mut self,
+        entry: &mut Entry<'_>,
+        operation: &Operation,
+        target: &NewVm,
+    ) -> Result<(), Rejection> {
+        self.leave_targets(entry, operation, &operation.files, true);
+        let mut disks = target.disks.clone();
+        for (disk, file) in disks.iter_mut().zip(&operation.files) {
+            (disk.path, disk.source) = (file.path.clone(), DiskSource::Existing);
+        }
+        let created = self.create_vm(entry, &target.name, (&target.spec, &disks), target.desired);
+        created.map(drop)
+    }
+
+    /// Deletes the tracker that a backup has replaced, and the oldest ones beyond the limit.
+    fn expire_trackers(
+        &mut self,
+        entry: &mut Entry<'_>,
+        operation: &Operation,
+        replaces: Option<&Name>,
+    ) {
+        let in_use = |id: SnapshotId| self.open_operations().any(|it| it.tracker == Some(id));
+        let mut trackers = self.earlier_trackers(operation);
+        trackers.retain(|tracker| !in_use(tracker.id));
+        let replaced = trackers.iter().find(|it| Some(&it.name) == replaces);
+        let replaced = replaced.map(|tracker| tracker.id);
+        let others = trackers.iter().rev().map(|tracker| tracker.id);
+        let excess = others
+            .filter(|id| Some(*id) != replaced)
+            .skip(TRACKERS_MAX - 1);
+        for tracker in excess.chain(replaced).collect::<Vec<_>>() {
+            self.delete_operation_snapshot(entry, operation, tracker);
+        }
+    }
+
+    fn switch_to_copies(
+        &mut self,
+        entry: &mut Entry<'_>,
+        operation: &Operation,
+        vm: VmId,
+        to: VolumeId,
+    ) -> Result<(), Rejection> {
+        self.file_volume(to)?;
+        self.tokens_left(1)?;
+        let originals = operation
+            .source
+            .iter()
+            .flat_map(|source| source.to_copy(to));
+        let copies: Vec<_> = originals.map(|it| it.id).zip(&operation.files).collect();
+        let (newest_token, at_ms) = (self.token_last, entry.at_ms);
+        let known = self.vm_mut(vm)?;
+        let (of, mut left) = (known.name.to_string(), Vec::new());
+        let mut leave = |file: &Disk| {
+            left.push(Leftover {
+                volume: file.volume,
+                path: file.path.clone(),
+                size_bytes: file.size_bytes,
+                of: of.clone(),
+                since: file.since,
+                token: newest_token,
+                at_ms,
+                keep: false,
+            });
+        };
+        // A disk that has moved starts a new backup chain, so its trackers are useless.
+        let trackers = known
+            .snapshots
+            .extract_if(.., |it| it.keeps == Keeps::Changes);
+        trackers.flat_map(|it| it.files).for_each(|it| leave(&it));
+        let snapshot_files = known.snapshots.iter_mut().flat_map(|it| &mut it.files);
+        for file in known.disks.iter_mut().chain(snapshot_files) {
+            if file.volume == to {
+                continue;
+            }
+            leave(file);
+            file.volume = to;
+            if let Some((_, copy)) = copies.iter().find(|(id, _)| *id == file.id) {
+                (file.path, file.since) = (copy.path.clone(), copy.token);
+            }
+        }
+        for left in left {
+            self.leftovers
+                .insert(Leftover::key(left.volume, &left.path), left);
+        }
+        // The new token is above that of the copies, and the next start waits for a former runner's late writes.
+        self.change_owner(entry, vm, None, OwnershipCause::Release, true)?;
+        Ok(())
+    }
+}

@@ -1,0 +1,158 @@
+//! Defines backup schedules, starts their backups and records the results.
+
+use std::sync::Arc;
+
+use super::{clipped, refuse, unknown};
+use crate::access::TAGS_MAX;
+use crate::ids::{Name, VmId};
+use crate::operations::{Operation, Retention, Schedule, ScheduleRun, ScheduleSpec, Task};
+use crate::replicated::apply::Entry;
+use crate::replicated::event::{Object, Severity};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::state::ClusterState;
+
+/// Tags keep the number small even in a large cluster.
+const SCHEDULES_MAX: usize = 100;
+
+/// From ten seconds to one year.
+const INTERVAL_S: std::ops::RangeInclusive<u32> = 10..=366 * 86_400;
+
+impl ClusterState {
+    pub(super) fn set_schedule(
+        &mut self,
+        entry: &mut Entry<'_>,
+        name: &Name,
+        spec: Option<&ScheduleSpec>,
+    ) -> Result<(), Rejection> {
+        let kind = match spec {
+            None => {
+                let removed = self.operations.schedules.remove(name);
+                removed.ok_or_else(|| unknown("schedule", name))?;
+                "schedule.removed"
+            }
+            Some(spec) => {
+                self.check_schedule(name, spec)?;
+                let earlier = self.operations.schedules.get(name);
+                // Applying the same definition again must not postpone the next backup.
+                let same = earlier.filter(|it| {
+                    let it = &it.spec;
+                    (it.every_s, it.offset_s, it.volume)
+                        == (spec.every_s, spec.offset_s, spec.volume)
+                });
+                let schedule = Schedule {
+                    spec: spec.clone(),
+                    since_ms: same.map_or(entry.at_ms, |it| it.since_ms),
+                    runs: same.map(|it| it.runs.clone()).unwrap_or_default(),
+                };
+                self.operations
+                    .schedules
+                    .insert(name.clone(), Arc::new(schedule));
+                "schedule.set"
+            }
+        };
+        let detail = format!("backup schedule {name}");
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Cluster],
+            kind,
+            detail,
+            None,
+        );
+        Ok(())
+    }
+
+    fn check_schedule(&self, name: &Name, spec: &ScheduleSpec) -> Result<(), Rejection> {
+        let schedules = &self.operations.schedules;
+        if schedules.len() >= SCHEDULES_MAX && !schedules.contains_key(name) {
+            return Err(Rejection::TooLarge {
+                what: "backup schedules".into(),
+                max: SCHEDULES_MAX as u64,
+            });
+        }
+        self.file_volume(spec.volume)?;
+        for vm in &spec.vms {
+            self.vm(*vm)?;
+        }
+        if spec.vms.is_empty() && spec.tags.is_empty() {
+            return refuse("a schedule needs VMs; use --vm or --tag");
+        }
+        if spec.tags.len() > TAGS_MAX {
+            return refuse(format!("a schedule has at most {TAGS_MAX} tags"));
+        }
+        if !INTERVAL_S.contains(&spec.every_s) {
+            return refuse("the interval must be between 10 seconds and 366 days");
+        }
+        match spec.retention == Retention::default() {
+            true => refuse("a schedule must keep some backups; use --keep-daily, for example"),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn run_schedule(
+        &mut self,
+        entry: &mut Entry<'_>,
+        name: &Name,
+        vm: VmId,
+    ) -> Result<(), Rejection> {
+        let schedule = self.operations.schedules.get(name).cloned();
+        let schedule = schedule.ok_or_else(|| unknown("schedule", name))?;
+        let (volume, at_ms) = (schedule.spec.volume, entry.at_ms);
+        if !schedule.is_due(vm, at_ms) || self.backup_writer(&self.vm(vm)?.name, volume).is_some() {
+            return refuse("the backup is not due");
+        }
+        let task = Task::Backup {
+            vm,
+            to: Some(volume),
+            full: false,
+        };
+        let started = self.start_operation(entry, &task, None);
+        self.update_run(name, vm, |run| {
+            run.started_at_ms = at_ms;
+            if run.pending_since_ms == 0 {
+                run.pending_since_ms = at_ms;
+            }
+        });
+        match started {
+            Ok(id) => self.update_operation(id, |operation| {
+                operation.actor = format!("schedule/{name}");
+                operation.schedule = Some((name.clone(), schedule.spec.retention));
+            }),
+            Err(rejection) => {
+                let error = clipped(&rejection.to_string());
+                let detail = format!("backup {} (schedule {name}): {error}", self.vm_label(vm));
+                self.update_run(name, vm, |run| run.error = Some(error));
+                let objects = vec![Object::Vm(vm)];
+                self.note(
+                    entry,
+                    Severity::Warn,
+                    objects,
+                    "operation.failed",
+                    detail,
+                    None,
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Records how a backup ended, if a schedule started it.
+    pub(super) fn record_scheduled(&mut self, operation: &Operation, error: Option<&str>) {
+        if let (Some((name, _)), Some(vm)) = (&operation.schedule, operation.task.vm()) {
+            self.update_run(name, vm, |run| {
+                run.error = error.map(str::to_owned);
+                if error.is_none() {
+                    (run.succeeded_at_ms, run.pending_since_ms) = (operation.started_at_ms, 0);
+                }
+            });
+        }
+    }
+
+    fn update_run(&mut self, name: &Name, vm: VmId, update: impl FnOnce(&mut ScheduleRun)) {
+        if let Some(schedule) = self.operations.schedules.get_mut(name) {
+            let runs = &mut Arc::make_mut(schedule).runs;
+            update(runs.entry(vm).or_default());
+            runs.retain(|vm, _| self.vms.get(vm).is_some());
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! Validates a task and creates its operation. A rejected start changes nothing.
+
+use std::sync::Arc;
+
+use super::{refuse, unknown};
+use crate::ids::{LogIndex, Name, OperationId, SnapshotId, VmId, VolumeId};
+use crate::operations::{Ending, NewVm, OPEN_MAX, Operation, Repository, Task};
+use crate::replicated::apply::{Entry, name_taken};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::state::{
+    ClusterState, Desired, DiskSource, Keeps, LEFTOVERS_MAX, PowerAction, SnapshotChange, Vm,
+    Volume,
+};
+
+/// The longest client key, backup name or URL, in bytes.
+const TEXT_BYTES_MAX: usize = 1_024;
+
+/// The longest shutdown timeout: one day.
+const SHUTDOWN_TIMEOUT_S_MAX: u32 = 86_400;
+
+impl ClusterState {
+    pub(super) fn start_or_resume(
+        &mut self,
+        entry: &mut Entry<'_>,
+        task: &Task,
+        client_key: Option<&str>,
+        resume: bool,
+    ) -> Result<OperationId, Rejection> {
+        if client_key.is_some_and(|key| key.len() > TEXT_BYTES_MAX) {
+            return refuse("the client key is too long");
+        }
+        let actor = entry.maker();
+        let is_same = |it: &&Operation| {
+            client_key.is_some()
+                && it.client_key.as_deref() == client_key
+                && it.actor == actor
+                && (it.task.kind(), it.task.vm()) == (task.kind(), task.vm())
+        };
+        let earlier = self.open_operations().find(is_same).map(|it| it.id);
+        match earlier {
+            Some(earlier) if resume => Ok(earlier),
+            Some(earlier) => self.atomically(|state| {
+                let reason = "replaced by a new run of the same command".to_owned();
+                state.end_operation(entry, earlier, Ending::Cancelled(reason));
+                state.start_operation(entry, task, client_key)
+            }),
+            None => self.start_operation(entry, task, client_key),
+        }
+    }
+
+    /// Makes several changes, or none if one is rejected.
+    fn atomically<T>(
+        &mut self,
+        change: impl FnOnce(&mut ClusterState) -> Result<T, Rejection>,
+    ) -> Result<T, Rejection> {
+        let mut changed = self.clone();
+        let result = change(&mut changed)?;
+        *self = changed;
+        Ok(result)
+    }
+
+    pub(super) fn start_operation(
+        &mut self,
+        entry: &mut Entry<'_>,
+        task: &Task,
+        client_key: Option<&str>,
+    ) -> Result<OperationId, Rejection> {
+        if self.open_operations().count() >= OPEN_MAX {
+            return Err(Rejection::TooLarge {
+                what: "operations that are queued or running".into(),
+                max: OPEN_MAX as u64,
+            });
+        }
+        if self.leftovers.len() >= LEFTOVERS_MAX {
+            return Err(Rejection::TooLarge {
+                what: "files that wait to be deleted or taken".into(),
+                max: LEFTOVERS_MAX as u64,
+            });
+        }
+        let mut operation = self.new_operation(entry, task, client_key)?;
+        let (id, mut is_done) = (operation.id, false);
+        match task {
+            Task::Clone { source, target } => {
+                self.check_target(entry.index, target)?;
+                let sizes = self.vm(*source)?.disks.iter().map(|disk| disk.size_bytes);
+                if !sizes.eq(target.disks.iter().map(|disk| disk.size_bytes)) {
+                    return refuse("the VM's disks have just changed; try again");
+                }
+                operation.snapshot = Some(self.take_operation_snapshot(entry, *source, id)?);
+            }
+            Task::Backup { vm, to, .. } => {
+                if let Some(volume) = to {
+                    self.check_backup_writer(&operation.subject, *volume)?;
+                }
+                self.check_sizes(self.vm(*vm)?)?;
+                let name = Name::new(operation.tracker_name());
+                let name = name.or_else(|error| refuse(error.to_string()))?;
+                let keeps = Keeps::Changes;
+                self.change_snapshots(entry, *vm, &SnapshotChange::Take { name, keeps })?;
+                operation.tracker = Some(SnapshotId::of(entry.index));
+            }
+            Task::Restore {
+                backup,
+                from,
+                target,
+            } => {
+                self.check_backup(backup, from.as_ref())?;
+                self.check_target(entry.index, target)?;
+            }
+            Task::Verify { backup, from, .. } => self.check_backup(backup, Some(from))?,
+            Task::Prune { vm, volume, .. } => self.check_backup_writer(vm, *volume)?,
+            Task::ImportImage {
+                name,
+                kind,
+                volume,
+                size_bytes,
+            } => {
+                self.check_new_image((name, *kind), *volume, *size_bytes, None)?;
+                self.check_unique(&operation, |it| matches!(it, Task::ImportImage { .. }))?;
+            }
+            Task::MoveDisks { vm, to } => {
+                self.check_move(self.vm(*vm)?, *to)?;
+                self.check_unique(&operation, |it| matches!(it, Task::MoveDisks { .. }))?;
+            }
+            Task::Shutdown { vm, timeout_s, .. } => {
+                if !(1..=SHUTDOWN_TIMEOUT_S_MAX).contains(timeout_s) {
+                    return refuse("the timeout must be between 1 second and 1 day");
+                }
+                self.wish(entry, *vm, PowerAction::Shutdown)?;
+                operation.guest_started = self.vm(*vm)?.started;
+            }
+            Task::Apply {
+                existing: None,
+                target,
+                ..
+            } => {
+                let definition = (&target.spec, &target.disks[..]);
+                self.create_vm(entry, &target.name, definition, target.desired)?;
+                is_done = true;
+            }
+            Task::Apply {
+                existing: Some(existing),
+                target,
+                sizes,
+            } => self.atomically(|state| state.update_vm(entry, *existing, target, sizes))?,
+        }
+        self.operations.records.insert(id, Arc::new(operation));
+        if is_done {
+            self.end_operation(entry, id, Ending::Succeeded("created".into()));
+        }
+        Ok(id)
+    }
+
+    fn new_operation(
+        &self,
+        entry: &Entry<'_>,
+        task: &Task,
+        client_key: Option<&str>,
+    ) -> Result<Operation, Rejection> {
+        let (subject, tags, total_bytes) = match task {
+            Task::Clone { target, .. } | Task::Restore { target, .. } => {
+                let sizes = target.disks.iter().map(|disk| disk.size_bytes);
+                let total_bytes = sizes.fold(0, u64::saturating_add);
+                (&target.name, Some(&target.spec.tags), total_bytes)
+            }
+            Task::Apply { target, .. } => (&target.name, Some(&target.spec.tags), 0),
+            Task::Backup { vm, .. } => {
+                let vm = self.vm(*vm)?;
+                let total_bytes = vm.disks.iter().map(|disk| disk.size_bytes).sum();
+                (&vm.name, Some(&vm.spec.tags), total_bytes)
+            }
+            Task::MoveDisks { vm, .. } | Task::Shutdown { vm, .. } => {
+                (&self.vm(*vm)?.name, self.tags_of(*vm), 0)
+            }
+            Task::Verify { vm, .. } | Task::Prune { vm, .. } => (vm, None, 0),
+            Task::ImportImage {
+                name, size_bytes, ..
+            } => (name, None, *size_bytes),
+        };
+        Ok(Operation {
+            id: OperationId(entry.index.0),
+            task: task.clone(),
+            actor: entry.maker(),
+            subject: subject.clone(),
+            tags: tags.cloned().unwrap_or_default(),
+            client_key: client_key.map(str::to_owned),
+            schedule: None,
+            started_at_ms: entry.at_ms,
+            ended_at_ms: 0,
+            ending: None,
+            runner: None,
+            last_runner: None,
+            attempt: 0,
+            last_error: None,
+            done_bytes: 0,
+            total_bytes,
+            snapshot: None,
+            tracker: None,
+            files: Vec::new(),
+            backed_up: Default::default(),
+            source: None,
+            guest_started: LogIndex::default(),
+            forced: false,
+            needs_cleanup: false,
+        })
+    }
+
+    /// Refuses a second operation of one kind on the same subject.
+    fn check_unique(&self, new: &Operation, is_alike: fn(&Task) -> bool) -> Result<(), Rejection> {
+        let mut alike = self.open_operations().filter(|it| is_alike(&it.task));
+        match alike.find(|it| it.subject == new.subject) {
+            Some(other) => busy(&new.subject, other.id),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks, before any data is copied, that the VM could be created.
+    fn check_target(&self, index: LogIndex, target: &NewVm) -> Result<(), Rejection> {
+        let name = &target.name;
+        if self.vm_named(name).is_some() {
+            return Err(name_taken("machine", name));
+        }
+        let creates_it = |it: &&Operation| it.task.target().is_some_and(|it| it.name == *name);
+        if let Some(other) = self.open_operations().find(creates_it) {
+            return busy(name, other.id);
+        }
+        let mut volumes = Vec::new();
+        for disk in &target.disks {
+            let volume = self.volume_named(&disk.volume);
+            let volume = volume.ok_or_else(|| unknown("volume", &disk.volume))?;
+            volumes.push(self.file_volume(volume.id)?);
+            if disk.source != DiskSource::Blank || !disk.path.is_empty() {
+                return refuse("the disks of a copy cannot name files or images");
+            }
+        }
+        let definition =
+            self.definition(index, (VmId(index.0), name), (&target.spec, &target.disks))?;
+        let buses = definition.disks.iter().map(|disk| disk.bus);
+        if !buses.eq(target.disks.iter().map(|disk| disk.bus)) {
+            return refuse("a copy needs all disks of the VM, with its NVRAM last");
+        }
+        let reaches_all = |node| volumes.iter().all(|volume| volume.reaches(node));
+        match self.nodes.keys().copied().any(reaches_all) {
+            true => Ok(()),
+            false => refuse("no node reaches the volumes of all disks; choose one with --volume"),
+        }
+    }
+
+    /// A volume that can hold files.
+    pub(super) fn file_volume(&self, id: VolumeId) -> Result<&Volume, Rejection> {
+        match self.volumes.get(&id) {
+            None => Err(unknown("volume", id)),
+            Some(volume) if volume.is_device() => refuse(format!(
+                "{} is a block device and holds no files; choose another volume",
+                volume.name
+            )),
+            Some(volume) => Ok(volume),
+        }
+    }
+
+    fn check_backup(&self, name: &str, from: Option<&Repository>) -> Result<(), Rejection> {
+        match from {
+            _ if name.len() > TEXT_BYTES_MAX => refuse("the backup's name is too long"),
+            Some(Repository::Foreign { url, .. }) if url.len() > TEXT_BYTES_MAX => {
+                refuse("the URL is too long")
+            }
+            Some(Repository::Volume(volume)) => self.file_volume(*volume).map(drop),
+            Some(Repository::Foreign { .. }) | None => Ok(()),
+        }
+    }
+
+    fn check_backup_writer(&self, vm: &Name, volume: VolumeId) -> Result<(), Rejection> {
+        self.file_volume(volume)?;
+        let other = self.backup_writer(vm, volume);
+        other.map_or(Ok(()), |other| busy(vm, other))
+    }
+
+    fn check_move(&self, vm: &Vm, to: VolumeId) -> Result<(), Rejection> {
+        let (name, destination) = (&vm.name, self.file_volume(to)?);
+        if vm.desired == Desired::Running {
+            return refuse(format!("{name} is not stopped"));
+        }
+        if vm.unfenced.is_some() || vm.unheard.is_some() {
+            return refuse(format!(
+                "another host may have written the disks of {name}; start it once, then move them"
+            ));
+        }
+        self.check_sizes(vm)?;
+        for disk in &vm.disks {
+            self.file_volume(disk.volume)?;
+        }
+        match vm.disks.iter().all(|disk| disk.volume == to) {
+            true => refuse(format!("{name} has no disk outside {}", destination.name)),
+            false => Ok(()),
+        }
+    }
+
+    fn update_vm(
+        &mut self,
+        entry: &mut Entry<'_>,
+        (vm, revision): (VmId, LogIndex),
+        target: &NewVm,
+        sizes: &[(VolumeId, String, u64)],
+    ) -> Result<(), Rejection> {
+        let definition = (&target.spec, &target.disks[..]);
+        let before = self.vm(vm)?;
+        let after = self.defined_anew(entry.index, vm, &target.name, definition)?;
+        if after.wanted() != before.wanted() || before.defined != revision {
+            self.define_vm(entry, (vm, revision), &target.name, definition)?;
+        }
+        for (volume, path, size_bytes) in sizes {
+            let mut disks = self.vm(vm)?.disks.iter();
+            let number = disks.position(|disk| disk.volume == *volume && disk.path == *path);
+            let number = number.ok_or_else(|| unknown("disk", path))?;
+            self.grow_disk(entry, vm, number as u32, *size_bytes)?;
+        }
+        Ok(())
+    }
+}
+
+fn busy<T>(subject: &Name, other: OperationId) -> Result<T, Rejection> {
+    refuse(format!(
+        "{other} is still working on {subject}; wait for it (clusterctl operation wait {other}) or cancel it (clusterctl operation cancel {other})"
+    ))
+}

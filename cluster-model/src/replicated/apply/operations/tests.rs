@@ -1,0 +1,419 @@
+use std::collections::BTreeSet;
+
+use crate::ReleaseReason;
+use crate::cluster::alert;
+use crate::ids::{NodeId, OperationId, VmId, VolumeId};
+use crate::operations::control::{Controller, STALL_MS};
+use crate::operations::{
+    ENDED_MAX, Ending, NewVm, Operation, OperationCommand, Report, Retention, ScheduleSpec,
+    TRACKERS_MAX, Task,
+};
+use crate::replicated::command::Command;
+use crate::replicated::event::AlertKind;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{Desired, DiskSpec, FenceClass, Keeps, SnapshotChange};
+use crate::scheduling::fleet::Observed;
+use crate::testing::{World, disk, name, spec};
+
+const DAY_MS: u64 = 86_400_000;
+
+/// A cluster with a leader's controller and a stopped VM whose disk has data.
+struct Scene {
+    world: World,
+    controller: Controller,
+    vm: VmId,
+}
+
+fn command(command: OperationCommand) -> Command {
+    Command::Operation(Box::new(command))
+}
+
+fn start_command(task: Task, key: Option<&str>, resume: bool) -> Command {
+    command(OperationCommand::Start {
+        task: Box::new(task),
+        client_key: key.map(str::to_owned),
+        resume,
+    })
+}
+
+fn finish() -> Report {
+    Report::Finish {
+        summary: String::new(),
+        replaces: None,
+        content: None,
+    }
+}
+
+impl Scene {
+    fn new(fence: FenceClass) -> Scene {
+        let mut world = World::with_fence(3, 1_024, fence);
+        let vm = world.running("db", 64, NodeId(1));
+        let token = world.token(vm);
+        world.done(Command::DisksMade { vm, token });
+        world.desire(vm, Desired::Stopped);
+        world.done(Command::Release {
+            vm,
+            node: NodeId(1),
+            expects: token,
+            reason: ReleaseReason::Stopped,
+        });
+        Scene {
+            world,
+            controller: Controller::default(),
+            vm,
+        }
+    }
+
+    /// Applies the controller's commands until it has none.
+    fn settle(&mut self) {
+        for _ in 0..20 {
+            let (state, now_ms) = (&self.world.state, self.world.now_ms);
+            let mut due = self
+                .controller
+                .look(state, &Observed::default(), now_ms, now_ms);
+            due.extend(alert::due(state, &Observed::default(), now_ms));
+            if due.is_empty() {
+                return;
+            }
+            for command in due {
+                self.world.done(command);
+            }
+        }
+        panic!("the controller keeps proposing");
+    }
+
+    fn ask(&mut self, command: Command) -> OperationId {
+        let Outcome::Operation(id) = self.world.done(command) else {
+            panic!("no operation was started");
+        };
+        self.settle();
+        id
+    }
+
+    fn start(&mut self, task: Task) -> OperationId {
+        self.ask(start_command(task, None, false))
+    }
+
+    fn clone_task(&self, label: &str) -> Task {
+        let blank = DiskSpec {
+            path: String::new(),
+            ..disk(label)
+        };
+        let target = NewVm {
+            name: name(label),
+            spec: spec(64),
+            disks: vec![blank],
+            desired: Desired::Stopped,
+        };
+        Task::Clone {
+            source: self.vm,
+            target,
+        }
+    }
+
+    fn backup_task(&self, to: Option<VolumeId>) -> Task {
+        Task::Backup {
+            vm: self.vm,
+            to,
+            full: false,
+        }
+    }
+
+    fn get(&self, id: OperationId) -> &Operation {
+        &self.world.state.operations.records[&id]
+    }
+
+    fn report_command(&self, id: OperationId, report: Report) -> Command {
+        let attempt = self.get(id).attempt;
+        command(OperationCommand::Report {
+            id,
+            attempt,
+            report,
+        })
+    }
+
+    fn report(&mut self, id: OperationId, report: Report) {
+        self.world.done(self.report_command(id, report));
+        self.settle();
+    }
+
+    fn checkpoint(&mut self, id: OperationId, file: u32, complete: bool) {
+        let offset = 1 << 16;
+        self.report(
+            id,
+            Report::Checkpoint {
+                file,
+                offset,
+                complete,
+            },
+        );
+    }
+
+    fn complete(&mut self, id: OperationId) {
+        for file in 0..self.get(id).files.len() {
+            self.checkpoint(id, file as u32, true);
+        }
+        self.report(id, finish());
+    }
+
+    fn snapshots(&self, keeps: Keeps) -> usize {
+        let snapshots = self.world.vm(self.vm).snapshots.iter();
+        snapshots
+            .filter(|it| it.keeps == keeps && !it.deleted)
+            .count()
+    }
+
+    fn is_doomed(&self, path: &str) -> bool {
+        let mut leftovers = self.world.state.leftovers.values();
+        leftovers.any(|left| left.path == path && !left.keep)
+    }
+
+    fn add_volume(&mut self, label: &str) -> VolumeId {
+        let added = self.world.done(Command::AddVolume {
+            name: name(label),
+            url: format!("dir:/{label}"),
+            uuid: label.into(),
+            fence: FenceClass::None,
+            settle_ms: 0,
+            size_bytes: 1 << 40,
+            nodes: BTreeSet::from([NodeId(3)]),
+            tls_ca: None,
+        });
+        let Outcome::Volume(volume) = added else {
+            panic!("{added:?}");
+        };
+        volume
+    }
+
+    fn alerts(&self) -> Vec<&'static str> {
+        let alerts = self.world.state.alerts.iter().map(|alert| &alert.kind);
+        let ours = |kind: &&AlertKind| kind.as_str().starts_with("vm-backup");
+        alerts.filter(ours).map(AlertKind::as_str).collect()
+    }
+}
+
+#[test]
+fn a_clone_resumes_on_another_node_only_where_the_storage_fences_the_old_one() {
+    for (fence, resumes) in [(FenceClass::GidToken, true), (FenceClass::None, false)] {
+        let mut scene = Scene::new(fence);
+        let id = scene.start(scene.clone_task("copy"));
+        scene.checkpoint(id, 0, false);
+        let (before, late) = (scene.get(id).clone(), scene.report_command(id, finish()));
+        let Command::Operation(report) = &late else {
+            unreachable!()
+        };
+        for node in [1, 2, 3].map(NodeId) {
+            assert_eq!(
+                report.is_runners(&scene.world.state, node),
+                before.runner == Some(node)
+            );
+        }
+        scene.world.lose(before.runner.unwrap());
+        scene.settle();
+        let file = scene.get(id).files[0].clone();
+        assert_ne!(scene.get(id).runner, before.runner);
+        assert_eq!(file == before.files[0], resumes);
+        assert_eq!(scene.is_doomed(&before.files[0].path), !resumes);
+        scene.world.refused(late);
+        scene.complete(id);
+        let copy = scene.world.state.vm_named(&name("copy")).unwrap();
+        assert_eq!(copy.disks[0].path, file.path);
+        assert!(copy.ownership.token > file.token && copy.ownership.settle);
+        assert!(!scene.is_doomed(&file.path));
+        assert_eq!(scene.snapshots(Keeps::Contents), 0);
+    }
+}
+
+#[test]
+fn however_a_clone_ends_early_it_leaves_no_snapshot_and_no_file() {
+    let endings: [fn(&mut Scene, OperationId); 5] = [
+        |scene, id| {
+            scene.world.done(command(OperationCommand::Cancel { id }));
+        },
+        |scene, _| scene.world.now_ms += STALL_MS,
+        |scene, id| scene.report(id, finish()),
+        |scene, id| {
+            scene.world.create("copy", 64);
+            scene.complete(id);
+        },
+        |scene, id| {
+            let change = SnapshotChange::Delete {
+                snapshot: scene.get(id).snapshot.unwrap(),
+            };
+            scene.world.done(Command::Snapshot {
+                vm: scene.vm,
+                change,
+            });
+        },
+    ];
+    for (number, end) in endings.into_iter().enumerate() {
+        let mut scene = Scene::new(FenceClass::GidToken);
+        let id = scene.start(scene.clone_task("copy"));
+        let path = scene.get(id).files[0].path.clone();
+        end(&mut scene, id);
+        scene.settle();
+        let ending = &scene.get(id).ending;
+        assert!(
+            matches!(ending, Some(Ending::Failed(_) | Ending::Cancelled(_))),
+            "{number}: {ending:?}"
+        );
+        assert!(scene.is_doomed(&path), "{number}");
+        assert_eq!(scene.snapshots(Keeps::Contents), 0, "{number}");
+    }
+}
+
+#[test]
+fn a_recovery_keeps_the_files_of_an_open_operation() {
+    let mut scene = Scene::new(FenceClass::GidToken);
+    let id = scene.start(scene.clone_task("copy"));
+    let path = scene.get(id).files[0].path.clone();
+    scene.world.done(Command::Recover {
+        gone: BTreeSet::from([NodeId(2), NodeId(3)]),
+        heir: None,
+        leaves_out: 0,
+        says: String::new(),
+    });
+    assert!(!scene.get(id).is_open());
+    let mut leftovers = scene.world.state.leftovers.values();
+    assert!(leftovers.any(|left| left.path == path && left.keep));
+}
+
+#[test]
+fn backups_to_ever_new_places_keep_trackers_and_history_bounded() {
+    let mut scene = Scene::new(FenceClass::GidToken);
+    for _ in 0..ENDED_MAX + 10 {
+        scene.world.now_ms += DAY_MS;
+        let id = scene.start(scene.backup_task(None));
+        assert!(scene.get(id).tracker < scene.get(id).snapshot);
+        scene.complete(id);
+        assert!(matches!(scene.get(id).ending, Some(Ending::Succeeded(_))));
+    }
+    assert_eq!(scene.snapshots(Keeps::Changes), TRACKERS_MAX);
+    assert_eq!(scene.snapshots(Keeps::Contents), 0);
+    assert_eq!(scene.world.state.operations.records.len(), ENDED_MAX);
+}
+
+#[test]
+fn a_client_resumes_or_replaces_its_own_operation() {
+    let mut scene = Scene::new(FenceClass::GidToken);
+    let task = scene.backup_task(None);
+    let first = scene.ask(start_command(task.clone(), Some("here"), false));
+    assert_eq!(
+        scene.ask(start_command(task.clone(), Some("here"), true)),
+        first
+    );
+    scene.world.now_ms += 1;
+    let second = scene.ask(start_command(task, Some("here"), false));
+    assert!(matches!(
+        scene.get(first).ending,
+        Some(Ending::Cancelled(_))
+    ));
+    assert!(scene.get(second).is_open());
+    assert_eq!(
+        [Keeps::Changes, Keeps::Contents].map(|it| scene.snapshots(it)),
+        [1, 1]
+    );
+}
+
+#[test]
+fn a_cancelled_backup_is_cleaned_up_even_if_its_node_is_lost() {
+    let mut scene = Scene::new(FenceClass::GidToken);
+    let task = scene.backup_task(Some(scene.world.volume()));
+    let id = scene.start(task.clone());
+    scene.world.refused(start_command(task, None, false));
+    scene.world.done(command(OperationCommand::Cancel { id }));
+    let first = scene.get(id).runner.unwrap();
+    scene.world.lose(first);
+    scene.settle();
+    assert!(scene.get(id).runner.is_some_and(|node| node != first));
+    scene.report(id, Report::CleanedUp);
+    assert_eq!(
+        (scene.get(id).runner, scene.get(id).needs_cleanup),
+        (None, false)
+    );
+}
+
+#[test]
+fn a_move_starts_over_if_the_stopped_vm_changes_and_fails_if_it_starts() {
+    let mut scene = Scene::new(FenceClass::GidToken);
+    let (vm, to) = (scene.vm, scene.add_volume("local"));
+    let id = scene.start(Task::MoveDisks { vm, to });
+    assert_eq!(scene.get(id).runner, Some(NodeId(3)));
+    let stale = scene.get(id).files[0].path.clone();
+    scene.checkpoint(id, 0, true);
+    let change = SnapshotChange::Take {
+        name: name("s"),
+        keeps: Keeps::Contents,
+    };
+    scene.world.done(Command::Snapshot { vm, change });
+    scene.report(id, finish());
+    assert!(scene.get(id).is_open() && scene.is_doomed(&stale));
+    scene.complete(id);
+    let moved = scene.world.vm(vm);
+    assert_eq!(
+        [moved.disks[0].volume, moved.snapshots[0].files[0].volume],
+        [to, to]
+    );
+    assert!(scene.is_doomed("db.raw") && !scene.is_doomed(&moved.disks[0].path));
+
+    let back = scene.start(Task::MoveDisks {
+        vm,
+        to: scene.world.volume(),
+    });
+    scene.world.desire(vm, Desired::Running);
+    scene.settle();
+    assert!(matches!(scene.get(back).ending, Some(Ending::Failed(_))));
+    assert_eq!(scene.world.vm(vm).disks[0].volume, to);
+}
+
+#[test]
+fn a_schedule_runs_once_for_each_time_and_alerts_until_a_backup_succeeds() {
+    let mut scene = Scene::new(FenceClass::GidToken);
+    scene.world.now_ms = 100 * DAY_MS;
+    let spec = ScheduleSpec {
+        vms: BTreeSet::from([scene.vm]),
+        tags: BTreeSet::new(),
+        volume: scene.world.volume(),
+        every_s: 86_400,
+        offset_s: 7_200,
+        retention: Retention {
+            last: 1,
+            ..Retention::default()
+        },
+    };
+    scene.world.done(command(OperationCommand::SetSchedule {
+        name: name("nightly"),
+        spec: Some(spec),
+    }));
+    let at = |scene: &mut Scene, day: u64, minute: u64| {
+        scene.world.now_ms = day * DAY_MS + minute * 60_000;
+        scene.settle();
+        scene.world.state.open_operations().next().map(|it| it.id)
+    };
+    assert_eq!(at(&mut scene, 100, 119), None);
+    let id = at(&mut scene, 100, 120).unwrap();
+    scene.complete(id);
+    assert_eq!(at(&mut scene, 101, 119), None);
+
+    let fail = |scene: &mut Scene, id| {
+        scene.report(
+            id,
+            Report::Fail(crate::operations::Failure::new("E-STORAGE", "full")),
+        );
+    };
+    let id = at(&mut scene, 101, 120).unwrap();
+    fail(&mut scene, id);
+    assert_eq!(scene.alerts(), ["vm-backup-failed"]);
+    assert_eq!(at(&mut scene, 101, 130), None);
+    let id = at(&mut scene, 101, 136).unwrap();
+    fail(&mut scene, id);
+    let id = at(&mut scene, 101, 14 * 60).unwrap();
+    assert_eq!(scene.alerts(), ["vm-backup-failed", "vm-backup-overdue"]);
+    scene.complete(id);
+    assert!(scene.alerts().is_empty());
+
+    // A clock that was years ahead must not suspend the schedule.
+    let id = at(&mut scene, 2_000, 120).unwrap();
+    scene.complete(id);
+    assert!(at(&mut scene, 102, 120).is_some());
+}

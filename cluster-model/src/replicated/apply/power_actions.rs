@@ -1,0 +1,91 @@
+//! Applies power actions on a running VM: pause, resume, reset, shutdown and reboot.
+//!
+//! ```text
+//!  action ─► Vm::wishes ─► the owner passes it to the monitor until acknowledged ─► the VM may migrate again
+//! ```
+//!
+//! Power actions are rejected during a migration. The destination therefore starts with the actions that the source
+//! has completed, and a reset happens once.
+
+use super::specs::bad;
+use super::{Applied, Entry};
+use crate::ids::VmId;
+use crate::replicated::event::{Object, Severity};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{ClusterState, Desired, PowerAction, Pressed, Vm};
+
+/// A guest that shuts down later than this after it was asked to reboot does so for a reason of its own, ms. Updates take long.
+const REBOOT_WITHIN_MS: u64 = 3_600_000;
+
+impl Vm {
+    /// Whether its guest, which has shut down now, did so in order to reboot.
+    pub(super) fn is_rebooting(&self, at_ms: u64) -> bool {
+        self.wishes.pressed.is_some_and(|pressed| {
+            pressed.wish == PowerAction::Reboot
+                && at_ms.saturating_sub(pressed.at_ms) < REBOOT_WITHIN_MS
+        })
+    }
+}
+
+impl ClusterState {
+    /// Whether a machine's monitor may be told something new now.
+    pub(super) fn takes_wishes(&self, known: &Vm) -> Result<(), Rejection> {
+        let vm = known.id;
+        if let Some(migration) = self.active_migration(vm) {
+            let migration = migration.id;
+            return Err(Rejection::AlreadyMigrating { vm, migration });
+        }
+        known
+            .saving()
+            .map_or(Ok(()), |_| Err(Rejection::Saving { vm }))
+    }
+
+    pub(super) fn wish(&mut self, entry: &mut Entry<'_>, vm: VmId, wish: PowerAction) -> Applied {
+        let known = self.vm(vm)?;
+        let name = known.name.clone();
+        if known.exported {
+            return Err(Rejection::Exported { vm });
+        }
+        if !known.ownership.activated || known.desired != Desired::Running {
+            return Err(Rejection::NotRunning { vm });
+        }
+        self.takes_wishes(known)?;
+        let (kind, words) = match wish {
+            PowerAction::Shutdown | PowerAction::Reboot if known.pc().is_none() => {
+                let problem = format!(
+                    "{name} has no firmware, and so no power button that its guest could hear; try: clusterctl vm stop {name}, or vm reset {name}"
+                );
+                return bad("machine", problem);
+            }
+            PowerAction::Pause => ("vm.paused", "is to stand still"),
+            PowerAction::Resume => ("vm.resumed", "is to go on"),
+            PowerAction::Reset => ("vm.reset-asked", "is to be reset"),
+            PowerAction::Shutdown => ("vm.shutdown-asked", "is asked to shut down"),
+            PowerAction::Reboot => (
+                "vm.reboot-asked",
+                "is asked to shut down, and is started again then",
+            ),
+        };
+        let wishes = &mut self.vm_mut(vm)?.wishes;
+        wishes.since = entry.index;
+        wishes.paused = wish == PowerAction::Pause;
+        if !matches!(wish, PowerAction::Pause | PowerAction::Resume) {
+            wishes.pressed = Some(Pressed {
+                wish,
+                entry: entry.index,
+                at_ms: entry.at_ms,
+            });
+        }
+        let detail = format!("{name} {words}");
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Vm(vm)],
+            kind,
+            detail,
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+}

@@ -1,0 +1,268 @@
+//! Recovers a cluster after quorum loss or from a backup.
+
+use std::collections::BTreeSet;
+
+use super::{Applied, Entry, clip};
+use crate::cluster::recovery::{RecoveryNode, TOKENS_LEFT_OUT, UnknownTokens};
+use crate::ids::{NodeId, Token, VmId};
+use crate::replicated::event::{Object, Severity, counted};
+use crate::replicated::level::{ASKS_FOR_DISKS, LOSSLESS_RECOVERY};
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{ClusterState, NodeRole, OwnershipCause};
+use crate::safeguards::Safeguard;
+
+impl ClusterState {
+    /// Whoever is gone may have given tokens, moved machines and written to their disks without this log's knowledge. So
+    /// tokens go on well above, and every machine is nobody's: it begins anew, once its files are claimed and what was on
+    /// its way to them has settled. A guest that still runs somewhere is refused by its storage from then on.
+    pub(super) fn recover(
+        &mut self,
+        entry: &mut Entry<'_>,
+        gone: &BTreeSet<NodeId>,
+        heir: Option<&RecoveryNode>,
+        leaves_out: u32,
+        says: &str,
+    ) -> Applied {
+        let last = self.token_last.0;
+        let left_out = match entry.safeguards.hold(Safeguard::RecoveryLeavesTokensOut) {
+            true => leaves_out.max(TOKENS_LEFT_OUT),
+            false => 0,
+        };
+        let left_out = left_out.min((Token::LIMIT - last) / 2);
+        self.tokens_left(left_out as usize + self.vms.len())?;
+        self.token_last = Token(last + left_out);
+        if self.level >= ASKS_FOR_DISKS {
+            for vm in self.vms.values_mut() {
+                if !vm.has_names_of_its_own() {
+                    // One that has not run since the last recovery has not heard of that one's either.
+                    let above = vm.unheard.map_or(Token(last), |unheard| unheard.above);
+                    let up_to = self.token_last;
+                    vm.unheard = Some(UnknownTokens { above, up_to });
+                }
+            }
+        }
+        self.forget_pending(entry);
+        self.abandon_operations(entry);
+        let before: Vec<NodeId> = self.nodes.keys().copied().collect();
+        for node in before {
+            self.abort_migrations_of(entry, node, "the cluster was recovered");
+            self.take_machines_from(entry, node, OwnershipCause::NodeLost)?;
+            if heir.is_some() || gone.contains(&node) {
+                self.forget_node(entry, node);
+            }
+        }
+        let unowned: Vec<VmId> = self
+            .vms
+            .values()
+            .filter(|vm| vm.ownership.since != entry.index)
+            .map(|vm| vm.id)
+            .collect();
+        for vm in unowned {
+            self.change_owner(entry, vm, None, OwnershipCause::NodeLost, true)?;
+        }
+        // What was to be deleted then may have been taken since.
+        for left in self.leftovers.values_mut() {
+            left.keep = true;
+        }
+        let vms: Vec<VmId> = self.vms.keys().copied().collect();
+        let void = vms
+            .into_iter()
+            .map(|vm| self.void_snapshots(entry.at_ms, vm));
+        let void = match void.sum::<usize>() {
+            0 => String::new(),
+            count => format!("; {} could not be relied on", counted(count, "snapshot")),
+        };
+        if self.level >= LOSSLESS_RECOVERY {
+            self.keep_every_file(entry);
+            self.distrust_disk_sizes();
+        }
+        self.alerts.clear();
+        let id = NodeId(entry.index.0);
+        let outcome = match heir {
+            None => Outcome::Nothing,
+            Some(heir) => {
+                let role = NodeRole::Voter;
+                self.insert_node(id, &heir.name, &heir.address, role, Some(heir.key));
+                if let Some(authority) = &mut self.trust.authority {
+                    authority.issuing = heir.issuing.clone();
+                }
+                Outcome::Node(id)
+            }
+        };
+        self.voters.retain(|node| self.nodes.contains_key(node));
+        if heir.is_some() {
+            self.voters = BTreeSet::from([id]);
+        }
+        self.note(
+            entry,
+            Severity::Error,
+            vec![Object::Cluster],
+            "cluster.recovered",
+            format!(
+                "{}; {} begin anew, tokens go on above t{}{void}",
+                clip(says.to_owned(), 1_024),
+                counted(self.vms.len(), "machine"),
+                last + left_out
+            ),
+            None,
+        );
+        Ok(outcome)
+    }
+
+    /// The lost voters may have completed a storage move that this log aborts. Its copies are then the only disks left.
+    fn keep_every_file(&mut self, entry: &mut Entry<'_>) {
+        let moves = self
+            .migrations
+            .values()
+            .filter(|known| !known.disks.is_empty());
+        for (id, vm) in moves.map(|known| (known.id, known.vm)).collect::<Vec<_>>() {
+            if self.leave_copies(entry, id).is_ok() {
+                let detail = format!(
+                    "the recovery keeps the copies that {id} made of the disks of {}, because they may be the newest ones; see: clusterctl volume files",
+                    self.vm_label(vm)
+                );
+                let objects = vec![Object::Migration(id), Object::Vm(vm)];
+                self.note(entry, Severity::Warn, objects, "file.kept", detail, None);
+            }
+        }
+        for left in self.leftovers.values_mut() {
+            left.keep = true;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::access::Issuing;
+    use crate::replicated::command::Command;
+    use crate::replicated::state::{Desired, DiskSpec};
+    use crate::testing::{World, hash, name};
+
+    fn recover(gone: &[NodeId], heir: Option<RecoveryNode>) -> Command {
+        Command::Recover {
+            gone: gone.iter().copied().collect(),
+            heir,
+            leaves_out: 0,
+            says: "it burnt down".into(),
+        }
+    }
+
+    #[test]
+    fn every_machine_is_nobodys_under_a_token_that_nobody_can_have_given() {
+        let mut world = World::new(3, 1_024);
+        let nodes: Vec<NodeId> = world.state.nodes.keys().copied().collect();
+        let (here, there) = (world.create("here", 64), world.create("there", 64));
+        world.start(here, nodes[0]);
+        world.start(there, nodes[1]);
+        let last = world.state.token_last;
+        world.done(recover(&nodes[1..], None));
+        for vm in [here, there] {
+            let ownership = &world.vm(vm).ownership;
+            assert_eq!(ownership.owner, None);
+            assert!(ownership.settle && ownership.token.0 > last.0 + TOKENS_LEFT_OUT);
+        }
+        let left: Vec<NodeId> = world.state.nodes.keys().copied().collect();
+        assert_eq!(left, nodes[..1]);
+        assert!(world.state.voters.iter().all(|node| left.contains(node)));
+    }
+
+    #[test]
+    fn a_disk_that_may_be_anothers_by_now_is_not_deleted_with_its_machine() {
+        let mut world = World::new(2, 1_024);
+        let by_hand = world.create("by-hand", 64);
+        let found = Command::CreateVm {
+            name: name("found"),
+            spec: world.vm(by_hand).spec.clone(),
+            disks: vec![DiskSpec {
+                path: String::new(),
+                ..crate::testing::disk("found")
+            }],
+            desired: Desired::Stopped,
+        };
+        let Outcome::Vm(found) = world.done(found) else {
+            panic!("a machine");
+        };
+        let last = world.state.token_last;
+        world.done(recover(&[], None));
+        world.done(recover(&[], None));
+        let unheard = world.vm(by_hand).unheard.expect("it has to be asked for");
+        assert_eq!(unheard.above, last, "of neither recovery");
+        assert_eq!(world.vm(found).unheard, None, "nobody else has such a name");
+        for vm in [by_hand, found] {
+            world.done(Command::DeleteVm {
+                vm,
+                keep_disks: false,
+            });
+        }
+        let kept: Vec<bool> = world
+            .state
+            .leftovers
+            .values()
+            .map(|left| left.keep)
+            .collect();
+        assert_eq!(kept, [true, false]);
+    }
+
+    #[test]
+    fn the_copies_of_an_unfinished_storage_move_are_kept() {
+        let mut world = World::new(3, 1_024);
+        let target = world.add_local_volume("target", NodeId(3));
+        let vm = world.running("db", 64, NodeId(2));
+        let migration = world.move_storage(vm, NodeId(3), target);
+        world.done(recover(&[NodeId(1), NodeId(2)], None));
+        // The surviving destination reports the end of its part.
+        world.done(Command::LeaveCopies { migration });
+        let files = world.state.leftovers.values();
+        let files: Vec<_> = files.map(|file| (file.volume, file.keep)).collect();
+        assert_eq!(files, [(target, true)]);
+    }
+
+    #[test]
+    fn an_heir_takes_the_place_of_all_under_a_number_of_its_own() {
+        let mut world = World::new(3, 1_024);
+        let before: Vec<NodeId> = world.state.nodes.keys().copied().collect();
+        let heir = RecoveryNode {
+            name: name("n1"),
+            address: "10.0.0.9:7440".into(),
+            key: hash("key"),
+            issuing: Issuing {
+                generation: 9,
+                key: hash("issuing"),
+                ends_at_ms: 1,
+                made_by: NodeId(9),
+            },
+        };
+        let Outcome::Node(id) = world.done(recover(&[], Some(heir))) else {
+            panic!("a node");
+        };
+        assert!(!before.contains(&id));
+        assert_eq!(world.state.nodes.keys().copied().collect::<Vec<_>>(), [id]);
+        assert_eq!(world.state.voters, BTreeSet::from([id]));
+    }
+
+    #[test]
+    fn who_finds_its_files_under_a_newer_token_goes_on_above_it() {
+        let mut world = World::new(1, 1_024);
+        let vm = world.running("a", 64, NodeId(1));
+        let mut rekey = |above| {
+            let expects = world.token(vm);
+            let taken = world.done(Command::Rekey {
+                vm,
+                node: NodeId(1),
+                expects,
+                above: Some(above),
+                settle: true,
+                reason: "test".into(),
+            });
+            let Outcome::Token(token) = taken else {
+                panic!("{taken:?}");
+            };
+            token
+        };
+        let foreign = Token(3 * TOKENS_LEFT_OUT);
+        assert_eq!(rekey(foreign), Token(foreign.0 + 1));
+        // No node can use all tokens up at once.
+        assert_eq!(rekey(Token(Token::LIMIT - 2)), Token(foreign.0 + 2));
+    }
+}

@@ -1,0 +1,136 @@
+//! Applies changes to the cluster settings and placement rules.
+
+use std::collections::BTreeSet;
+
+use super::{Applied, Entry};
+use crate::ids::{LogIndex, Name};
+use crate::replicated::event::{Object, Severity, Why};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::settings::Settings;
+use crate::replicated::state::{ClusterState, Rule, Volume};
+
+/// Placement rules at most.
+const RULES_MAX: usize = 10_000;
+
+impl ClusterState {
+    pub(super) fn set_settings(&mut self, entry: &mut Entry<'_>, settings: &Settings) -> Applied {
+        settings.validate().map_err(Rejection::BadSettings)?;
+        let backup_volume = &settings.backup_volume;
+        let known = |volume: &Volume| volume.name.as_str() == backup_volume;
+        if !backup_volume.is_empty() && !self.volumes.values().any(known) {
+            return Err(Rejection::Unknown {
+                kind: "volume".into(),
+                what: backup_volume.clone(),
+            });
+        }
+        if self.settings != *settings {
+            let why = differences(&self.settings, settings);
+            if self.settings.lost_ms != settings.lost_ms {
+                self.lost_ms_longest = self.lost_ms_longest.max(settings.lost_ms);
+                self.lost_ms_since = entry.index;
+            }
+            self.settings = settings.clone();
+            self.note(
+                entry,
+                Severity::Info,
+                vec![Object::Cluster],
+                "settings.changed",
+                why.inputs
+                    .iter()
+                    .map(|(setting, change)| format!("{setting}: {change}"))
+                    .collect::<Vec<_>>()
+                    .join(", "),
+                Some(why),
+            );
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn longer_leases_ended(&mut self, since: LogIndex) -> Applied {
+        // What was set since may have been longer.
+        if since == self.lost_ms_since {
+            self.lost_ms_longest = self.settings.lost_ms;
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn set_rule(
+        &mut self,
+        entry: &mut Entry<'_>,
+        name: &Name,
+        rule: Option<&Rule>,
+    ) -> Applied {
+        match rule {
+            Some(rule) => {
+                if self.rules.len() >= RULES_MAX && !self.rules.contains_key(name) {
+                    return Err(Rejection::TooLarge {
+                        what: "rules".into(),
+                        max: RULES_MAX as u64,
+                    });
+                }
+                match rule {
+                    Rule::Affinity { vms } | Rule::AntiAffinity { vms } => {
+                        for vm in vms {
+                            self.vm(*vm)?;
+                        }
+                    }
+                    Rule::PossibleOwners { vm, nodes } | Rule::PreferredOwners { vm, nodes } => {
+                        self.vm(*vm)?;
+                        for node in nodes {
+                            self.node(*node)?;
+                        }
+                    }
+                }
+                self.rules.insert(name.clone(), rule.clone());
+                self.note(
+                    entry,
+                    Severity::Info,
+                    vec![Object::Cluster],
+                    "rule.set",
+                    name.to_string(),
+                    None,
+                );
+            }
+            None => {
+                if self.rules.remove(name).is_none() {
+                    return Err(Rejection::Unknown {
+                        kind: "rule".into(),
+                        what: name.to_string(),
+                    });
+                }
+                self.note(
+                    entry,
+                    Severity::Info,
+                    vec![Object::Cluster],
+                    "rule.removed",
+                    name.to_string(),
+                    None,
+                );
+            }
+        }
+        Ok(Outcome::Nothing)
+    }
+}
+
+/// Which settings change, old → new.
+fn differences(old: &Settings, new: &Settings) -> Why {
+    let fields = |settings: &Settings| match serde_json::to_value(settings) {
+        Ok(serde_json::Value::Object(fields)) => fields,
+        _ => serde_json::Map::new(),
+    };
+    let (old, new) = (fields(old), fields(new));
+    let mut why = Why::rule("as asked");
+    // One that has its first value may be left out.
+    let left_out = serde_json::Value::from("usual");
+    let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
+    for name in names {
+        let of =
+            |fields: &'_ serde_json::Map<String, _>| fields.get(name).unwrap_or(&left_out).clone();
+        let (before, value) = (of(&old), of(&new));
+        if before != value {
+            why = why.with(name, format!("{before} → {value}"));
+        }
+    }
+    why
+}

@@ -1,0 +1,451 @@
+//! Applies snapshot commands; see [`crate::storage::snapshots`].
+
+mod memory;
+mod merge;
+
+use super::vms::stale;
+use super::{Applied, Entry};
+use crate::ids::{DiskId, LogIndex, Name, SnapshotId, Token, VmId};
+use crate::replicated::event::{Object, Severity};
+use crate::replicated::level::SNAPSHOT_MERGES;
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{
+    ClusterState, Disk, Keeps, LEFTOVERS_MAX, Leftover, Snapshot, SnapshotChange, Vm, Volume,
+};
+use crate::storage::snapshots::{
+    SNAPSHOTS_MAX, TEMPORARY_SNAPSHOTS_MAX, TRACKERS_MAX, USER_SNAPSHOTS_MAX, snapshot_file,
+};
+
+fn bad<T>(problem: impl Into<String>) -> Result<T, Rejection> {
+    Err(Rejection::BadSpec {
+        field: "snapshot".into(),
+        problem: problem.into(),
+    })
+}
+
+impl ClusterState {
+    pub(super) fn change_snapshots(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        change: &SnapshotChange,
+    ) -> Applied {
+        match change {
+            SnapshotChange::Take { name, keeps } => {
+                self.take_snapshot(entry, vm, name, *keeps, false)
+            }
+            SnapshotChange::TakeTemporary { name } => {
+                self.take_snapshot(entry, vm, name, Keeps::Contents, true)
+            }
+            SnapshotChange::Merge(change) => self.change_merge(entry, vm, change),
+            SnapshotChange::Delete { snapshot } => self.delete_snapshot(entry, vm, *snapshot),
+            SnapshotChange::Revert { snapshot } => self.revert(entry, vm, *snapshot),
+            SnapshotChange::TakeWithMemory { name } => self.take_with_memory(entry, vm, name),
+            SnapshotChange::Resume { snapshot } => self.resume(entry, vm, *snapshot),
+            SnapshotChange::Resumed { token } => {
+                self.under(vm, *token)?.resumes_from = None;
+                Ok(Outcome::Nothing)
+            }
+            SnapshotChange::Stay => self.stay(entry, vm),
+            SnapshotChange::Made { token, until } => self.snapshots_made(vm, *token, *until),
+            SnapshotChange::Kept {
+                token,
+                snapshots,
+                saved,
+                quiesce,
+            } => {
+                let known = self.under(vm, *token)?;
+                if let Some(quiesce) = quiesce {
+                    quiesce.record(&mut known.snapshots);
+                }
+                self.miss_memory(entry, vm, snapshots, *saved);
+                self.snapshots_kept(entry, vm, *token, snapshots)
+            }
+            SnapshotChange::Reverted { token } => self.reverted(entry, vm, *token),
+        }
+    }
+
+    /// Refuses another snapshot of this kind if the VM has too many.
+    fn check_limits(&self, vm: &Vm, keeps: Keeps, temporary: bool) -> Result<(), Rejection> {
+        let too_many = |what: &str, max: usize| {
+            Err(Rejection::TooLarge {
+                what: what.into(),
+                max: max as u64,
+            })
+        };
+        let files_fit = self.leftovers.len() + vm.disks.len() * USER_SNAPSHOTS_MAX <= LEFTOVERS_MAX;
+        if self.level < SNAPSHOT_MERGES {
+            let what = "snapshots of a machine, with deleted ones that older ones need";
+            return match files_fit && vm.snapshots.len() < USER_SNAPSHOTS_MAX {
+                true => Ok(()),
+                false => too_many(what, USER_SNAPSHOTS_MAX),
+            };
+        }
+        let (what, max) = match (keeps, temporary) {
+            (Keeps::Changes, _) => ("change trackers of a VM", TRACKERS_MAX),
+            (Keeps::Contents, true) => (
+                "backups and clones of a VM in progress",
+                TEMPORARY_SNAPSHOTS_MAX,
+            ),
+            (Keeps::Contents, false) => ("snapshots of a VM", USER_SNAPSHOTS_MAX),
+        };
+        let same_kind = |known: &&Snapshot| {
+            !known.deleted && known.keeps == keeps && known.temporary == temporary
+        };
+        if vm.snapshots.iter().filter(same_kind).count() >= max {
+            too_many(what, max)
+        } else if vm.snapshots.len() >= SNAPSHOTS_MAX {
+            let what = "snapshots of a VM, including deleted ones that wait for their merge";
+            too_many(what, SNAPSHOTS_MAX)
+        } else if !files_fit {
+            too_many("files that wait to be deleted", LEFTOVERS_MAX)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn take_snapshot(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        name: &Name,
+        keeps: Keeps,
+        temporary: bool,
+    ) -> Applied {
+        let known = self.vm(vm)?;
+        let mut named = known.snapshots.iter().filter(|known| !known.deleted);
+        if named.any(|known| known.name == *name) {
+            return bad(format!(
+                "{} has a snapshot {name} already; choose another name",
+                known.name
+            ));
+        }
+        if known.saving().is_some() {
+            return Err(Rejection::Saving { vm });
+        }
+        self.check_limits(known, keeps, temporary)?;
+        if known.disks.is_empty() || !known.disks_made() {
+            return bad(format!(
+                "{} has no disk that ever held anything",
+                known.name
+            ));
+        }
+        let volumes = known.disks.iter().map(|disk| &disk.volume);
+        let mut volumes = volumes.filter_map(|volume| self.volumes.get(volume));
+        if let Some(device) = volumes.find(|volume| Volume::is_device(volume)) {
+            return bad(format!(
+                "{} has the device {} as a disk, and a device holds no snapshots: take one where it comes from",
+                known.name, device.name
+            ));
+        }
+        let moves = self.open_migration(vm);
+        if moves.is_some_and(|migration| migration.options.storage.is_some()) {
+            return bad(format!(
+                "the disks of {} are moving; take it when they have arrived",
+                known.name
+            ));
+        }
+        if known.reverts_to.is_some() {
+            return bad(format!(
+                "{} is yet to go back to an earlier one; start it first",
+                known.name
+            ));
+        }
+        if known.disks.iter().any(|disk| disk.grows_to.is_some()) {
+            return bad(format!(
+                "the disks of {} are yet to grow; if it is off, start it first",
+                known.name
+            ));
+        }
+        let id = SnapshotId::of(entry.index);
+        let since = known.ownership.token;
+        let file = |(number, disk): (usize, &Disk)| Disk {
+            id: DiskId::of(entry.index, number),
+            volume: disk.volume,
+            path: snapshot_file(&self.base_name(disk), id, since),
+            size_bytes: keeps.file_bytes(disk.size_bytes),
+            made: false,
+            image: None,
+            grows_to: None,
+            grown_under: None,
+            since,
+            bus: Default::default(),
+            slot: None,
+        };
+        let snapshot = Snapshot {
+            id,
+            name: name.clone(),
+            keeps,
+            temporary,
+            at_ms: entry.at_ms,
+            files: known.disks.iter().enumerate().map(file).collect(),
+            disk_bytes: known.disks.iter().map(|disk| disk.size_bytes).collect(),
+            // Nobody writes the disks of a machine that is off.
+            taken: known.ownership.owner.is_none(),
+            deleted: false,
+            memory: None,
+            quiesced: None,
+            merge: None,
+            claimed_under: None,
+        };
+        let taken = snapshot.taken;
+        self.vm_mut(vm)?.snapshots.push(snapshot);
+        if taken {
+            self.note_taken(entry, vm, name);
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    fn note_taken(&mut self, entry: &mut Entry<'_>, vm: VmId, name: &Name) {
+        let detail = format!("snapshot {name} of {}", self.vm_label(vm));
+        let objects = vec![Object::Vm(vm)];
+        self.note(entry, Severity::Info, objects, "vm.snapshot", detail, None);
+    }
+
+    fn wanted_snapshot(&self, vm: VmId, id: SnapshotId) -> Result<&Snapshot, Rejection> {
+        let known = self.vm(vm)?;
+        let wanted = known.snapshot(id).filter(|known| !known.deleted);
+        wanted.ok_or_else(|| Rejection::Unknown {
+            kind: "snapshot".into(),
+            what: id.to_string(),
+        })
+    }
+
+    fn delete_snapshot(&mut self, entry: &mut Entry<'_>, vm: VmId, id: SnapshotId) -> Applied {
+        let name = self.wanted_snapshot(vm, id)?.name.clone();
+        let known = self.vm_mut(vm)?;
+        if known.reverts_to == Some(id) || known.resumes_from == Some(id) {
+            return bad(format!(
+                "{} is yet to go back to {name}; start it first",
+                known.name
+            ));
+        }
+        let vm_name = known.name.clone();
+        let is_off = known.ownership.owner.is_none();
+        for known in known.snapshots.iter_mut().filter(|known| known.id == id) {
+            known.deleted = true;
+            known.memory = None;
+        }
+        if is_off {
+            self.forget_snapshots(entry.at_ms, vm, &[]);
+            self.advance_merges(entry.at_ms, vm);
+        }
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Vm(vm)],
+            "vm.snapshot-deleted",
+            format!("snapshot {name} of {vm_name}"),
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+
+    fn revert(&mut self, entry: &mut Entry<'_>, vm: VmId, id: SnapshotId) -> Applied {
+        let known = self.wanted_snapshot(vm, id)?;
+        let name = known.name.clone();
+        if known.keeps == Keeps::Changes {
+            return bad(format!("{name} only notes what was written since"));
+        }
+        let known = self.vm_mut(vm)?;
+        if let Some(owner) = known.ownership.owner {
+            return Err(Rejection::Owned { vm, owner });
+        }
+        // Files that were never made kept nothing: the disks are still as they were.
+        let through = known.read_through(id);
+        let differs = through.is_some_and(|files| !files.is_empty());
+        known.reverts_to = differs.then_some(id);
+        known.resumes_from = None;
+        let when = match differs {
+            true => "goes back to it when it starts",
+            false => "is still as it was then",
+        };
+        let detail = format!("snapshot {name}: {} {when}", known.name);
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Vm(vm)],
+            "vm.revert-asked",
+            detail,
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+
+    fn stay(&mut self, entry: &mut Entry<'_>, vm: VmId) -> Applied {
+        let known = self.vm_mut(vm)?;
+        if let Some(owner) = known.ownership.owner {
+            return Err(Rejection::Owned { vm, owner });
+        }
+        known.resumes_from = None;
+        if known.reverts_to.take().is_some() {
+            let detail = format!("the disks of {} stay as they are", known.name);
+            let objects = vec![Object::Vm(vm)];
+            self.note(entry, Severity::Info, objects, "vm.stays", detail, None);
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    /// The machine, if somebody has it under that token.
+    pub(super) fn under(&mut self, vm: VmId, token: Token) -> Result<&mut Vm, Rejection> {
+        let known = self.vm_mut(vm)?;
+        if known.ownership.owner.is_none() || known.ownership.token != token {
+            return Err(stale(known, format!("token {token}")));
+        }
+        Ok(known)
+    }
+
+    fn snapshots_made(&mut self, vm: VmId, token: Token, until: LogIndex) -> Applied {
+        let known = self.under(vm, token)?;
+        let asked = known.snapshots.iter_mut();
+        for snapshot in asked.filter(|known| known.id <= SnapshotId::of(until)) {
+            for file in &mut snapshot.files {
+                file.made = true;
+            }
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    fn snapshots_kept(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        token: Token,
+        kept: &[SnapshotId],
+    ) -> Applied {
+        let at_ms = entry.at_ms;
+        let merges = self.level >= SNAPSHOT_MERGES;
+        let known = self.under(vm, token)?;
+        if merges {
+            known.record_claims(token);
+        }
+        let contents = known.snapshots.iter();
+        let contents = contents.filter(|known| known.keeps == Keeps::Contents);
+        let newest = contents
+            .map(|known| known.id)
+            .filter(|id| kept.contains(id));
+        let newest = newest.max();
+        let mut taken = Vec::new();
+        for snapshot in &mut known.snapshots {
+            // One that was asked for before the newest, and not taken until then, has its moment.
+            let along = snapshot.keeps == Keeps::Contents && Some(snapshot.id) <= newest;
+            if (along || kept.contains(&snapshot.id)) && !snapshot.taken {
+                snapshot.taken = true;
+                snapshot.at_ms = at_ms;
+                taken.push(snapshot.name.clone());
+            }
+        }
+        // Whoever receives it was told of those that there were, and has their files open.
+        // With merges the monitor also reads files that `kept` omits, and `MergeChange::Release` removes snapshots.
+        if !merges && self.active_migration(vm).is_none() {
+            self.forget_snapshots(at_ms, vm, kept);
+        }
+        for name in taken {
+            self.note_taken(entry, vm, &name);
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    fn reverted(&mut self, entry: &mut Entry<'_>, vm: VmId, token: Token) -> Applied {
+        let known = self.under(vm, token)?;
+        let Some(id) = known.reverts_to.take() else {
+            return Ok(Outcome::Nothing);
+        };
+        let name = known
+            .snapshot(id)
+            .map_or_else(|| id.to_string(), |known| known.name.to_string());
+        let detail = format!("the disks of {} are as they were at {name}", known.name);
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Vm(vm)],
+            "vm.reverted",
+            detail,
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+
+    /// Nobody runs the machine any more, so whatever was to be taken of it is taken now.
+    pub(super) fn rest_snapshots(&mut self, at_ms: u64, vm: VmId) {
+        let Some(known) = self.vms.get_mut(&vm) else {
+            return;
+        };
+        for snapshot in known.snapshots.iter_mut().filter(|known| !known.taken) {
+            snapshot.memory = None;
+            snapshot.taken = true;
+            snapshot.at_ms = at_ms;
+        }
+        self.forget_snapshots(at_ms, vm, &[]);
+        self.retire_at_rest(at_ms, vm);
+    }
+
+    /// After a recovery nobody knows which snapshots were taken or deleted since, and so what any of them has. Says how many there were.
+    pub(super) fn void_snapshots(&mut self, at_ms: u64, vm: VmId) -> usize {
+        let Some(known) = self.vms.get_mut(&vm) else {
+            return 0;
+        };
+        known.resumes_from = None;
+        if known.reverts_to.take().is_some() {
+            known.held = Some(format!(
+                "its disks were to go back to a snapshot when the cluster was recovered, and may have done so in part: \
+                 restore it from a backup, or start it as it is (clusterctl vm start {})",
+                known.name
+            ));
+        }
+        for snapshot in &mut known.snapshots {
+            snapshot.deleted = true;
+        }
+        let count = known.snapshots.len();
+        self.forget_snapshots(at_ms, vm, &[]);
+        count
+    }
+
+    /// The files of snapshots that nobody needs belong to nobody. `kept`: those that the machine's monitor still writes.
+    fn forget_snapshots(&mut self, at_ms: u64, vm: VmId, kept: &[SnapshotId]) {
+        let gone = self.outlived(vm, kept);
+        self.remove_snapshots(at_ms, vm, &gone);
+    }
+
+    /// Removes these snapshots and schedules their files for deletion.
+    fn remove_snapshots(&mut self, at_ms: u64, vm: VmId, gone: &[SnapshotId]) {
+        let Some(known) = self.vms.get_mut(&vm) else {
+            return;
+        };
+        let snapshots = std::mem::take(&mut known.snapshots).into_iter();
+        let (gone, left): (Vec<_>, Vec<_>) = snapshots.partition(|known| gone.contains(&known.id));
+        known.snapshots = left;
+        // Whatever token a destination has claimed them under that never had the machine.
+        let (of, token) = (known.name.to_string(), self.token_last);
+        for left in gone
+            .iter()
+            .flat_map(|gone| left_files(gone, &of, token, at_ms))
+        {
+            self.leftovers
+                .insert(Leftover::key(left.volume, &left.path), left);
+        }
+    }
+}
+
+/// A snapshot's files, to be deleted.
+pub(super) fn left_files(
+    snapshot: &Snapshot,
+    of: &str,
+    token: Token,
+    at_ms: u64,
+) -> impl Iterator<Item = Leftover> {
+    snapshot.files.iter().map(move |file| Leftover {
+        volume: file.volume,
+        path: file.path.clone(),
+        size_bytes: file.size_bytes,
+        of: of.to_owned(),
+        since: file.since,
+        token,
+        at_ms,
+        keep: false,
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,151 @@
+//! Applies the commands for snapshots that include the VM's memory.
+//!
+//! ```text
+//!  asked for ─► files made ─► the guest stands still, its memory is saved, its disks are kept from then on ─► taken, with memory
+//!                                  └─ it cannot be saved, or the machine ends ─────────────────────────────► taken, disks alone
+//!  to go on with ─► disks put back ─► claim ─► a monitor has the memory ─► in the log: used up ─► confirm ─► run
+//! ```
+//!
+//! Saved memory contains the guest's view of its disks, so it can be resumed only once per revert. The log marks it
+//! as used before the guest can write. If the start fails after that, the VM boots instead.
+
+use crate::ids::{DiskId, Name, SnapshotId, VmId};
+use crate::replicated::apply::specs::bad;
+use crate::replicated::apply::{Applied, Entry};
+use crate::replicated::event::{Object, Severity};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{ClusterState, Disk, Keeps, Pc, SavedMemory, Vm};
+
+/// Beside a machine's memory, bytes: its screen, its firmware, and the state of its devices.
+const BESIDE_BYTES: u64 = 64 << 20;
+/// Each page has a head of 8 bytes: far less than this part of it.
+const HEADS_SHARE: u64 = 128;
+
+impl Vm {
+    /// All that its guest knows of its hardware.
+    fn hardware(&self) -> String {
+        let spec = &self.spec;
+        let pc = spec.boot.pc().map(|pc| Pc {
+            cdroms: Vec::new(),
+            cloud_init: pc.cloud_init.as_ref().map(|_| Default::default()),
+            shutdown_timeout_s: None,
+            freeze_timeout_s: None,
+            ..pc.clone()
+        });
+        let nics: Vec<_> = spec
+            .nics
+            .iter()
+            .map(|nic| (&nic.mac, nic.model, nic.slot))
+            .collect();
+        let disks: Vec<_> = self
+            .disks
+            .iter()
+            .map(|disk| (disk.bus, disk.slot))
+            .collect();
+        let mut all = serde_json::json!({ "vcpus": spec.vcpus, "memory_mib": spec.memory_mib, "boot": pc, "nics": nics, "disks": disks });
+        if spec.nics.iter().any(|nic| nic.mtu.is_some()) {
+            all["mtus"] = spec.nics.iter().map(|nic| nic.mtu).collect();
+        }
+        all.to_string()
+    }
+}
+
+impl ClusterState {
+    pub(super) fn take_with_memory(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        name: &Name,
+    ) -> Applied {
+        let known = self.vm(vm)?;
+        let owner = known.ownership.owner.filter(|_| known.ownership.activated);
+        let owner = self.node(owner.ok_or(Rejection::NotRunning { vm })?)?;
+        let (Some(_), Some(facts)) = (known.pc(), &owner.facts.qemu) else {
+            return bad(
+                "snapshot",
+                "only machines with a firmware keep their memory in snapshots; leave out --memory",
+            );
+        };
+        if self.open_migration(vm).is_some() || known.snapshots.iter().any(|other| !other.taken) {
+            return bad(
+                "snapshot",
+                format!(
+                    "{} moves, or another snapshot of it is being taken; ask again afterwards",
+                    known.name
+                ),
+            );
+        }
+        let saved = SavedMemory {
+            hardware: known.hardware(),
+            qemu: facts.qemu,
+            cpu: known.cpu.clone(),
+            qemu_cpu: known.qemu_cpu.clone(),
+            qemu_cpu_extras: known.qemu_cpu_extras.clone(),
+        };
+        let bytes = known.spec.memory_mib << 20;
+        self.take_snapshot(entry, vm, name, Keeps::Contents, false)?;
+        if let Some(snapshot) = self.vm_mut(vm)?.snapshots.last_mut()
+            && let Some(first) = snapshot.files.first()
+        {
+            snapshot.files.push(Disk {
+                id: DiskId::of(entry.index, snapshot.disk_bytes.len()),
+                path: format!("{}.mem.snap", first.path.trim_end_matches(".snap")),
+                size_bytes: bytes + bytes / HEADS_SHARE + BESIDE_BYTES,
+                ..first.clone()
+            });
+            snapshot.memory = Some(Box::new(saved));
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    /// A snapshot that is `kept` from now on without its memory having been `saved` is one of the disks alone.
+    pub(super) fn miss_memory(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        kept: &[SnapshotId],
+        saved: Option<SnapshotId>,
+    ) {
+        let Some(known) = self.vms.get_mut(&vm) else {
+            return;
+        };
+        let saving = known.saving().map(|snapshot| snapshot.id);
+        let missed = saving.filter(|id| kept.contains(id) && saved != saving);
+        if let Some(snapshot) = known.snapshots.iter_mut().find(|it| Some(it.id) == missed) {
+            snapshot.memory = None;
+            let detail = format!(
+                "snapshot {} of {} has its disks alone: its memory was not saved",
+                snapshot.name, known.name
+            );
+            self.note(
+                entry,
+                Severity::Warn,
+                vec![Object::Vm(vm)],
+                "vm.memory-unsaved",
+                detail,
+                None,
+            );
+        }
+    }
+
+    pub(super) fn resume(&mut self, entry: &mut Entry<'_>, vm: VmId, id: SnapshotId) -> Applied {
+        let (known, snapshot) = (self.vm(vm)?, self.wanted_snapshot(vm, id)?);
+        let Some(saved) = &snapshot.memory else {
+            return bad("snapshot", format!("{} keeps no memory", snapshot.name));
+        };
+        if known.exported {
+            return Err(Rejection::Exported { vm });
+        }
+        if saved.hardware != known.hardware() {
+            let problem = format!(
+                "{} has other hardware than the memory of {} ran on; revert with --disks-only, or set it back to {}",
+                known.name, snapshot.name, saved.hardware
+            );
+            return bad("snapshot", problem);
+        }
+        self.revert(entry, vm, id)?;
+        self.vm_mut(vm)?.resumes_from = Some(id);
+        Ok(Outcome::Nothing)
+    }
+}

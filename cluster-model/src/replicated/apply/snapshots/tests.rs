@@ -1,0 +1,330 @@
+use std::collections::BTreeMap;
+
+use crate::ids::{Incarnation, NodeId, SnapshotId, Token, VmId};
+use crate::node::agent::{Act, MonitorPhase, MonitorView, NodeView, decide};
+use crate::replicated::command::Command;
+use crate::replicated::rejection::Rejection;
+use crate::replicated::state::{Desired, Keeps, SnapshotChange};
+use crate::testing::{World, name};
+
+fn change(vm: VmId, change: SnapshotChange) -> Command {
+    Command::Snapshot { vm, change }
+}
+
+fn take(vm: VmId, label: &str, keeps: Keeps) -> Command {
+    let name = name(label);
+    change(vm, SnapshotChange::Take { name, keeps })
+}
+
+fn taken(world: &mut World, vm: VmId, label: &str, keeps: Keeps) -> SnapshotId {
+    world.done(take(vm, label, keeps));
+    world.vm(vm).snapshots.last().expect("a snapshot").id
+}
+
+fn delete(vm: VmId, snapshot: SnapshotId) -> Command {
+    change(vm, SnapshotChange::Delete { snapshot })
+}
+
+fn made(world: &mut World, vm: VmId) {
+    let (token, until) = (world.token(vm), world.state.applied);
+    world.done(Command::DisksMade { vm, token });
+    world.done(change(vm, SnapshotChange::Made { token, until }));
+}
+
+/// What its monitor is to keep up, and says that it does.
+fn kept(world: &mut World, vm: VmId) -> Vec<SnapshotId> {
+    let (token, snapshots) = (world.token(vm), world.vm(vm).kept_up());
+    let said = snapshots.clone();
+    world.done(change(
+        vm,
+        SnapshotChange::Kept {
+            token,
+            snapshots,
+            saved: None,
+            quiesce: None,
+        },
+    ));
+    said
+}
+
+fn running(world: &mut World) -> VmId {
+    let vm = world.running("db", 64, NodeId(1));
+    made(world, vm);
+    vm
+}
+
+fn written(world: &World, vm: VmId) -> Vec<&str> {
+    let written = world.vm(vm).written();
+    written.map(|file| file.path.as_str()).collect()
+}
+
+/// What the node does whose monitor runs the machine and keeps these up.
+fn acts(world: &World, vm: VmId, snapshots: &[SnapshotId]) -> Vec<Act> {
+    let view = NodeView {
+        me: NodeId(1),
+        incarnation: Incarnation(1),
+        session_since: Some(crate::ids::LogIndex(1)),
+        lease_valid: true,
+        monitors: vec![MonitorView {
+            vm,
+            token: world.token(vm),
+            nonce: 7,
+            phase: MonitorPhase::Running,
+            said_quiet: false,
+            writes_unanswered: false,
+            write_latency_p999_us: 0,
+            stop_asked: false,
+            undrained: false,
+            reboots: 0,
+            to_restart: false,
+            snapshots: snapshots.to_vec(),
+            migration: None,
+            failure: None,
+            lease_deadline_passed: false,
+            attends: Default::default(),
+        }],
+        flows: BTreeMap::new(),
+        ..NodeView::default()
+    };
+    decide(&world.state, &view)
+}
+
+#[test]
+fn a_running_machines_snapshot_is_taken_when_its_monitor_says_so_and_the_next_takes_over() {
+    let mut world = World::new(1, 1_024);
+    let vm = running(&mut world);
+    assert_eq!(acts(&world, vm, &[]), []);
+    let first = taken(&mut world, vm, "one", Keeps::Contents);
+    let keep = [Act::KeepSnapshots {
+        vm,
+        token: world.token(vm),
+        nonce: 7,
+    }];
+    assert_eq!(acts(&world, vm, &[]), keep, "its file is to be made");
+    assert_eq!(written(&world, vm), ["db.raw"], "nobody writes it yet");
+    made(&mut world, vm);
+    assert_eq!(acts(&world, vm, &[]), keep, "its monitor is to be told");
+    assert!(!world.vm(vm).snapshots[0].taken);
+    assert_eq!(acts(&world, vm, &[first]), keep, "the log is to be told");
+    assert_eq!(kept(&mut world, vm), [first]);
+    assert!(world.vm(vm).snapshots[0].taken);
+    assert_eq!(acts(&world, vm, &[first]), []);
+    // Until it is certain that the second has taken over, somebody may write to the first.
+    let second = taken(&mut world, vm, "two", Keeps::Contents);
+    let notes = taken(&mut world, vm, "notes", Keeps::Changes);
+    made(&mut world, vm);
+    let token = world.token(vm);
+    let disk = world.vm(vm).disks[0].id.0;
+    let files = |ids: &[SnapshotId]| {
+        let files = ids
+            .iter()
+            .map(|id| format!("db.d{disk}.s{}-{token}.snap", id.0));
+        [vec!["db.raw".to_owned()], files.collect()].concat()
+    };
+    assert_eq!(written(&world, vm), files(&[first, second, notes]));
+    assert_eq!(kept(&mut world, vm), [second, notes]);
+    assert_eq!(written(&world, vm), files(&[second, notes]));
+    let through = world.vm(vm).read_through(first).expect("a snapshot");
+    let through: Vec<SnapshotId> = through.iter().map(|known| known.id).collect();
+    assert_eq!(through, [first, second]);
+    assert_eq!(world.vm(vm).read_through(notes), None);
+}
+
+#[test]
+fn of_two_that_were_asked_for_together_both_have_the_same_moment() {
+    let mut world = World::new(1, 1_024);
+    let vm = running(&mut world);
+    let first = taken(&mut world, vm, "one", Keeps::Contents);
+    let second = taken(&mut world, vm, "two", Keeps::Contents);
+    made(&mut world, vm);
+    assert_eq!(kept(&mut world, vm), [second]);
+    let known = &world.vm(vm).snapshots;
+    assert!(known.iter().all(|known| known.taken) && known[0].at_ms == known[1].at_ms);
+    assert_eq!(acts(&world, vm, &[second]), []);
+    assert_eq!(world.vm(vm).read_through(first).map(|it| it.len()), Some(2));
+}
+
+#[test]
+fn at_level_2_what_a_destination_has_open_is_not_deleted_while_a_machine_moves() {
+    let mut world = World::new(2, 1_024);
+    world.state.level = 2;
+    let vm = running(&mut world);
+    let snapshot = taken(&mut world, vm, "a", Keeps::Contents);
+    made(&mut world, vm);
+    kept(&mut world, vm);
+    world.done(delete(vm, snapshot));
+    let (migration, _) = world.migrate(vm, NodeId(2));
+    kept(&mut world, vm);
+    assert_eq!(world.vm(vm).snapshots.len(), 1);
+    world.abort(migration);
+    kept(&mut world, vm);
+    assert_eq!(world.vm(vm).snapshots.len(), 0);
+}
+
+#[test]
+fn a_machine_that_is_off_has_its_snapshot_at_once_and_the_file_before_it_runs() {
+    let mut world = World::new(1, 1_024);
+    let vm = running(&mut world);
+    let waits = taken(&mut world, vm, "waits", Keeps::Contents);
+    world.desire(vm, Desired::Stopped);
+    let (expects, node) = (world.token(vm), NodeId(1));
+    let reason = crate::ReleaseReason::Stopped;
+    world.done(Command::Release {
+        vm,
+        node,
+        expects,
+        reason,
+    });
+    let snapshot = world.vm(vm).snapshot(waits).expect("it is there");
+    assert!(snapshot.taken && !snapshot.is_made(), "its moment is now");
+    let second = taken(&mut world, vm, "off", Keeps::Contents);
+    assert_eq!(world.vm(vm).read_through(second), Some(Vec::new()));
+    assert!(!world.vm(vm).snapshots_made());
+    // Nothing was written since: there is nothing to go back to.
+    world.done(change(vm, SnapshotChange::Revert { snapshot: waits }));
+    assert_eq!(world.vm(vm).reverts_to, None);
+    world.desire(vm, Desired::Running);
+    world.start(vm, node);
+    assert_eq!(
+        written(&world, vm).len(),
+        2,
+        "the newest one alone is written"
+    );
+}
+
+#[test]
+fn at_level_2_a_deleted_snapshot_stays_hidden_as_long_as_an_older_one_is_read_through_it() {
+    let mut world = World::new(1, 1_024);
+    world.state.level = 2;
+    let vm = running(&mut world);
+    let ids = ["a", "b", "c"].map(|label| {
+        let id = taken(&mut world, vm, label, Keeps::Contents);
+        made(&mut world, vm);
+        kept(&mut world, vm);
+        id
+    });
+    world.done(delete(vm, ids[1]));
+    assert!(matches!(
+        world.refused(delete(vm, ids[1])),
+        Rejection::Unknown { .. }
+    ));
+    kept(&mut world, vm);
+    assert_eq!(world.vm(vm).snapshots.len(), 3, "`a` needs it");
+    // Its name is free.
+    let again = taken(&mut world, vm, "b", Keeps::Changes);
+    made(&mut world, vm);
+    world.done(delete(vm, ids[0]));
+    assert_eq!(kept(&mut world, vm), [ids[2], again]);
+    let left: Vec<SnapshotId> = world
+        .vm(vm)
+        .snapshots
+        .iter()
+        .map(|known| known.id)
+        .collect();
+    assert_eq!(left, [ids[2], again]);
+    assert_eq!(
+        world.state.leftovers.len(),
+        2,
+        "their files are to be deleted"
+    );
+    // The newest is written until its monitor has let go of it.
+    world.done(delete(vm, ids[2]));
+    assert!(written(&world, vm).len() == 3 && world.vm(vm).kept_up() == [again]);
+    kept(&mut world, vm);
+    assert_eq!(written(&world, vm).len(), 2);
+}
+
+#[test]
+fn a_machine_goes_back_before_it_runs_under_a_token_of_its_own() {
+    let mut world = World::new(1, 1_024);
+    let vm = running(&mut world);
+    let snapshot = taken(&mut world, vm, "good", Keeps::Contents);
+    made(&mut world, vm);
+    kept(&mut world, vm);
+    let revert = change(vm, SnapshotChange::Revert { snapshot });
+    assert!(matches!(
+        world.refused(revert.clone()),
+        Rejection::Owned { .. }
+    ));
+    world.lose(NodeId(1));
+    world.done(revert);
+    assert_eq!(world.vm(vm).reverts_to, Some(snapshot));
+    world.refused(delete(vm, snapshot));
+    world.refused(take(vm, "now", Keeps::Contents));
+    world.done(change(vm, SnapshotChange::Stay));
+    assert_eq!(world.vm(vm).reverts_to, None);
+    world.done(change(vm, SnapshotChange::Revert { snapshot }));
+    world.register(NodeId(1), Incarnation(2), 1_024);
+    let token = world.start(vm, NodeId(1));
+    let view = NodeView {
+        me: NodeId(1),
+        incarnation: Incarnation(2),
+        session_since: Some(crate::ids::LogIndex(1)),
+        lease_valid: true,
+        ..NodeView::default()
+    };
+    let settle = true;
+    assert_eq!(
+        decide(&world.state, &view),
+        [Act::Revert { vm, token, settle }]
+    );
+    world.refused(change(vm, SnapshotChange::Reverted { token: Token(1) }));
+    world.done(change(vm, SnapshotChange::Reverted { token }));
+    assert_eq!(world.vm(vm).reverts_to, None);
+    // Whoever has copied something for it starts it under the next.
+    let begun = [(vm, token)].into();
+    let acts = decide(&world.state, &NodeView { begun, ..view });
+    assert!(
+        matches!(acts[..], [Act::Rekey { settle: true, .. }]),
+        "{acts:?}"
+    );
+}
+
+#[test]
+fn what_cannot_have_a_snapshot_is_told_why() {
+    let mut world = World::new(1, 1_024);
+    let never_ran = world.create("new", 64);
+    let refused = world.refused(take(never_ran, "a", Keeps::Contents));
+    assert!(
+        refused.to_string().contains("ever held anything"),
+        "{refused}"
+    );
+    let vm = running(&mut world);
+    taken(&mut world, vm, "a", Keeps::Contents);
+    let refused = world.refused(take(vm, "a", Keeps::Contents));
+    assert!(refused.to_string().contains("already"), "{refused}");
+    for number in 1..crate::storage::snapshots::USER_SNAPSHOTS_MAX {
+        taken(&mut world, vm, &format!("s{number}"), Keeps::Contents);
+    }
+    let refused = world.refused(take(vm, "more", Keeps::Contents));
+    assert!(matches!(refused, Rejection::TooLarge { .. }), "{refused}");
+}
+
+#[test]
+fn the_files_of_a_deleted_machines_snapshots_go_with_it() {
+    let mut world = World::new(1, 1_024);
+    let vm = running(&mut world);
+    taken(&mut world, vm, "a", Keeps::Contents);
+    made(&mut world, vm);
+    let file = world.vm(vm).snapshots[0].files[0].clone();
+    assert_eq!(
+        world
+            .state
+            .disk_user(file.volume, &file.path)
+            .map(|vm| vm.id),
+        Some(vm)
+    );
+    world.lose(NodeId(1));
+    world.desire(vm, Desired::Stopped);
+    let keep_disks = true;
+    world.done(Command::DeleteVm { vm, keep_disks });
+    let keeps = world
+        .state
+        .leftovers
+        .values()
+        .map(|left| (left.path.as_str(), left.keep));
+    assert_eq!(
+        keeps.collect::<Vec<_>>(),
+        [(file.path.as_str(), false), ("db.raw", true)]
+    );
+}

@@ -1,0 +1,472 @@
+//! Validates a VM specification and fills in file names, device slots, NVRAM and the machine type.
+
+use crate::access::TAGS_MAX;
+use crate::ids::{DiskId, LogIndex, Name, Token, VmId};
+use crate::replicated::level::IDENTITY;
+use crate::replicated::limits::{self, NVRAM_BYTES, VLANS};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::state::{
+    Boot, Bus, ClusterState, DEVICE_DISK, Definition, Disk, DiskSource, DiskSpec, FenceClass,
+    HardwareRevision, ImageKind, Leftover, NicModel, NicSpec, OnIsolation, Pc, Vm, VmSpec, Volume,
+    own_file,
+};
+use crate::scheduling::{placement, qemu};
+
+impl ClusterState {
+    /// The records of a machine, new or known, that the entry `index` asks to be so.
+    pub(super) fn definition(
+        &self,
+        index: LogIndex,
+        (vm, name): (VmId, &Name),
+        (spec, asked): (&VmSpec, &[DiskSpec]),
+    ) -> Result<Definition, Rejection> {
+        if self.is_level0() {
+            return self.definition_level0(index, (spec, asked));
+        }
+        let mut asked = self.with_nvram(vm, spec, asked)?;
+        let own: Vec<Option<&Disk>> = asked.iter().map(|disk| self.own_disk(vm, disk)).collect();
+        for (number, (disk, own)) in asked.iter_mut().zip(&own).enumerate() {
+            let volume = self.volume_named(&disk.volume);
+            if let Some(own) = own {
+                disk.size_bytes = own.size_bytes;
+            } else if let Some(device) = volume.filter(|volume| volume.is_device()) {
+                self.check_device(device, disk, number)?;
+            } else if disk.path.is_empty() {
+                disk.path = own_file(name, DiskId::of(index, number));
+            }
+        }
+        self.check_spec(vm, spec, &asked)?;
+        let disks = own
+            .iter()
+            .enumerate()
+            .map(|(number, own)| self.disk(index, spec, (&asked, number), *own));
+        let mut wanted = Definition {
+            spec: spec.clone(),
+            disks: disks.collect::<Result<_, _>>()?,
+        };
+        if self.level >= IDENTITY {
+            self.identify(vm, &mut wanted, &asked)?;
+        }
+        self.pin(vm, &mut wanted);
+        Ok(wanted)
+    }
+
+    /// The disk that is meant, if that machine has it or is to get it.
+    pub(super) fn own_disk(&self, vm: VmId, disk: &DiskSpec) -> Option<&Disk> {
+        let mut disks = self.vms.get(&vm)?.disks_spoken_for();
+        let volume = self.volume_named(&disk.volume)?.id;
+        disks.find(|known| known.volume == volume && known.path == disk.path)
+    }
+
+    /// The disks that were asked for, and last the machine's NVRAM. One that it has stays, named or not: the keys to its disks may be in it.
+    fn with_nvram(
+        &self,
+        vm: VmId,
+        spec: &VmSpec,
+        asked: &[DiskSpec],
+    ) -> Result<Vec<DiskSpec>, Rejection> {
+        let mut disks = asked.to_vec();
+        disks.sort_by_key(|disk| disk.bus == Bus::Nvram);
+        let Some(pc) = spec.boot.pc() else {
+            return Ok(disks);
+        };
+        let mut known = self.vms.get(&vm).into_iter().flat_map(Vm::disks_spoken_for);
+        let known = known.find(|disk| disk.bus == Bus::Nvram);
+        if disks.iter().any(|disk| disk.bus == Bus::Nvram) || (known.is_none() && !pc.has_nvram()) {
+            return Ok(disks);
+        }
+        let holds_files = |name: &&Name| !self.volume_named(name).is_some_and(Volume::is_device);
+        let beside = disks.iter().map(|disk| &disk.volume).find(holds_files);
+        let there = known.and_then(|disk| self.volumes.get(&disk.volume));
+        let Some(volume) = there.map(|volume| &volume.name).or(beside).cloned() else {
+            return bad(
+                "disks",
+                "UEFI and a TPM remember things in a file; say on which volume: --disk VOLUME:4MiB,bus=nvram",
+            );
+        };
+        disks.push(DiskSpec {
+            volume,
+            path: known.map(|disk| disk.path.clone()).unwrap_or_default(),
+            size_bytes: NVRAM_BYTES,
+            source: DiskSource::Blank,
+            bus: Bus::Nvram,
+            slot: None,
+        });
+        Ok(disks)
+    }
+
+    /// Gives a PC its machine type, and each of its devices a place. What it has keeps its own.
+    fn pin(&self, vm: VmId, wanted: &mut Definition) {
+        let Boot::Disk(pc) = &mut wanted.spec.boot else {
+            return;
+        };
+        let before = self.vms.get(&vm).map(Vm::wanted);
+        let (disks, nics) = before
+            .as_ref()
+            .map_or((&[][..], &[][..]), |it| (&it.disks, &it.spec.nics));
+        if pc.machine_type.is_none() {
+            let had = before
+                .as_ref()
+                .and_then(|it| it.spec.boot.pc()?.machine_type.clone());
+            pc.machine_type = had.or_else(|| {
+                qemu::newest_common_type(placement::possible_owners(self, vm, &wanted.disks))
+            });
+        }
+        let had = before.as_ref().and_then(|it| it.spec.boot.pc()?.flash_kib);
+        pc.flash_kib = pc.flash_kib.or(had);
+        // UEFI variables fit only the flash size that they were written for, so the size is chosen while the NVRAM is blank.
+        let is_blank = |disk: &Disk| disk.bus == Bus::Nvram && !disk.made && disk.image.is_none();
+        if pc.hardware_revision >= HardwareRevision::V2 && wanted.disks.iter().any(is_blank) {
+            pc.flash_kib = qemu::flash_of(pc, placement::possible_owners(self, vm, &wanted.disks));
+        }
+        for nic in &mut wanted.spec.nics {
+            let had = nics.iter().zip(0..).find(|(known, _)| known.mac == nic.mac);
+            let stated = nic.slot.filter(|_| self.level >= IDENTITY);
+            nic.slot = had
+                .map(|(known, number)| known.slot.unwrap_or(number))
+                .or(stated);
+        }
+        give_slots(wanted.spec.nics.iter_mut().map(|nic| &mut nic.slot));
+        let mut seen: Vec<&mut Disk> = wanted
+            .disks
+            .iter_mut()
+            .filter(|disk| disk.bus != Bus::Nvram)
+            .collect();
+        for disk in &mut seen {
+            let had = disks.iter().zip(0..).find(|(known, _)| known.id == disk.id);
+            disk.slot = disk.slot.or(had.map(|(_, number)| number));
+        }
+        give_slots(seen.into_iter().map(|disk| &mut disk.slot));
+    }
+
+    /// Whether a machine can be so: its measures, then what it names in this cluster.
+    fn check_spec(&self, vm: VmId, spec: &VmSpec, disks: &[DiskSpec]) -> Result<(), Rejection> {
+        limits::check_spec(spec, disks.iter().map(|disk| disk.size_bytes))?;
+        check_policy(spec)?;
+        for (number, nic) in spec.nics.iter().enumerate() {
+            self.check_nic(number, nic)?;
+            self.check_mac((vm, spec), number, nic)?;
+        }
+        let is_virtio = disks.iter().all(|disk| disk.bus == Bus::Virtio)
+            && spec.nics.iter().all(|nic| nic.model == NicModel::Virtio);
+        match spec.boot.pc() {
+            Some(pc) => self.check_pc(pc, disks),
+            None if is_virtio => Ok(()),
+            None => bad(
+                "boot",
+                "a machine without a firmware has virtio devices alone; give it --firmware",
+            ),
+        }
+    }
+
+    fn check_pc(&self, pc: &Pc, disks: &[DiskSpec]) -> Result<(), Rejection> {
+        let (nvram, seen): (Vec<_>, Vec<_>) = disks.iter().partition(|disk| disk.bus == Bus::Nvram);
+        let disks_max = pc.hardware_revision.disks_max();
+        if seen.len() > disks_max {
+            return bad("disks", format!("{}; use {disks_max} at most", seen.len()));
+        }
+        if nvram.len() > 1 || nvram.iter().any(|disk| disk.size_bytes != NVRAM_BYTES) {
+            return bad(
+                "disks",
+                format!("a machine has one NVRAM, of {NVRAM_BYTES} bytes"),
+            );
+        }
+        let cdroms = pc
+            .cdroms
+            .iter()
+            .map(|name| ("cdroms", name, ImageKind::Iso, "an ISO image"));
+        let firmware = pc
+            .firmware_image
+            .iter()
+            .map(|name| ("firmware_image", name, ImageKind::Firmware, "a firmware"));
+        for (field, name, kind, what) in cdroms.chain(firmware) {
+            match self
+                .images
+                .get(name)
+                .filter(|image| image.content.is_some())
+            {
+                None => {
+                    return bad(
+                        field,
+                        format!("there is no image `{name}`; bring it in: clusterctl image import"),
+                    );
+                }
+                Some(image) if image.kind != kind => {
+                    return bad(
+                        field,
+                        format!("{name} is not {what}; look: clusterctl image list"),
+                    );
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn check_nic(&self, number: usize, nic: &NicSpec) -> Result<(), Rejection> {
+        let field = format!("nics[{number}]");
+        if limits::parse_mac(&nic.mac).is_none() {
+            return bad(
+                &field,
+                format!(
+                    "`{}` is not a unicast MAC address like 52:54:00:12:34:56",
+                    nic.mac
+                ),
+            );
+        }
+        match self.network_named(&nic.bridge) {
+            None => check_bridge(&field, &nic.bridge)?,
+            Some(network) if network.vlan.is_some() && nic.vlan.is_some() => {
+                return bad(
+                    &field,
+                    format!("network {} is a VLAN itself; leave out `vlan`", nic.bridge),
+                );
+            }
+            Some(_) => {}
+        }
+        check_vlan(&field, nic.vlan)
+    }
+
+    /// Two machines of one address on one network take each other's traffic.
+    fn check_mac(
+        &self,
+        (vm, spec): (VmId, &VmSpec),
+        number: usize,
+        nic: &NicSpec,
+    ) -> Result<(), Rejection> {
+        let mac = limits::parse_mac(&nic.mac);
+        let same =
+            |other: &NicSpec| other.bridge == nic.bridge && limits::parse_mac(&other.mac) == mac;
+        let has_it =
+            |other: &&Vm| other.id != vm && other.specs().flat_map(|spec| &spec.nics).any(same);
+        let others = self.vms.values().filter(has_it);
+        let taken = match others.map(|vm| vm.name.to_string()).next() {
+            None if spec.nics[..number].iter().any(same) => "this machine itself".to_owned(),
+            None => return Ok(()),
+            Some(other) => other,
+        };
+        bad(
+            &format!("nics[{number}]"),
+            format!(
+                "{} on {} is the address of {taken} already; leave it out to have one made",
+                nic.mac, nic.bridge
+            ),
+        )
+    }
+
+    /// Whether a machine can have a whole device as this disk; one that is asked for without a size has the device's.
+    fn check_device(
+        &self,
+        device: &Volume,
+        disk: &mut DiskSpec,
+        number: usize,
+    ) -> Result<(), Rejection> {
+        let (name, size_bytes) = (&device.name, device.size_bytes);
+        let problem = if let Some(other) = self.disk_user(device.id, DEVICE_DISK) {
+            format!(
+                "{name} is a whole device, and {} has it already: a device has one machine",
+                other.name
+            )
+        } else if disk.image().is_some() {
+            format!(
+                "{name} is a whole device, and nothing is written to it: copy the image there yourself, and leave it out"
+            )
+        } else if !disk.path.is_empty() && disk.path != DEVICE_DISK {
+            format!("{name} is a whole device and has no files; write `--disk {name}`")
+        } else if disk.size_bytes > size_bytes {
+            format!(
+                "{} bytes, and the device {name} has {size_bytes}; write `--disk {name}` for all of it",
+                disk.size_bytes
+            )
+        } else {
+            disk.path = DEVICE_DISK.into();
+            if disk.size_bytes == 0 {
+                disk.size_bytes = size_bytes;
+            }
+            return Ok(());
+        };
+        bad(&format!("disks[{number}]"), problem)
+    }
+
+    /// The record of a disk that a machine is to have, if it can have it.
+    fn disk(
+        &self,
+        index: LogIndex,
+        spec: &VmSpec,
+        (disks, number): (&[DiskSpec], usize),
+        own: Option<&Disk>,
+    ) -> Result<Disk, Rejection> {
+        let field = format!("disks[{number}]");
+        let disk = &disks[number];
+        let Some(volume) = self.volume_named(&disk.volume) else {
+            return Err(Rejection::Unknown {
+                kind: "volume".into(),
+                what: disk.volume.to_string(),
+            });
+        };
+        let fenced = volume.fence == FenceClass::GidToken;
+        if spec.on_isolation == OnIsolation::RunUntilFenced && !fenced {
+            return bad(
+                "on_isolation",
+                format!(
+                    "run-until-fenced needs storage that fences; {} has class {}",
+                    volume.name,
+                    volume.fence.as_str()
+                ),
+            );
+        }
+        if !file_name_is_plain(&disk.path) {
+            return bad(
+                &field,
+                format!(
+                    "path `{}`; use a plain file name: letters, digits, '.', '-', '_', not beginning with '.'",
+                    disk.path
+                ),
+            );
+        }
+        let same = |other: &DiskSpec| other.volume == disk.volume && other.path == disk.path;
+        if disks[..number].iter().any(same) {
+            return bad(&field, format!("{} appears twice", disk.path));
+        }
+        if let Some(own) = own {
+            if (own.bus == Bus::Nvram) != (disk.bus == Bus::Nvram) {
+                return bad(&field, "a disk cannot become NVRAM, nor NVRAM a disk");
+            }
+            return Ok(Disk {
+                bus: disk.bus,
+                ..own.clone()
+            });
+        }
+        if let Some(other) = self.disk_user(volume.id, &disk.path) {
+            return bad(
+                &field,
+                format!(
+                    "{} on {} is a disk of {} already",
+                    disk.path, disk.volume, other.name
+                ),
+            );
+        }
+        if let Some(image) = self.image_at(volume.id, &disk.path) {
+            return bad(
+                &field,
+                format!(
+                    "{} on {} is the image {image}; to have a disk made from it: {}:SIZE:{image}",
+                    disk.path, disk.volume, disk.volume
+                ),
+            );
+        }
+        let left = self.leftovers.get(&Leftover::key(volume.id, &disk.path));
+        let (made, image, since) = match &disk.source {
+            // It was there before the cluster, and nothing is ever made on it.
+            _ if volume.is_device() => (true, None, Token::NONE),
+            DiskSource::Existing => (true, None, self.existing(disk, left, &field)?.since),
+            _ if left.is_some() => {
+                let of = left.map_or("", |left| &left.of);
+                return bad(
+                    &field,
+                    format!(
+                        "{} on {} was left by {of}; take it with `--disk {}:existing:{}`, or choose another name",
+                        disk.path, disk.volume, disk.volume, disk.path
+                    ),
+                );
+            }
+            DiskSource::Image(path) if !path_fits(path) => {
+                if let Err(problem) = self.image_for(path, disk.size_bytes) {
+                    return bad(&field, problem);
+                }
+                (false, Some(path.clone()), Token::NONE)
+            }
+            DiskSource::Image(path) => (false, Some(path.clone()), Token::NONE),
+            DiskSource::Blank => (false, None, Token::NONE),
+        };
+        Ok(Disk {
+            id: DiskId::of(index, number),
+            volume: volume.id,
+            path: disk.path.clone(),
+            size_bytes: disk.size_bytes,
+            made,
+            image,
+            grows_to: None,
+            grown_under: None,
+            since,
+            bus: disk.bus,
+            slot: None,
+        })
+    }
+}
+
+/// Who has a slot that nobody before has keeps it; the others get the lowest that are free.
+fn give_slots<'s>(slots: impl Iterator<Item = &'s mut Option<u8>>) {
+    let mut taken = std::collections::BTreeSet::new();
+    let without: Vec<_> = slots
+        .filter(|slot| !slot.is_some_and(|slot| taken.insert(slot)))
+        .collect();
+    let free = (0..=u8::MAX).filter(|slot| !taken.contains(slot));
+    for (slot, free) in without.into_iter().zip(free) {
+        *slot = Some(free);
+    }
+}
+
+pub(super) fn bad<T>(field: &str, problem: impl Into<String>) -> Result<T, Rejection> {
+    Err(Rejection::BadSpec {
+        field: field.to_owned(),
+        problem: problem.into(),
+    })
+}
+
+/// What the cluster is to do with a machine, whatever hardware it has.
+pub(super) fn check_policy(spec: &VmSpec) -> Result<(), Rejection> {
+    if spec.priority > 1_000 {
+        return bad("priority", format!("{}; use 0 to 1000", spec.priority));
+    }
+    if spec
+        .downtime_max_ms
+        .is_some_and(|ms| ms == 0 || ms > 60_000)
+    {
+        return bad("downtime_max_ms", "use 1 to 60000");
+    }
+    if spec.tags.len() > TAGS_MAX {
+        return bad(
+            "tags",
+            format!("{}; use at most {TAGS_MAX}", spec.tags.len()),
+        );
+    }
+    if spec.witness.as_ref().is_some_and(|path| !path_fits(path)) {
+        return bad("witness", "use an absolute path");
+    }
+    Ok(())
+}
+
+pub(super) fn check_bridge(field: &str, bridge: &str) -> Result<(), Rejection> {
+    /// An interface's name, without its closing zero.
+    const NAME_BYTES_MAX: usize = 15;
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if bridge.is_empty() || bridge.len() > NAME_BYTES_MAX || !bridge.bytes().all(plain) {
+        return bad(field, format!("`{bridge}` is not the name of a bridge"));
+    }
+    Ok(())
+}
+
+pub(super) fn check_vlan(field: &str, vlan: Option<u16>) -> Result<(), Rejection> {
+    match vlan.is_none_or(|vlan| VLANS.contains(&vlan)) {
+        true => Ok(()),
+        false => bad(
+            field,
+            format!("VLANs go from {} to {}", VLANS.start(), VLANS.end()),
+        ),
+    }
+}
+
+fn path_fits(path: &str) -> bool {
+    path.starts_with('/') && path.len() <= limits::PATH_BYTES_MAX
+}
+
+/// A name that stays inside its volume on every file system, and hides from nobody.
+pub(super) fn file_name_is_plain(path: &str) -> bool {
+    !path.is_empty()
+        && path.len() <= 128
+        && !path.starts_with('.')
+        && path
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b".-_".contains(&b))
+}

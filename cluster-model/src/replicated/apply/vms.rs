@@ -1,0 +1,807 @@
+//! Applies the commands that create, start, stop and delete VMs, and that change their owner and token.
+
+use std::collections::BTreeSet;
+
+use super::specs::check_policy;
+use super::{Applied, Entry, name_taken};
+use crate::ids::{Name, NodeId, Token, VmId};
+use crate::replicated::command::ReleaseReason;
+use crate::replicated::event::{Object, Severity, Why, counted};
+use crate::replicated::level::IDENTITY;
+use crate::replicated::limits;
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{
+    Boot, ClusterState, Definition, Desired, DiskSpec, LEFTOVERS_MAX, MigrationState, OnEnd,
+    Ownership, OwnershipCause, Vm, VmChange, VmSpec,
+};
+use crate::safeguards::Safeguard;
+use crate::scheduling::placement;
+use crate::scheduling::qemu;
+
+/// Machines in a cluster at most.
+const VMS_MAX: usize = 100_000;
+/// Crashes remembered of each machine.
+const CRASHES_KEPT: usize = 16;
+/// Crashes older than this do not count towards a hold, ms.
+const CRASH_WINDOW_MS: u64 = 600_000;
+
+/// Tokens that a re-key goes on by at most, to be above what a machine's files carry: twice what a recovery leaves out.
+const RAISED_BY_MAX: u32 = 4 * crate::cluster::recovery::TOKENS_LEFT_OUT;
+
+impl Vm {
+    /// Somebody wants it to run: what kept it from that is over.
+    pub(super) fn is_wanted(&mut self, on: Option<NodeId>) {
+        self.desired = Desired::Running;
+        self.stop_forced = false;
+        self.home = on.or(self.home);
+        self.held = None;
+        self.unfenced = None;
+        self.crashes.clear();
+        self.failed_on.clear();
+    }
+}
+
+impl ClusterState {
+    pub(super) fn create_vm(
+        &mut self,
+        entry: &mut Entry<'_>,
+        name: &Name,
+        asked: (&VmSpec, &[DiskSpec]),
+        desired: Desired,
+    ) -> Applied {
+        if self.vm_named(name).is_some() {
+            return Err(name_taken("machine", name));
+        }
+        if self.vms.len() >= VMS_MAX {
+            return Err(Rejection::TooLarge {
+                what: "machines".into(),
+                max: VMS_MAX as u64,
+            });
+        }
+        let id = VmId(entry.index.0);
+        let Definition { spec, mut disks } = self.definition(entry.index, (id, name), asked)?;
+        let token = self.take_token()?;
+        self.take_kept_files(&disks);
+        for disk in disks.iter_mut().filter(|disk| !disk.made) {
+            disk.since = token;
+        }
+        let (count, settle) = (disks.len(), disks.iter().any(|disk| disk.made));
+        self.vms.insert(
+            id,
+            Vm {
+                id,
+                name: name.clone(),
+                spec: spec.clone(),
+                disks,
+                desired,
+                ownership: Ownership {
+                    owner: None,
+                    token,
+                    since: entry.index,
+                    cause: OwnershipCause::Created,
+                    // A kept file may hold what its last owner left unstable in the server.
+                    settle,
+                    activated: false,
+                    image: token,
+                },
+                crashes: Vec::new(),
+                held: None,
+                unfenced: None,
+                moved_at_ms: 0,
+                home: None,
+                failed_on: BTreeSet::new(),
+                stop_forced: false,
+                exported: false,
+                export: None,
+                generation: None,
+                reboots: 0,
+                leaves: false,
+                cpu: Default::default(),
+                unheard: None,
+                remainder: None,
+                left_behind: Vec::new(),
+                snapshots: Vec::new(),
+                reverts_to: None,
+                resumes_from: None,
+                retained_events: Vec::new(),
+                pending: None,
+                started: Default::default(),
+                defined: Default::default(),
+                wishes: Default::default(),
+                qemu_cpu: None,
+                qemu_cpu_extras: Default::default(),
+                stop_timeout_s: None,
+                shutdown_timed_out: false,
+            },
+        );
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Vm(id)],
+            "vm.created",
+            format!(
+                "{name}: {}, {} MiB, {}",
+                counted(spec.vcpus as usize, "vCPU"),
+                spec.memory_mib,
+                counted(count, "disk")
+            ),
+            None,
+        );
+        Ok(Outcome::Vm(id))
+    }
+
+    pub(super) fn change_vm(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        change: &VmChange,
+    ) -> Applied {
+        let known = self.vm(vm)?;
+        if let Some(owner) = known.ownership.owner
+            && change.takes_a_start()
+        {
+            return Err(Rejection::Owned { vm, owner });
+        }
+        let (name, spec) = (known.name.clone(), change.of(&known.spec));
+        limits::check_spec(&spec, known.disks.iter().map(|disk| disk.size_bytes))?;
+        check_policy(&spec)?;
+        if change.accept_disks {
+            let known = self.vm_mut(vm)?;
+            if known.unheard.take().is_some() {
+                known.held = None;
+            }
+        }
+        if spec != self.vm(vm)?.spec || change.accept_disks {
+            let known = self.vm_mut(vm)?;
+            known.spec = spec;
+            if let Some(pending) = &mut known.pending {
+                pending.spec = change.of(&pending.spec);
+            }
+            self.note(
+                entry,
+                Severity::Info,
+                vec![Object::Vm(vm)],
+                "vm.changed",
+                format!("{name}: {}", change.in_words()),
+                None,
+            );
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn delete_vm(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        keep_disks: bool,
+    ) -> Applied {
+        let known = self.vm(vm)?;
+        if let Some(owner) = known.ownership.owner
+            && entry.safeguards.hold(Safeguard::OwnedStay)
+        {
+            return Err(Rejection::Owned { vm, owner });
+        }
+        let name = known.name.clone();
+        let files = known.disks.len() * (1 + known.snapshots.len());
+        if self.leftovers.len() + files > LEFTOVERS_MAX {
+            return Err(Rejection::TooLarge {
+                what: "files that wait to be deleted or taken".into(),
+                max: LEFTOVERS_MAX as u64,
+            });
+        }
+        let keep_disks = keep_disks || known.unheard.is_some();
+        let volumes = known.disks.iter().map(|disk| &disk.volume);
+        let devices =
+            volumes.filter_map(|volume| self.volumes.get(volume).filter(|it| it.is_device()));
+        let devices: String = devices
+            .map(|device| format!("; the device {} keeps its content", device.name))
+            .collect();
+        if let Some(gone) = self.vms.remove(&vm) {
+            self.leave_disks(entry, &gone, keep_disks);
+        }
+        self.rules.retain(|_, rule| match rule {
+            crate::replicated::state::Rule::Affinity { vms }
+            | crate::replicated::state::Rule::AntiAffinity { vms } => {
+                vms.remove(&vm);
+                vms.len() > 1
+            }
+            crate::replicated::state::Rule::PossibleOwners { vm: ruled, .. }
+            | crate::replicated::state::Rule::PreferredOwners { vm: ruled, .. } => *ruled != vm,
+        });
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Vm(vm)],
+            "vm.deleted",
+            match keep_disks {
+                true => format!("{name}; its disks stay for another machine{devices}"),
+                false => format!("{name} and its disks{devices}"),
+            },
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn set_desired(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        desired: Desired,
+        forced: bool,
+        on: Option<NodeId>,
+    ) -> Applied {
+        if let Some(node) = on {
+            self.node(node)?;
+        }
+        if self.vm(vm)?.exported && desired == Desired::Running {
+            return Err(Rejection::Exported { vm });
+        }
+        self.take_up_pending(entry, vm);
+        let known = self.vm_mut(vm)?;
+        let name = known.name.clone();
+        let forced = forced && desired == Desired::Stopped;
+        let changed = known.desired != desired || (forced && !known.stop_forced);
+        if changed && desired == Desired::Stopped {
+            known.stop_timeout_s = None;
+        }
+        known.desired = desired;
+        // A later, gentler request does not take back a forced one that is under way.
+        known.stop_forced = desired == Desired::Stopped && (forced || known.stop_forced);
+        if desired == Desired::Running {
+            known.is_wanted(on);
+        } else if known.ownership.owner.is_none() {
+            known.is_released();
+        }
+        if desired == Desired::Stopped
+            && let Some(migration) = self.open_migration(vm).map(|migration| migration.id)
+        {
+            self.end_migration_aborted(entry, migration, "the machine is to stop");
+        }
+        if changed {
+            let (kind, words) = match desired {
+                Desired::Running => ("vm.start-asked", "should run"),
+                Desired::Stopped if forced => (
+                    "vm.stop-forced",
+                    "should stop at once, without waiting for its disks",
+                ),
+                Desired::Stopped => ("vm.stop-asked", "should stop"),
+            };
+            self.note(
+                entry,
+                Severity::Info,
+                vec![Object::Vm(vm)],
+                kind,
+                format!("{name} {words}"),
+                None,
+            );
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn stop_vm(&mut self, entry: &mut Entry<'_>, vm: VmId, timeout_s: u32) -> Applied {
+        limits::within("timeout_s", timeout_s, &limits::STOP_TIMEOUT_S, "seconds")?;
+        self.set_desired(entry, vm, Desired::Stopped, false, None)?;
+        let known = self.vm_mut(vm)?;
+        known.stop_timeout_s = known.ownership.owner.map(|_| timeout_s);
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn start_vm(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        node: NodeId,
+        expects: Token,
+        why: &Why,
+    ) -> Applied {
+        let known = self.vm(vm)?;
+        if known.ownership.token != expects {
+            return Err(stale(known, format!("token {expects}")));
+        }
+        if let Some(owner) = known.ownership.owner {
+            return Err(Rejection::Owned { vm, owner });
+        }
+        if known.desired != Desired::Running {
+            return Err(Rejection::NotDesired { vm });
+        }
+        if let Some(reason) = &known.held {
+            return Err(Rejection::Held {
+                vm,
+                reason: reason.clone(),
+            });
+        }
+        let host = self.node(node)?;
+        placement::may_run(self, known, host)?;
+        let settle = known.ownership.settle;
+        let cpu = placement::told_of_cpu(self, known, host);
+        let owners = placement::possible_owners(self, vm, &known.disks);
+        let cpu_extras = qemu::cpu_extras_of(known, host, owners);
+        let unpinned = known.pc().filter(|pc| pc.machine_type.is_none());
+        let pinned = unpinned.and_then(|_| {
+            let owners = placement::possible_owners(self, vm, &known.disks);
+            qemu::newest_common_type(owners)
+                .or_else(|| qemu::newest_common_type(std::iter::once(host)))
+        });
+        let known = self.vm_mut(vm)?;
+        (known.cpu, known.qemu_cpu) = cpu;
+        known.qemu_cpu_extras = cpu_extras;
+        known.shutdown_timed_out = false;
+        if let Boot::Disk(pc) = &mut known.spec.boot {
+            pc.machine_type = pc.machine_type.take().or(pinned);
+            known.started = entry.index;
+        }
+        known.home = known.home.filter(|home| *home != node);
+        let token = self.change_owner(entry, vm, Some(node), OwnershipCause::Start, settle)?;
+        let has_generations = self.level >= IDENTITY;
+        let known = self.vm_mut(vm)?;
+        if has_generations && known.reverts_to.or(known.resumes_from).is_some() {
+            known.generation = Some(token);
+        }
+        let detail = format!(
+            "{} is started on {} under {token}",
+            self.vm_label(vm),
+            self.node_label(node)
+        );
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Vm(vm), Object::Node(node)],
+            "vm.placed",
+            detail,
+            Some(why.clone()),
+        );
+        Ok(Outcome::Token(token))
+    }
+
+    /// The one place where a machine's owner or token changes: takes the next token, and with the
+    /// ownership record every lease of the machine moves in the same step.
+    pub(super) fn change_owner(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        owner: Option<NodeId>,
+        cause: OwnershipCause,
+        settle: bool,
+    ) -> Result<Token, Rejection> {
+        self.vm(vm)?;
+        let token = self.take_token()?;
+        self.grant(entry, vm, owner, cause, settle, token)?;
+        Ok(token)
+    }
+
+    /// Writes an ownership record under a token that was taken before.
+    pub(super) fn grant(
+        &mut self,
+        entry: &Entry<'_>,
+        vm: VmId,
+        owner: Option<NodeId>,
+        cause: OwnershipCause,
+        settle: bool,
+        token: Token,
+    ) -> Result<(), Rejection> {
+        let known = self.vm_mut(vm)?;
+        debug_assert!(
+            token > known.ownership.token || !entry.safeguards.hold(Safeguard::CutoverCompares),
+            "tokens only grow"
+        );
+        // Only the same owner's re-key goes on with the same image.
+        let image = match cause {
+            OwnershipCause::Rekey => known.ownership.image,
+            OwnershipCause::Created
+            | OwnershipCause::Start
+            | OwnershipCause::Release
+            | OwnershipCause::Cutover
+            | OwnershipCause::NodeLost
+            | OwnershipCause::NodeRebooted => token,
+        };
+        if cause != OwnershipCause::Rekey {
+            known.reboots = 0;
+            known.leaves = false;
+            // What was missing of another image is of no use to this one.
+            known.remainder = None;
+            // Its disks are whole since the cutover, whatever has become of what it runs in.
+            self.leave_old_disks(vm);
+        }
+        if owner.is_none() {
+            let known = self.vm_mut(vm)?;
+            known.is_released();
+            known.wishes = Default::default();
+            known.stop_timeout_s = None;
+            self.rest_snapshots(entry.at_ms, vm);
+        }
+        let ownership = Ownership {
+            owner,
+            token,
+            since: entry.index,
+            cause,
+            settle,
+            activated: false,
+            image,
+        };
+        self.vms.give(vm, ownership);
+        Ok(())
+    }
+
+    pub(super) fn disks_made(&mut self, vm: VmId, token: Token) -> Applied {
+        let known = self.vm_mut(vm)?;
+        if known.ownership.token != token {
+            return Err(stale(known, format!("token {token}")));
+        }
+        for disk in &mut known.disks {
+            disk.made = true;
+            disk.image = None;
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn activated(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        node: NodeId,
+        token: Token,
+    ) -> Applied {
+        self.check_owner(vm, node, token)?;
+        let node_name = self.node_label(node);
+        let known = self.vm_mut(vm)?;
+        if known.ownership.activated {
+            return Ok(Outcome::Nothing);
+        }
+        known.ownership.activated = true;
+        known.ownership.settle = false;
+        known.failed_on.clear();
+        known.unheard = None;
+        let cause = known.ownership.cause;
+        let runs = match known.exported {
+            true => format!("the disks of {} are served on", known.name),
+            false => format!("{} runs on", known.name),
+        };
+        self.leave_old_disks(vm);
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Vm(vm), Object::Node(node)],
+            "vm.running",
+            format!("{runs} {node_name} under {token} ({})", cause_words(cause)),
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn rebooted(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        node: NodeId,
+        token: Token,
+        reboots: u32,
+    ) -> Applied {
+        self.check_owner(vm, node, token)?;
+        let node_name = self.node_label(node);
+        let known = self.vm_mut(vm)?;
+        if reboots <= known.reboots {
+            return Ok(Outcome::Nothing);
+        }
+        let detail = match reboots - known.reboots {
+            1 => format!("the guest of {} rebooted on {node_name}", known.name),
+            times => format!(
+                "the guest of {} rebooted {times} times on {node_name}",
+                known.name
+            ),
+        };
+        known.reboots = reboots;
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Vm(vm), Object::Node(node)],
+            "vm.rebooted",
+            detail,
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn give_up(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        expects: Token,
+        why: &Why,
+    ) -> Applied {
+        let known = self.vm(vm)?;
+        let (Some(owner), true) = (known.ownership.owner, known.ownership.token == expects) else {
+            return Err(stale(known, format!("token {expects}")));
+        };
+        if known.leaves {
+            return Ok(Outcome::Nothing);
+        }
+        if !self.may_leave(known) {
+            return Err(Rejection::NoFence { vm });
+        }
+        let detail = format!(
+            "{} is to leave {}, which does not reach its storage",
+            known.name,
+            self.node_label(owner)
+        );
+        // Whatever way it was on: it cannot bring its disks to rest there.
+        if let Some(migration) = self.open_migration(vm).map(|migration| migration.id) {
+            let reason = "the source does not reach the machine's storage";
+            self.end_migration_aborted(entry, migration, reason);
+        }
+        self.vm_mut(vm)?.leaves = true;
+        self.note(
+            entry,
+            Severity::Warn,
+            vec![Object::Vm(vm), Object::Node(owner)],
+            "vm.leaves",
+            detail,
+            Some(why.clone()),
+        );
+        Ok(Outcome::Nothing)
+    }
+
+    /// Refuses whoever is not the owner under the present token.
+    pub(super) fn check_owner(
+        &self,
+        vm: VmId,
+        node: NodeId,
+        token: Token,
+    ) -> Result<(), Rejection> {
+        let known = self.vm(vm)?;
+        if known.ownership.owner == Some(node) && known.ownership.token == token {
+            Ok(())
+        } else {
+            Err(stale(known, format!("{node} under {token}")))
+        }
+    }
+
+    pub(super) fn release(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        node: NodeId,
+        expects: Token,
+        reason: &ReleaseReason,
+    ) -> Applied {
+        self.check_owner(vm, node, expects)?;
+        self.tokens_left(1)?;
+        if let Some(migration) = self.open_migration(vm).map(|migration| migration.id) {
+            self.end_migration_aborted(entry, migration, "the machine stopped on its source");
+        }
+        let crashes_max = usize::from(self.settings.crashes_max);
+        let at_ms = entry.at_ms;
+        let node_name = self.node_label(node);
+        let known = self.vm_mut(vm)?;
+        let name = known.name.clone();
+        // A clean stop leaves nothing behind; everything else may have left writes inside the server.
+        // What an earlier owner may have left is not cleared by an owner that never ran.
+        let mut settle = known.ownership.settle;
+        let (severity, kind, detail) = match reason {
+            ReleaseReason::Stopped => {
+                settle &= !known.ownership.activated;
+                (
+                    Severity::Info,
+                    "vm.stopped",
+                    format!("{name} stopped on {node_name}"),
+                )
+            }
+            ReleaseReason::ShutdownTimedOut => {
+                // The disks may not have been drained either.
+                settle = true;
+                known.shutdown_timed_out = true;
+                let timeout_s = known.shutdown_timeout_s().unwrap_or_default();
+                (
+                    Severity::Warn,
+                    "vm.stopped",
+                    format!(
+                        "{name} did not shut down within {timeout_s} s and was powered off on {node_name}"
+                    ),
+                )
+            }
+            ReleaseReason::StoppedUndrained => {
+                settle = true;
+                (
+                    Severity::Info,
+                    "vm.stopped",
+                    format!("{name} stopped on {node_name} without waiting for its disks"),
+                )
+            }
+            ReleaseReason::GuestShutDown if known.is_rebooting(at_ms) => {
+                settle = false;
+                known.home = known.home.or(Some(node));
+                (
+                    Severity::Info,
+                    "vm.rebooted",
+                    format!("{name} has shut down on {node_name} in order to reboot"),
+                )
+            }
+            ReleaseReason::GuestShutDown => {
+                settle = false;
+                known.desired = Desired::Stopped;
+                (
+                    Severity::Info,
+                    "vm.shut-down",
+                    format!("{name} shut itself down on {node_name}"),
+                )
+            }
+            ReleaseReason::GuestReset => {
+                settle = false;
+                (
+                    Severity::Info,
+                    "vm.rebooted",
+                    format!("{name} reboots; {node_name} has not what it boots any more"),
+                )
+            }
+            ReleaseReason::MonitorEnded(how) => {
+                settle = true;
+                if known.spec.on_crash == OnEnd::Stop {
+                    known.desired = Desired::Stopped;
+                }
+                (
+                    Severity::Error,
+                    "vm.crashed",
+                    format!("the monitor of {name} on {node_name} ended: {how}"),
+                )
+            }
+            ReleaseReason::PathLost => {
+                settle = true;
+                (
+                    Severity::Warn,
+                    "vm.path-lost",
+                    format!("{node_name} let go of {name}: it does not reach its storage"),
+                )
+            }
+            ReleaseReason::MemoryLost(how) => {
+                settle = true;
+                (
+                    Severity::Error,
+                    "vm.memory-lost",
+                    format!(
+                        "{name} begins anew, since its memory had not all come to {node_name}: {how}"
+                    ),
+                )
+            }
+            ReleaseReason::NotItsDisks(how) => {
+                settle = true;
+                known.held = Some(super::clip(how.clone(), super::DETAIL_BYTES_MAX));
+                (
+                    Severity::Error,
+                    "vm.held",
+                    format!("{name} is not started: {how}"),
+                )
+            }
+            ReleaseReason::StartFailed(how) => {
+                settle = true;
+                known.failed_on.insert(node);
+                (
+                    Severity::Error,
+                    "vm.start-failed",
+                    format!("{name} could not start on {node_name}: {how}"),
+                )
+            }
+        };
+        let crashed = matches!(
+            reason,
+            ReleaseReason::MonitorEnded(_) | ReleaseReason::StartFailed(_)
+        );
+        let mut held = None;
+        if crashed {
+            known.crashes.push(at_ms);
+            let surplus = known.crashes.len().saturating_sub(CRASHES_KEPT);
+            known.crashes.drain(..surplus);
+            let recent = known
+                .crashes
+                .iter()
+                .filter(|&&crash| at_ms.saturating_sub(crash) < CRASH_WINDOW_MS)
+                .count();
+            if recent >= crashes_max {
+                let reason = format!("it ended {recent} times within ten minutes; last: {detail}");
+                let reason = super::clip(reason, super::DETAIL_BYTES_MAX);
+                known.held = Some(reason.clone());
+                held = Some(reason);
+            }
+        }
+        self.change_owner(entry, vm, None, OwnershipCause::Release, settle)?;
+        // Nobody is there to see what comes of a change after a crash.
+        if matches!(
+            reason,
+            ReleaseReason::Stopped
+                | ReleaseReason::StoppedUndrained
+                | ReleaseReason::ShutdownTimedOut
+                | ReleaseReason::GuestShutDown
+        ) {
+            self.take_up_pending(entry, vm);
+        }
+        self.note(
+            entry,
+            severity,
+            vec![Object::Vm(vm), Object::Node(node)],
+            kind,
+            detail,
+            None,
+        );
+        if let Some(reason) = held {
+            self.note(
+                entry,
+                Severity::Error,
+                vec![Object::Vm(vm)],
+                "vm.held",
+                format!("{name} is not started again: {reason}; try: clusterctl vm start {name}"),
+                None,
+            );
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn rekey(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        node: NodeId,
+        (expects, above): (Token, Option<Token>),
+        settle: bool,
+        reason: &str,
+    ) -> Applied {
+        self.check_owner(vm, node, expects)?;
+        let far = |above: &Token| above.0.saturating_sub(self.token_last.0) > RAISED_BY_MAX;
+        if let Some(above) = above.filter(|above| !far(above)) {
+            self.token_last = self.token_last.max(above);
+        }
+        self.tokens_left(2)?;
+        let settle = settle || self.vm(vm)?.ownership.settle;
+        let token = self.change_owner(entry, vm, Some(node), OwnershipCause::Rekey, settle)?;
+        // A migration under way was promised a token below the one just taken: it gets a new one, so
+        // that tokens never fall.
+        if let Some(migration) = self.active_migration(vm).map(|migration| migration.id) {
+            let fresh = self.take_token()?;
+            if let Some(migration) = self.migrations.get_mut(&migration)
+                && let MigrationState::Active {
+                    expects,
+                    reserved,
+                    reserved_at,
+                    ..
+                } = &mut migration.state
+            {
+                *expects = token;
+                *reserved = fresh;
+                *reserved_at = entry.index;
+            }
+        }
+        let detail = format!(
+            "{} takes {token} on {}: {reason}",
+            self.vm_label(vm),
+            self.node_label(node)
+        );
+        self.note(
+            entry,
+            Severity::Warn,
+            vec![Object::Vm(vm), Object::Node(node)],
+            "lease.rekeyed",
+            detail,
+            None,
+        );
+        Ok(Outcome::Token(token))
+    }
+}
+
+fn cause_words(cause: OwnershipCause) -> &'static str {
+    match cause {
+        OwnershipCause::Created => "created",
+        OwnershipCause::Start => "started",
+        OwnershipCause::Release => "released",
+        OwnershipCause::Cutover => "live migration",
+        OwnershipCause::Rekey => "re-keyed",
+        OwnershipCause::NodeLost => "its node was lost",
+        OwnershipCause::NodeRebooted => "its node rebooted",
+    }
+}
+
+pub(super) fn stale(vm: &Vm, expected: String) -> Rejection {
+    Rejection::Stale {
+        vm: vm.id,
+        owner: vm.ownership.owner,
+        token: vm.ownership.token,
+        expected,
+    }
+}

@@ -1,0 +1,357 @@
+//! Applies the commands that add, redirect and remove volumes.
+
+use super::migrations::is_ticket;
+use super::{Applied, Entry, name_taken};
+use crate::ids::{NodeId, VolumeId};
+use crate::replicated::event::{Object, Severity, Why};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::settings::SETTLE_MS_MAX;
+use crate::replicated::state::{ClusterState, Liveness, Redirect, Volume};
+
+/// The longest address or identity of a volume, bytes.
+const URL_BYTES_MAX: usize = 2_048;
+
+/// The largest PEM text of a volume's certificate authority, in bytes: some certificates. It is in every
+/// snapshot and in the machine file of every machine on the volume.
+const TLS_CA_BYTES_MAX: usize = 16 << 10;
+
+impl ClusterState {
+    /// A volume whose nodes have all left is there again, with the disks that are on it.
+    fn attach_again(&mut self, entry: &mut Entry<'_>, id: VolumeId, found: Volume) -> Applied {
+        if let Some(known) = self.volumes.get_mut(&id) {
+            *known = Volume {
+                id: known.id,
+                name: known.name.clone(),
+                ..found.clone()
+            };
+        }
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Volume(id)],
+            "volume.attached",
+            format!("{} is reached again, with its disks", found.name),
+            None,
+        );
+        Ok(Outcome::Volume(id))
+    }
+
+    pub(super) fn add_volume(&mut self, entry: &mut Entry<'_>, volume: Volume) -> Applied {
+        for node in &volume.nodes {
+            self.node(*node)?;
+        }
+        let same = |known: &&Volume| known.uuid == volume.uuid && known.name == volume.name;
+        let known = self.volumes.values().find(same);
+        let again = known
+            .filter(|known| known.is_orphan(self))
+            .map(|known| known.id);
+        if again.is_none() {
+            if self.volume_named(&volume.name).is_some() {
+                return Err(name_taken("volume", &volume.name));
+            }
+            let mut volumes = self.volumes.values();
+            let same = |known: &&Volume| known.uuid == volume.uuid || known.is_same_device(&volume);
+            if let Some(known) = volumes.find(same) {
+                return Err(Rejection::BadSpec {
+                    field: "url".into(),
+                    problem: format!("this is volume `{}` already ({})", known.name, known.url),
+                });
+            }
+        }
+        if volume.url.len() > URL_BYTES_MAX || volume.uuid.len() > URL_BYTES_MAX {
+            return Err(Rejection::TooLarge {
+                what: "volume address (bytes)".into(),
+                max: URL_BYTES_MAX as u64,
+            });
+        }
+        if volume
+            .tls_ca
+            .as_ref()
+            .is_some_and(|authority| authority.len() > TLS_CA_BYTES_MAX)
+        {
+            return Err(Rejection::TooLarge {
+                what: "volume's certificate authority (bytes)".into(),
+                max: TLS_CA_BYTES_MAX as u64,
+            });
+        }
+        if volume.settle_ms > SETTLE_MS_MAX {
+            return Err(Rejection::TooLarge {
+                what: "volume's settle time (ms)".into(),
+                max: u64::from(SETTLE_MS_MAX),
+            });
+        }
+        if let Some(id) = again {
+            return self.attach_again(entry, id, volume);
+        }
+        let id = volume.id;
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Volume(id)],
+            "volume.added",
+            format!(
+                "{} at {}, fence class {}{}",
+                volume.name,
+                volume.url,
+                volume.fence.as_str(),
+                match volume.tls_ca {
+                    Some(_) => ", TLS required",
+                    None => "",
+                }
+            ),
+            None,
+        );
+        self.volumes.insert(id, volume);
+        Ok(Outcome::Volume(id))
+    }
+
+    /// A node reaches a volume's server through another from now on, or directly again.
+    pub(super) fn redirect(
+        &mut self,
+        entry: &mut Entry<'_>,
+        (id, node): (VolumeId, NodeId),
+        through: Option<NodeId>,
+        ticket: &str,
+        why: &Why,
+    ) -> Applied {
+        let node_name = self.node(node)?.name.clone();
+        let bad = |field: &str, problem: &str| Rejection::BadSpec {
+            field: field.into(),
+            problem: problem.into(),
+        };
+        let relay = match through {
+            None => None,
+            Some(through) if through == node => return Err(bad("through", "is the node itself")),
+            Some(through) => Some(self.node(through)?.clone()),
+        };
+        let Some(volume) = self.volumes.get_mut(&id) else {
+            return Err(Rejection::Unknown {
+                kind: "volume".into(),
+                what: id.to_string(),
+            });
+        };
+        let (severity, kind, told) = if let Some(relay) = relay {
+            if !volume.can_be_redirected() {
+                return Err(bad("volume", "has no server that another node could reach"));
+            }
+            if !is_ticket(ticket) {
+                return Err(bad("ticket", "is not 32 bytes in hexadecimal"));
+            }
+            if relay.liveness != Liveness::Up || volume.redirected.contains_key(&relay.id) {
+                return Err(bad("through", "has no way to the volume itself"));
+            }
+            let way = Redirect {
+                through: relay.id,
+                ticket: ticket.to_owned(),
+                since_ms: entry.at_ms,
+            };
+            volume.redirected.insert(node, way);
+            let told = format!("{node_name} reaches {} through {}", volume.name, relay.name);
+            (Severity::Warn, "volume.redirected", told)
+        } else if volume.redirected.remove(&node).is_some() {
+            let told = format!("{node_name} reaches {} directly again", volume.name);
+            (Severity::Info, "volume.direct", told)
+        } else {
+            return Ok(Outcome::Nothing);
+        };
+        let objects = vec![Object::Volume(id), Object::Node(node)];
+        self.note(entry, severity, objects, kind, told, Some(why.clone()));
+        Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn remove_volume(&mut self, entry: &mut Entry<'_>, volume: VolumeId) -> Applied {
+        let Some(known) = self.volumes.get(&volume) else {
+            return Err(Rejection::Unknown {
+                kind: "volume".into(),
+                what: volume.to_string(),
+            });
+        };
+        let name = known.name.clone();
+        let images = self.images.iter();
+        let images = images.filter(|(_, image)| image.volume == volume);
+        let images = images.map(|(name, _)| format!("image {name}"));
+        let users: Vec<String> = self
+            .vms
+            .values()
+            .filter(|vm| {
+                let coming = self.active_migration(vm.id).map(|known| known.disks.iter());
+                let mut disks = vm.disks_spoken_for().chain(coming.into_iter().flatten());
+                disks.any(|disk| disk.volume == volume)
+            })
+            .map(|vm| vm.name.to_string())
+            .chain(images)
+            .collect();
+        if !users.is_empty() {
+            return Err(Rejection::VolumeInUse {
+                volume: name,
+                vms: users.join(", "),
+            });
+        }
+        self.volumes.remove(&volume);
+        let mut left = self.forget_files_on(volume).unwrap_or_default();
+        if self.settings.backup_volume == name.as_str() {
+            self.settings.backup_volume.clear();
+            left.push_str("; no backups go there any more");
+        }
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Volume(volume)],
+            "volume.removed",
+            format!("{name}{left}"),
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::ids::{NodeId, VmId};
+    use crate::replicated::command::Command;
+    use crate::replicated::rejection::Rejection;
+    use crate::replicated::reply::Outcome;
+    use crate::replicated::state::{Desired, DiskSource, DiskSpec, FenceClass};
+    use crate::scheduling::drain::{self, Step};
+    use crate::scheduling::fleet::Observed;
+    use crate::scheduling::placement::preflight;
+    use crate::testing::{World, name, spec};
+
+    const BYTES: u64 = 1 << 30;
+
+    fn device(label: &str, id: &str, nodes: &[u64]) -> Command {
+        Command::AddVolume {
+            name: name(label),
+            url: format!("dev:/dev/disk/by-id/{label}?id={id}"),
+            uuid: label.into(),
+            fence: FenceClass::None,
+            settle_ms: 0,
+            size_bytes: BYTES,
+            nodes: nodes.iter().copied().map(NodeId).collect(),
+            tls_ca: None,
+        }
+    }
+
+    fn on(vm: &str, volume: &str, disk: impl FnOnce(&mut DiskSpec)) -> Command {
+        let mut asked = DiskSpec {
+            volume: name(volume),
+            path: String::new(),
+            size_bytes: 0,
+            source: DiskSource::Blank,
+            bus: Default::default(),
+            slot: None,
+        };
+        disk(&mut asked);
+        Command::CreateVm {
+            name: name(vm),
+            spec: spec(64),
+            disks: vec![asked],
+            desired: Desired::Stopped,
+        }
+    }
+
+    fn created(world: &mut World, command: Command) -> VmId {
+        match world.done(command) {
+            Outcome::Vm(vm) => vm,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_device_is_the_whole_disk_of_one_machine_and_stays_as_it_is_when_that_is_deleted() {
+        let mut world = World::new(2, 1_024);
+        world.done(device("lun-7", "naa.7", &[]));
+        let db = created(&mut world, on("db", "lun-7", |_| ()));
+        assert_eq!(world.vm(db).disks[0].size_bytes, BYTES);
+        assert!(world.vm(db).disks_made(), "nothing is ever made on it");
+        let second = world.refused(on("web", "lun-7", |_| ())).to_string();
+        assert!(second.contains("db has it already"), "{second}");
+        let keep_disks = false;
+        world.done(Command::DeleteVm { vm: db, keep_disks });
+        assert!(
+            world.state.leftovers.is_empty(),
+            "there is no file to delete"
+        );
+        let told = &world.state.events.back().expect("an event").detail;
+        assert!(told.contains("lun-7 keeps its content"), "{told}");
+        created(
+            &mut world,
+            on("web", "lun-7", |disk| disk.size_bytes = BYTES / 2),
+        );
+    }
+
+    #[test]
+    fn what_a_device_cannot_be_is_said() {
+        let mut world = World::new(2, 1_024);
+        world.done(device("lun-7", "naa.7", &[]));
+        let image = DiskSource::Image("/img".into());
+        for (asked, word) in [
+            (
+                on("a", "lun-7", |disk| disk.size_bytes = BYTES + 512),
+                "has 1073741824",
+            ),
+            (
+                on("a", "lun-7", |disk| disk.path = "a.raw".into()),
+                "no files",
+            ),
+            (on("a", "lun-7", |disk| disk.source = image), "yourself"),
+        ] {
+            let refused = world.refused(asked).to_string();
+            assert!(refused.contains(word), "{refused}");
+        }
+    }
+
+    #[test]
+    fn one_device_is_one_volume_whatever_it_is_called_and_equal_ones_of_two_nodes_are_two() {
+        let mut world = World::new(3, 1_024);
+        world.done(device("here", "size-512", &[1]));
+        world.done(device("there", "size-512", &[2]));
+        let again = world
+            .refused(device("again", "size-512", &[2, 3]))
+            .to_string();
+        assert!(again.contains("`there` already"), "{again}");
+        let everywhere = world.refused(device("again", "size-512", &[]));
+        assert!(everywhere.to_string().contains("`here` already"));
+    }
+
+    #[test]
+    fn a_machine_with_a_device_moves_between_the_nodes_that_reach_it_and_others_are_named() {
+        let mut world = World::new(3, 1_024);
+        world.done(device("lun-7", "naa.7", &[1, 2]));
+        let vm = created(&mut world, on("db", "lun-7", |_| ()));
+        world.desire(vm, Desired::Running);
+        let state = &world.state;
+        let refusals = |to| {
+            let nodes = (&state.nodes[&NodeId(1)], &state.nodes[&NodeId(to)]);
+            let checks = preflight(state, world.vm(vm), nodes.0, nodes.1);
+            let refused = checks.filter_map(|(_, result)| result.err());
+            refused.collect::<Vec<Rejection>>()
+        };
+        assert_eq!(refusals(2), []);
+        let told = refusals(3)[0].in_words(state);
+        assert_eq!(
+            told,
+            "`lun-7` is the device /dev/disk/by-id/lun-7 of n1, n2, which n3 does not reach: a pass-through disk moves only between nodes that both reach it"
+        );
+    }
+
+    #[test]
+    fn a_drain_says_that_a_machine_stays_for_its_device() {
+        let mut world = World::new(2, 1_024);
+        world.done(device("disk-1", "naa.1", &[1]));
+        let vm = created(&mut world, on("db", "disk-1", |_| ()));
+        world.desire(vm, Desired::Running);
+        world.start(vm, NodeId(1));
+        world.activate(vm);
+        let observed = Observed::default();
+        let plan = drain::plan(&world.state, NodeId(1), &observed, 1 << 30, None).expect("a plan");
+        let Step::Stays { reason } = &plan.machines[0].step else {
+            panic!("{plan:?}");
+        };
+        assert!(
+            reason.contains("a pass-through disk moves only"),
+            "{reason}"
+        );
+    }
+}

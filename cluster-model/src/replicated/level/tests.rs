@@ -1,0 +1,126 @@
+//! What each released level wrote is read for ever, and nothing newer is written below its level.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::access::every_command;
+use crate::ids::NodeId;
+use crate::replicated::reply::Outcome;
+use crate::testing::World;
+
+/// What each level wrote, from the first on.
+const GOLDEN: [&str; 3] = [
+    include_str!("../../../tests/levels/1.json"),
+    include_str!("../../../tests/levels/2.json"),
+    include_str!("../../../tests/levels/3.json"),
+];
+
+/// What a level wrote: every command, and a state made of some.
+fn written() -> Value {
+    let mut world = World::new(3, 1_024);
+    let vm = world.running("a", 64, NodeId(1));
+    let commands = every_command(NodeId(2), vm, crate::ids::MigrationId(9));
+    json!({ "commands": commands, "state": world.state })
+}
+
+fn names(commands: &Value) -> BTreeSet<String> {
+    let commands = commands.as_array().into_iter().flatten();
+    let names = commands.filter_map(|command| match command {
+        Value::Object(fields) => fields.keys().next().cloned(),
+        Value::String(name) => Some(name.clone()),
+        _ => None,
+    });
+    names.collect()
+}
+
+#[test]
+#[ignore = "writes down the newest level, once, before it is released: docs/levels.md"]
+fn golden() {
+    // What a test may say of itself, in a module that prints nothing.
+    panic!("{}", written());
+}
+
+#[test]
+fn what_every_level_wrote_is_read_and_what_came_later_is_not_written_below_it() {
+    assert_eq!(GOLDEN.len(), LEVELS.newest as usize, "a file for each");
+    for (level, text) in (FIRST..).zip(GOLDEN) {
+        let golden: Value = serde_json::from_str(text).unwrap();
+        for command in golden["commands"].as_array().unwrap() {
+            let read: Command = serde_json::from_value(command.clone())
+                .unwrap_or_else(|error| panic!("level {level}, {command}: {error}"));
+            assert!(read.level() <= level, "{command}");
+            // A node of that level must find in it what it wrote itself.
+            assert_eq!(
+                serde_json::to_value(&read).unwrap(),
+                *command,
+                "level {level}"
+            );
+        }
+        let state: ClusterState = serde_json::from_value(golden["state"].clone()).unwrap();
+        assert_eq!(
+            serde_json::to_value(&state).unwrap(),
+            golden["state"],
+            "level {level}"
+        );
+        let known = names(&golden["commands"]);
+        for command in written()["commands"].as_array().unwrap() {
+            let read: Command = serde_json::from_value(command.clone()).unwrap();
+            let new = names(&json!([command])).is_subset(&known);
+            assert!(
+                new || read.level() > level,
+                "{command} came after level {level}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_level_is_raised_when_every_node_can_and_then_an_older_one_is_not_let_in() {
+    let mut world = World::new(2, 1_024);
+    let next = world.state.level + 1;
+    let raise = Command::RaiseLevel { to: next };
+    let refused = world.refused(raise.clone());
+    assert!(refused.to_string().contains("node-1"), "{refused}");
+    for node in [1, 2] {
+        world
+            .state
+            .nodes
+            .get_mut(&NodeId(node))
+            .unwrap()
+            .facts
+            .levels
+            .newest = next;
+    }
+    assert_eq!(world.state.common_level(), next);
+    assert_eq!(world.done(raise), Outcome::Nothing);
+    assert_eq!(world.state.level, next);
+    let old = Command::RegisterNode {
+        node: NodeId(2),
+        incarnation: crate::ids::Incarnation(2),
+        replaces: crate::ids::Incarnation(1),
+        address: "n2:1".into(),
+        facts: crate::testing::facts(1_024),
+    };
+    assert!(matches!(world.refused(old), Rejection::TooOld { .. }));
+}
+
+#[test]
+fn what_a_level_brought_is_refused_below_it() {
+    let mut world = World::new(1, 1_024);
+    let vm = world.create("a", 64);
+    let change = |accept_disks| Command::ChangeVm {
+        vm,
+        change: crate::replicated::state::VmChange {
+            accept_disks,
+            ..Default::default()
+        },
+    };
+    world.state.level = FIRST;
+    assert!(matches!(
+        world.state.may_write(&change(true)),
+        Err(Rejection::TooNew { needs: 2, .. })
+    ));
+    assert_eq!(world.state.may_write(&change(false)), Ok(()));
+}

@@ -1,0 +1,347 @@
+//! Defines the limits of a VM specification, for request validation, placement and monitors.
+//!
+//! The log rejects a VM outside these limits at creation ([`ClusterState::apply`](crate::ClusterState::apply)), and a
+//! monitor rejects such a machine file before it opens anything. Both use the same [`check`]. Otherwise an accepted
+//! VM could fail on every node in turn and end up held. `vmm/src/spec.rs` asserts at compile time that the monitor
+//! supports these limits.
+
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::ops::RangeInclusive;
+
+use crate::replicated::rejection::Rejection;
+use crate::replicated::state::{Boot, HardwareRevision, NicModel, Pc, VmSpec};
+
+/// Memory of a machine, MiB: from what a loader needs to 1 TiB, where the monitor's tables of pages end.
+pub const MEMORY_MIB: RangeInclusive<u64> = 16..=1 << 20;
+
+/// Virtual processors of a machine. As many fit into the table that tells Linux of them (the MP table has one KiB).
+pub const VCPUS: RangeInclusive<u32> = 1..=32;
+
+/// Disks of a machine.
+pub const DISKS_MAX: usize = 8;
+
+/// vCPUs of a QEMU guest from hardware revision 2 on.
+pub const QEMU_VCPUS: RangeInclusive<u32> = 1..=256;
+
+/// Disks of a QEMU guest from hardware revision 2 on, not counting its NVRAM.
+pub const QEMU_DISKS_MAX: usize = 32;
+
+/// The most vCPUs that 8-bit APIC IDs can address; more need x2APIC.
+pub const XAPIC_VCPUS_MAX: u32 = 255;
+
+/// The MTU of a NIC: from the minimum IPv4 datagram size to the maximum of a tap.
+pub const MTU: RangeInclusive<u16> = 576..=65_521;
+
+/// The shutdown timeout of a VM, seconds. A host that reboots waits this long.
+pub const SHUTDOWN_TIMEOUT_S: RangeInclusive<u32> = 1..=3_600;
+
+/// The shutdown timeout of a single stop, seconds.
+pub const STOP_TIMEOUT_S: RangeInclusive<u32> = 1..=86_400;
+
+/// The freeze timeout of a VM, seconds. Other operations on the VM wait during a freeze.
+pub const FREEZE_TIMEOUT_S: RangeInclusive<u32> = 1..=300;
+
+/// Network interfaces of a machine.
+pub const NICS_MAX: usize = 8;
+
+/// Disks and network interfaces together: each has an interrupt line of its own, and no more are free.
+pub const SLOTS_MAX: usize = 9;
+
+/// Bytes of a disk: from 64 KiB to 64 TiB.
+pub const DISK_BYTES: RangeInclusive<u64> = 64 * 1024..=64 << 40;
+
+/// A disk's size is a multiple of this many bytes.
+pub const SECTOR_BYTES: u64 = 512;
+/// What cloud-init is told at most, bytes: it goes through the log.
+pub const CLOUD_INIT_BYTES_MAX: usize = 32 << 10;
+
+/// CD drives of a PC: one for an installer, and one for the drivers that it asks for.
+pub const CDROMS: usize = 2;
+
+/// Bytes of the file in which a PC has the variables of UEFI and the state of its TPM: room for each of them twice.
+pub const NVRAM_BYTES: u64 = 4 << 20;
+
+/// Bytes of a firmware at most: what a PC has room for below 4 GiB.
+pub const FIRMWARE_BYTES_MAX: u64 = 8 << 20;
+
+/// The numbers of VLANs (IEEE 802.1Q).
+pub const VLANS: RangeInclusive<u16> = 1..=4094;
+
+/// The longest path in a spec, bytes.
+pub const PATH_BYTES_MAX: usize = 2_048;
+
+/// The longest command line for Linux, bytes: it takes 2,048, and the monitor appends the devices.
+pub const CMDLINE_BYTES_MAX: usize = 1_536;
+
+/// MiB that the self-checking guest needs beside its working set.
+pub const SELF_CHECK_OWN_MIB: u64 = 4;
+
+/// The largest working set of the self-checking guest, MiB: its page tables have to fit below its program.
+pub const SELF_CHECK_WORKING_SET_MIB_MAX: u64 = 64 * 1024;
+
+/// The smallest first disk of the self-checking guest, bytes: its ring of blocks must be longer than what may
+/// be on the way to the disk.
+pub const SELF_CHECK_DISK_BYTES_MIN: u64 = 65 * 4096;
+
+impl HardwareRevision {
+    /// The vCPU counts that this revision supports.
+    pub fn vcpus(self) -> RangeInclusive<u32> {
+        match self {
+            HardwareRevision::V1 => VCPUS,
+            HardwareRevision::V2 => QEMU_VCPUS,
+        }
+    }
+
+    /// The most disks that this revision supports.
+    pub fn disks_max(self) -> usize {
+        match self {
+            HardwareRevision::V1 => DISKS_MAX,
+            HardwareRevision::V2 => QEMU_DISKS_MAX,
+        }
+    }
+}
+
+fn has_revision_2(boot: &Boot) -> bool {
+    boot.pc()
+        .is_some_and(|pc| pc.hardware_revision >= HardwareRevision::V2)
+}
+
+/// A machine's measures, wherever they were read from.
+#[derive(Clone, Debug)]
+pub struct Measures<'a, D> {
+    /// Memory, MiB.
+    pub memory_mib: u64,
+    /// Virtual processors.
+    pub vcpus: u32,
+    /// What it boots.
+    pub boot: &'a Boot,
+    /// The bytes of each disk.
+    pub disk_bytes: D,
+    /// Network interfaces.
+    pub nics: usize,
+}
+
+/// A measure is out of its limits.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{field}: {problem}")]
+pub struct OutOfLimits {
+    /// Which, as the spec calls it.
+    pub field: String,
+    /// What is wrong, and what would be right.
+    pub problem: String,
+}
+
+impl From<OutOfLimits> for Rejection {
+    fn from(OutOfLimits { field, problem }: OutOfLimits) -> Rejection {
+        Rejection::BadSpec { field, problem }
+    }
+}
+
+/// Holds a machine of the log against the table.
+///
+/// # Errors
+/// As [`check`].
+pub fn check_spec(
+    spec: &VmSpec,
+    disk_bytes: impl ExactSizeIterator<Item = u64> + Clone,
+) -> Result<(), OutOfLimits> {
+    for (number, nic) in spec.nics.iter().enumerate() {
+        let Some(mtu) = nic.mtu else { continue };
+        let field = format!("nics[{number}].mtu");
+        if nic.model != NicModel::Virtio || !has_revision_2(&spec.boot) {
+            return out(
+                field,
+                "needs a virtio NIC on a QEMU guest with hardware revision 2",
+            );
+        }
+        within(&field, mtu, &MTU, "bytes")?;
+    }
+    check(&Measures {
+        memory_mib: spec.memory_mib,
+        vcpus: spec.vcpus,
+        boot: &spec.boot,
+        disk_bytes,
+        nics: spec.nics.len(),
+    })
+}
+
+/// Holds a machine against the table.
+///
+/// # Errors
+/// The first measure that is out of its limits.
+pub fn check<D>(machine: &Measures<'_, D>) -> Result<(), OutOfLimits>
+where
+    D: ExactSizeIterator<Item = u64> + Clone,
+{
+    within("memory_mib", machine.memory_mib, &MEMORY_MIB, "MiB")?;
+    let vcpus = machine
+        .boot
+        .pc()
+        .map_or(VCPUS, |pc| pc.hardware_revision.vcpus());
+    within("vcpus", machine.vcpus, &vcpus, "virtual processors")?;
+    let (disks, nics) = (machine.disk_bytes.len(), machine.nics);
+    let too_many = match machine.boot.pc() {
+        // Its NVRAM is among them, and each has a place on the PCI bus.
+        Some(pc) => disks > pc.hardware_revision.disks_max() + 1,
+        None => disks > DISKS_MAX || disks + nics > SLOTS_MAX,
+    };
+    if too_many || nics > NICS_MAX {
+        if has_revision_2(machine.boot) {
+            return out(
+                "disks",
+                format!("use at most {QEMU_DISKS_MAX} disks and {NICS_MAX} network interfaces"),
+            );
+        }
+        return out(
+            "disks",
+            format!(
+                "{disks} disks and {nics} network interfaces; use at most {DISKS_MAX} and {NICS_MAX}, and {SLOTS_MAX} together"
+            ),
+        );
+    }
+    for (number, bytes) in machine.disk_bytes.clone().enumerate() {
+        if !DISK_BYTES.contains(&bytes) || bytes % SECTOR_BYTES != 0 {
+            return out(
+                format!("disks[{number}]"),
+                format!("{bytes} bytes; use 64 KiB to 64 TiB, a multiple of {SECTOR_BYTES}"),
+            );
+        }
+    }
+    match machine.boot {
+        Boot::SelfCheck {
+            working_set_mib, ..
+        } => {
+            let first_disk = machine.disk_bytes.clone().next();
+            check_self_check(machine.memory_mib, (*working_set_mib).into(), first_disk)
+        }
+        Boot::Disk(pc) => check_pc(pc, disks),
+        Boot::Linux {
+            kernel,
+            initrd,
+            cmdline,
+        } => check_linux(kernel, initrd.as_deref(), cmdline),
+    }
+}
+
+fn check_pc(pc: &Pc, disks: usize) -> Result<(), OutOfLimits> {
+    if disks == 0 && pc.cdroms.is_empty() {
+        return out("disks", "give it one to boot from, or a CD");
+    }
+    if pc.cdroms.len() > CDROMS {
+        return out("cdroms", format!("it has {CDROMS} CD drives"));
+    }
+    if let Some(timeout) = pc.shutdown_timeout_s {
+        within(
+            "shutdown_timeout_s",
+            timeout,
+            &SHUTDOWN_TIMEOUT_S,
+            "seconds",
+        )?;
+    }
+    if let Some(timeout) = pc.freeze_timeout_s {
+        within("freeze_timeout_s", timeout, &FREEZE_TIMEOUT_S, "seconds")?;
+    }
+    // They become parts of QEMU's command line, where a comma begins another option.
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    for (field, name) in [("machine_type", &pc.machine_type), ("cpu", &pc.cpu)] {
+        if name
+            .as_ref()
+            .is_some_and(|name| !(1..=64).contains(&name.len()) || !name.bytes().all(plain))
+        {
+            return out(field, "use a name that QEMU knows: clusterctl node check");
+        }
+    }
+    let told = pc.cloud_init.iter();
+    let bytes = told.map(|told| told.user_data.len() + told.network_config.len());
+    if bytes.sum::<usize>() > CLOUD_INIT_BYTES_MAX {
+        let problem =
+            format!("over {CLOUD_INIT_BYTES_MAX} bytes; have it fetch the rest (`#include`)");
+        return out("cloud_init", problem);
+    }
+    Ok(())
+}
+
+fn check_self_check(
+    memory_mib: u64,
+    working_set_mib: u64,
+    first_disk_bytes: Option<u64>,
+) -> Result<(), OutOfLimits> {
+    let most = memory_mib
+        .saturating_sub(SELF_CHECK_OWN_MIB)
+        .min(SELF_CHECK_WORKING_SET_MIB_MAX);
+    if !(1..=most).contains(&working_set_mib) {
+        return out(
+            "boot.working_set_mib",
+            format!("{working_set_mib} MiB; use 1 to {most} with {memory_mib} MiB of memory"),
+        );
+    }
+    match first_disk_bytes {
+        Some(bytes) if bytes < SELF_CHECK_DISK_BYTES_MIN => out(
+            "disks[0]",
+            format!(
+                "{bytes} bytes; the self-checking guest needs {SELF_CHECK_DISK_BYTES_MIN} at least"
+            ),
+        ),
+        _ => Ok(()),
+    }
+}
+
+fn check_linux(kernel: &str, initrd: Option<&str>, cmdline: &str) -> Result<(), OutOfLimits> {
+    let path_fits = |path: &str| path.starts_with('/') && path.len() <= PATH_BYTES_MAX;
+    if !path_fits(kernel) || !initrd.is_none_or(path_fits) {
+        return out(
+            "boot",
+            format!(
+                "kernel and initrd: absolute paths that every node has, at most {PATH_BYTES_MAX} bytes each"
+            ),
+        );
+    }
+    if cmdline.len() > CMDLINE_BYTES_MAX || !cmdline.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+    {
+        return out(
+            "boot.cmdline",
+            format!("use at most {CMDLINE_BYTES_MAX} printable ASCII characters"),
+        );
+    }
+    Ok(())
+}
+
+pub(crate) fn within<T: PartialOrd + fmt::Display>(
+    field: &str,
+    value: T,
+    limits: &RangeInclusive<T>,
+    unit: &str,
+) -> Result<(), OutOfLimits> {
+    if limits.contains(&value) {
+        return Ok(());
+    }
+    let (least, most) = (limits.start(), limits.end());
+    out(
+        field,
+        format!("{value} {unit}; use {least} to {most} {unit}"),
+    )
+}
+
+fn out(field: impl Into<String>, problem: impl Into<String>) -> Result<(), OutOfLimits> {
+    Err(OutOfLimits {
+        field: field.into(),
+        problem: problem.into(),
+    })
+}
+
+/// The six bytes of one interface's MAC address, written with colons; nothing for a group's address.
+pub fn parse_mac(text: &str) -> Option<[u8; 6]> {
+    let mut mac = [0u8; 6];
+    let mut parts = text.split(':');
+    for byte in &mut mac {
+        let part = parts.next()?;
+        if part.len() != 2 || !part.bytes().all(|b| b.is_ascii_hexdigit()) {
+            return None;
+        }
+        *byte = u8::from_str_radix(part, 16).ok()?;
+    }
+    (parts.next().is_none() && mac[0] & 1 == 0).then_some(mac)
+}

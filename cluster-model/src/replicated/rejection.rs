@@ -1,0 +1,335 @@
+//! Defines the reasons for rejecting a command, and their error messages.
+
+mod display;
+
+use serde::{Deserialize, Serialize};
+
+use crate::access::TrustRefusal;
+use crate::ids::{MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId};
+use crate::replicated::settings::SettingsError;
+
+/// Why a command was refused. The text says what to try.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "kebab-case")]
+pub enum Rejection {
+    /// There is a cluster already.
+    #[error("this node already belongs to the cluster `{0}`")]
+    AlreadyInitialised(Name),
+    /// There is none yet.
+    #[error("there is no cluster yet; try: clusterctl cluster init")]
+    NotInitialised,
+    /// Names are unique among their kind.
+    #[error("there is a {kind} named `{name}` already; choose another name")]
+    NameTaken {
+        /// node, machine, volume.
+        kind: String,
+        /// Which.
+        name: Name,
+    },
+    /// No such thing.
+    #[error("there is no {kind} {what}; try: clusterctl {kind} list")]
+    Unknown {
+        /// node, vm, volume, migration, rule.
+        kind: String,
+        /// As it was asked for.
+        what: String,
+    },
+    /// The spec cannot be.
+    #[error("{field}: {problem}")]
+    BadSpec {
+        /// Which field.
+        field: String,
+        /// What is wrong and what would be right.
+        problem: String,
+    },
+    /// A setting cannot be.
+    #[error(transparent)]
+    BadSettings(SettingsError),
+    /// The caller believes in an older owner or token.
+    #[error("{vm} is owned by {} under {token}, not as you believe ({expected}); look again: clusterctl vm show", owner.map_or("nobody".to_owned(), |node| node.to_string()))]
+    Stale {
+        /// Which machine.
+        vm: VmId,
+        /// Its owner.
+        owner: Option<NodeId>,
+        /// Its token.
+        token: Token,
+        /// What the caller believed, in words.
+        expected: String,
+    },
+    /// The machine has an owner.
+    #[error("{vm} is on {owner}; stop it first: clusterctl vm stop")]
+    Owned {
+        /// Which machine.
+        vm: VmId,
+        /// Its owner.
+        owner: NodeId,
+    },
+    /// The machine has no owner.
+    #[error("{vm} does not run; start it first: clusterctl vm start")]
+    NotRunning {
+        /// Which machine.
+        vm: VmId,
+    },
+    /// The machine should not run.
+    #[error("{vm} should be stopped; to run it: clusterctl vm start")]
+    NotDesired {
+        /// Which machine.
+        vm: VmId,
+    },
+    /// The machine is held.
+    #[error("{vm} is held: {reason}; to try again: clusterctl vm start")]
+    Held {
+        /// Which machine.
+        vm: VmId,
+        /// Why.
+        reason: String,
+    },
+    /// A node cannot take machines.
+    #[error("{node} takes no machines: {reason}")]
+    NodeUnfit {
+        /// Which node.
+        node: NodeId,
+        /// Lost, draining, witness, ….
+        reason: String,
+    },
+    /// A node's QEMU is not what a machine needs.
+    #[error("{node} cannot take {vm}: {why}")]
+    Hypervisor {
+        /// Which machine.
+        vm: VmId,
+        /// Which node.
+        node: NodeId,
+        /// What is in the way, and what to try.
+        why: String,
+    },
+    /// A machine stands still for a snapshot.
+    #[error("the memory of {vm} is being saved for a snapshot; ask again when that is taken")]
+    Saving {
+        /// Which.
+        vm: VmId,
+    },
+    /// A node has no room.
+    #[error("{node} has no room: it needs {needs} of {what}, {free} is free")]
+    NoRoom {
+        /// Which node.
+        node: NodeId,
+        /// Memory or vCPUs.
+        what: String,
+        /// Asked for.
+        needs: u64,
+        /// There.
+        free: u64,
+    },
+    /// A node does not reach a volume.
+    #[error(
+        "{node} does not reach volume `{volume}`; choose a node that does (clusterctl volume list), or move its disks along: --with-storage"
+    )]
+    VolumeUnreachable {
+        /// Which node.
+        node: NodeId,
+        /// Which volume.
+        volume: VolumeId,
+    },
+    /// CPUs differ too much.
+    #[error(
+        "{to} has a CPU of {theirs}, {from} of {ours}: a running machine cannot move between makers; stop it and start it there"
+    )]
+    CpuDiffers {
+        /// Source.
+        from: NodeId,
+        /// Destination.
+        to: NodeId,
+        /// Source's vendor.
+        ours: String,
+        /// Destination's vendor.
+        theirs: String,
+    },
+    /// A CPU cannot do what a guest was told that its own can.
+    #[error(
+        "the CPU of {node} lacks what the guest of {vm} was told of when it started ({lacks}): move it to a node that has that, or stop it and start it there"
+    )]
+    CpuLacks {
+        /// Whose guest.
+        vm: VmId,
+        /// Destination.
+        node: NodeId,
+        /// The features.
+        lacks: String,
+    },
+    /// The destination speaks another stream version.
+    #[error(
+        "{to} runs an older Baton ({theirs}) that does not read what {from} ({ours}) sends; upgrade it first"
+    )]
+    VersionsDiffer {
+        /// Source.
+        from: NodeId,
+        /// Destination.
+        to: NodeId,
+        /// Source's.
+        ours: String,
+        /// Destination's.
+        theirs: String,
+    },
+    /// A migration to where it is.
+    #[error("{vm} is on {node} already; choose another node with --to")]
+    SameNode {
+        /// Which machine.
+        vm: VmId,
+        /// Where.
+        node: NodeId,
+    },
+    /// One migration of a machine at a time.
+    #[error(
+        "{vm} is already migrating ({migration}); wait for it, or: clusterctl migration cancel {migration}"
+    )]
+    AlreadyMigrating {
+        /// Which machine.
+        vm: VmId,
+        /// Which migration.
+        migration: MigrationId,
+    },
+    /// The simultaneous migrations of a node are used up.
+    #[error(
+        "{node} has {running} of {max} migrations {direction} under way; it waits in the queue"
+    )]
+    TooManyMigrations {
+        /// Which node.
+        node: NodeId,
+        /// in or out.
+        direction: String,
+        /// Under way.
+        running: u32,
+        /// The setting.
+        max: u32,
+    },
+    /// The migration is not in the state that the command needs.
+    #[error("{migration} is {is}, so {cannot}")]
+    MigrationState {
+        /// Which migration.
+        migration: MigrationId,
+        /// How it stands.
+        is: String,
+        /// What cannot be done.
+        cannot: String,
+    },
+    /// The destination burnt its token too often.
+    #[error(
+        "{migration}: the destination's storage did not acknowledge {tries} claims; the migration must be aborted"
+    )]
+    RenewalsUsedUp {
+        /// Which migration.
+        migration: MigrationId,
+        /// How many.
+        tries: u8,
+    },
+    /// The node lives another life than the caller believes.
+    #[error("{node} registered anew since; look again: clusterctl node show")]
+    OtherIncarnation {
+        /// Which node.
+        node: NodeId,
+    },
+    /// The node is in use.
+    #[error("{node} {reason}")]
+    NodeInUse {
+        /// Which node.
+        node: NodeId,
+        /// What is left, and what to do.
+        reason: String,
+    },
+    /// The volume is in use.
+    #[error(
+        "volume `{volume}` carries disks of {vms}; delete them first: clusterctl vm delete, image delete"
+    )]
+    VolumeInUse {
+        /// Which volume.
+        volume: Name,
+        /// Whose disks.
+        vms: String,
+    },
+    /// The drain is not as the command needs.
+    #[error("{node} is {is}; {hint}")]
+    DrainState {
+        /// Which node.
+        node: NodeId,
+        /// How it stands.
+        is: String,
+        /// What to try.
+        hint: String,
+    },
+    /// A placement rule forbids it.
+    #[error("rule `{rule}` keeps {vm} off {node}; change the rule, or choose another node")]
+    RuleForbids {
+        /// Which rule.
+        rule: Name,
+        /// Which machine.
+        vm: VmId,
+        /// Which node.
+        node: NodeId,
+    },
+    /// The storage cannot fence the lost owner.
+    #[error(
+        "{vm} lies on a volume of fence class none: its lost owner cannot be stopped from writing; make sure that its host is off, then: clusterctl node confirm-off (for this machine alone: clusterctl vm start)"
+    )]
+    NoFence {
+        /// Which machine.
+        vm: VmId,
+    },
+    /// Programs have its disks.
+    #[error("the disks of {vm} are being served to programs; stop it first: clusterctl vm stop")]
+    Exported {
+        /// Which machine.
+        vm: VmId,
+    },
+    /// Snapshots are of the disks that they were taken of.
+    #[error(
+        "{vm} has snapshots, which do not go along with its disks; delete them first (clusterctl vm snapshot list), or move it without its disks"
+    )]
+    HasSnapshots {
+        /// Which machine.
+        vm: VmId,
+    },
+    /// The counter's end.
+    #[error("all 2^30 fencing tokens were granted; restore into a new cluster")]
+    TokensUsedUp,
+    /// Certificates and tokens.
+    #[error(transparent)]
+    Trust(TrustRefusal),
+    /// Older nodes could not read it.
+    #[error(
+        "this takes level {needs}, and the cluster works at level {level} until every node has a clusterd for it and that is finalized; look: clusterctl cluster upgrade status"
+    )]
+    TooNew {
+        /// The level that brought it.
+        needs: u32,
+        /// The cluster's.
+        level: u32,
+    },
+    /// A node cannot work at the cluster's level.
+    #[error(
+        "{node} cannot work at level {level}: its clusterd is too old, or not heard of yet; upgrade it first"
+    )]
+    TooOld {
+        /// Which.
+        node: NodeId,
+        /// The level.
+        level: u32,
+    },
+    /// The id was used for something else.
+    #[error(
+        "the request id `{}` was used for another request before; ask again under a new one",
+        request.0
+    )]
+    RequestTaken {
+        /// Which.
+        request: RequestId,
+    },
+    /// A text or list is too long, or another bound was passed.
+    #[error("{what} is over its bound of {max}")]
+    TooLarge {
+        /// What.
+        what: String,
+        /// The bound.
+        max: u64,
+    },
+}

@@ -1,0 +1,488 @@
+//! Defines the replicated state and the queries on it.
+//!
+//! Only [`ClusterState::apply`] changes the state. Its timestamps (`at_ms`, milliseconds since the Unix epoch) come
+//! from commands, and no safety decision depends on them.
+
+mod disks;
+mod hardware;
+mod identity;
+mod images;
+mod migrations;
+mod networks;
+mod nodes;
+mod operations;
+mod pc;
+mod power_actions;
+mod snapshots;
+mod vm_spec;
+mod vms;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::disks::is_device;
+pub(crate) use self::disks::own_ending;
+pub use self::disks::{
+    DEVICE_DISK, Disk, DiskSource, DiskSpec, FenceClass, Redirect, Volume, first_path, moved_file,
+    own_file,
+};
+pub use self::hardware::{CpuExtras, HardwareFacts, HardwareRevision, UnknownRevision};
+pub use self::identity::{InvalidUuid, VmUuid};
+pub use self::images::{Image, ImageChange, ImageKind};
+pub use self::migrations::{
+    Drain, Failback, Migration, MigrationCause, MigrationOptions, MigrationState,
+};
+pub use self::networks::Network;
+pub use self::nodes::{Absence, Duty, Liveness, MigrationSupport, Node, NodeFacts};
+pub use self::operations::Operations;
+pub use self::pc::{Bus, CloudInit, Firmware, NicModel, Os, Pc, Qemu, QemuFacts, QemuVersion};
+pub use self::power_actions::{PowerAction, PowerRequests, Pressed};
+pub use self::snapshots::{
+    Keeps, MergeChange, MergeStage, Quiesce, SavedMemory, Snapshot, SnapshotChange,
+};
+pub use self::vm_spec::{
+    Boot, Definition, Desired, Lease, NicSpec, OnEnd, OnIsolation, Ownership, OwnershipCause,
+    Remainder, Vm, VmChange, VmSpec,
+};
+pub use self::vms::Vms;
+use crate::Reply;
+use crate::access::Trust;
+pub use crate::ids::NodeRole;
+use crate::ids::{LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId};
+use crate::replicated::event::{Alert, Event};
+use crate::replicated::settings::Settings;
+
+// Names in earlier releases.
+#[doc(hidden)]
+pub use self::{PowerAction as Wish, PowerRequests as Wishes};
+
+/// Events kept in the state; older ones are in the nodes' own logs. Enough for `why` to reach back
+/// over some hundred moves, small enough for a snapshot.
+pub const EVENTS_MAX: usize = 2_000;
+
+/// Answers kept so that a repeated request is answered and not done twice.
+pub const REQUESTS_MAX: usize = 4_096;
+
+/// Files that belong to no machine, remembered at most.
+pub const LEFTOVERS_MAX: usize = 10_000;
+
+/// Ended migrations kept for `migration list`.
+pub const ENDED_MIGRATIONS_MAX: usize = 512;
+
+/// Losses remembered for each node, for the quarantine of a flapping one.
+pub const LOSSES_MAX: usize = 16;
+
+/// The replicated state.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ClusterState {
+    /// The last entry applied.
+    pub applied: LogIndex,
+    /// What its nodes can read of each other: see [`crate::replicated::level`].
+    pub level: u32,
+    /// The entry that raised the level to 3. VMs created before it count no memory overhead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overhead_since: Option<LogIndex>,
+    /// Absent until the cluster was made.
+    pub cluster: Option<ClusterInfo>,
+    /// The last token granted to anybody: the one counter.
+    pub token_last: Token,
+    /// Every node that belongs to the cluster.
+    pub nodes: BTreeMap<NodeId, Node>,
+    /// Every volume.
+    pub volumes: BTreeMap<VolumeId, Volume>,
+    /// Every machine.
+    pub vms: Vms,
+    /// Migrations queued, under way, and the last ones that ended.
+    pub migrations: BTreeMap<MigrationId, Migration>,
+    /// Drains under way or done, by node; removed by `uncordon`.
+    pub drains: BTreeMap<NodeId, Drain>,
+    /// Fail-backs under way, by the node that machines return to.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failbacks: BTreeMap<NodeId, Failback>,
+    /// Placement rules.
+    pub rules: BTreeMap<Name, Rule>,
+    /// What can be set for the whole cluster.
+    pub settings: Settings,
+    /// The longest `lost_ms` under which a lease may still run: a new leader does not know under which setting an earlier
+    /// one granted, so it gives every node this long at first. [`crate::Command::LongerLeasesEnded`] brings it back.
+    pub lost_ms_longest: u32,
+    /// The entry that set the present `lost_ms`.
+    #[serde(default)]
+    pub lost_ms_since: LogIndex,
+    /// Whom the cluster trusts, and what they did.
+    #[serde(default)]
+    pub trust: Trust,
+    /// Answers by request id.
+    pub answers: BTreeMap<RequestId, Answered>,
+    /// Ids of what nodes asked for by themselves, in the order of their entries, for forgetting the oldest.
+    pub answer_order: VecDeque<RequestId>,
+    /// Those of people and their programs, which nodes at work do not push out.
+    #[serde(default)]
+    pub asked_order: VecDeque<RequestId>,
+    /// Who has a vote, as the leader wrote it down last.
+    #[serde(default)]
+    pub voters: BTreeSet<NodeId>,
+    /// Files on volumes that belong to no machine, by [`Leftover::key`].
+    #[serde(default)]
+    pub leftovers: BTreeMap<String, Leftover>,
+    /// Volumes whose files may be larger than recorded, because the cluster was recovered from an older log.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unmeasured_volumes: BTreeSet<VolumeId>,
+    /// Images, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub images: BTreeMap<Name, Image>,
+    /// Networks of machines, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub networks: BTreeMap<Name, Network>,
+    /// Server-side operations and backup schedules.
+    #[serde(default, skip_serializing_if = "pc::is_default")]
+    pub operations: Operations,
+    /// What an operator should look at, as the leader wrote it down.
+    #[serde(default)]
+    pub alerts: Vec<Alert>,
+    /// What happened and why, oldest first.
+    pub events: VecDeque<Arc<Event>>,
+}
+
+/// An answer, and to what: the same id for anything else is refused.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Answered {
+    /// The answer.
+    pub reply: Reply,
+    /// Who asked.
+    pub actor: String,
+    /// A digest of what was asked; 0: whoever asked names what it asks for in its ids.
+    pub content: u64,
+}
+
+/// A file on a volume that belongs to no machine: of one that was deleted, or taken in by a person.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Leftover {
+    /// On which volume.
+    pub volume: VolumeId,
+    /// File name within the volume.
+    pub path: String,
+    /// Bytes.
+    pub size_bytes: u64,
+    /// The machine whose it was, or who took it in.
+    pub of: String,
+    /// The oldest token that it may be under: under an older one it is another file.
+    pub since: Token,
+    /// The newest.
+    pub token: Token,
+    /// Since when it is nobody's, ms since the Unix epoch.
+    pub at_ms: u64,
+    /// Whether it waits for a machine that takes it, or is to be deleted as soon as its volume allows.
+    pub keep: bool,
+}
+
+impl Leftover {
+    /// What it is found by: a file has one name on one volume.
+    pub fn key(volume: VolumeId, path: &str) -> String {
+        format!("{volume}/{path}")
+    }
+}
+
+/// What makes this cluster this cluster.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ClusterInfo {
+    /// A UUID; volumes carry it.
+    pub id: String,
+    /// What people call it.
+    pub name: Name,
+    /// The uid that owns this cluster's disk files on every volume.
+    pub broker_uid: u32,
+}
+
+/// A placement rule.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", tag = "kind")]
+pub enum Rule {
+    /// The machines run on one node.
+    Affinity {
+        /// Which.
+        vms: BTreeSet<VmId>,
+    },
+    /// No two of the machines run on one node.
+    AntiAffinity {
+        /// Which.
+        vms: BTreeSet<VmId>,
+    },
+    /// The machine runs only on these nodes.
+    PossibleOwners {
+        /// Which machine.
+        vm: VmId,
+        /// Where it may run.
+        nodes: BTreeSet<NodeId>,
+    },
+    /// The machine runs on these nodes where it can.
+    PreferredOwners {
+        /// Which machine.
+        vm: VmId,
+        /// Where it would rather run.
+        nodes: BTreeSet<NodeId>,
+    },
+}
+
+impl Volume {
+    /// Whether the nodes that reach it have all left the cluster: a directory of a host that was let in anew.
+    pub fn is_orphan(&self, state: &ClusterState) -> bool {
+        let mut nodes = self.nodes.iter();
+        !self.nodes.is_empty() && !nodes.any(|node| state.nodes.contains_key(node))
+    }
+}
+
+impl ClusterState {
+    /// The node of that name.
+    pub fn node_named(&self, name: &Name) -> Option<&Node> {
+        self.nodes.values().find(|node| &node.name == name)
+    }
+
+    /// The machine of that name.
+    pub fn vm_named(&self, name: &Name) -> Option<&Vm> {
+        self.vms.named(name)
+    }
+
+    /// The volume of that name.
+    pub fn volume_named(&self, name: &Name) -> Option<&Volume> {
+        self.volumes.values().find(|volume| &volume.name == name)
+    }
+
+    /// The network that network interfaces mean by that name, unless they mean a bridge.
+    pub(crate) fn network_named(&self, name: &str) -> Option<&Network> {
+        self.networks.get(&Name::new(name).ok()?)
+    }
+
+    /// The migration of that machine that is queued or under way.
+    pub fn open_migration(&self, vm: VmId) -> Option<&Migration> {
+        self.migrations
+            .values()
+            .find(|migration| migration.vm == vm && migration.is_open())
+    }
+
+    /// The migration of that machine that is under way.
+    pub fn active_migration(&self, vm: VmId) -> Option<&Migration> {
+        self.migrations
+            .values()
+            .find(|migration| migration.vm == vm && migration.is_active())
+    }
+
+    /// Every lease: one for each disk of each machine, held by the machine's owner.
+    pub fn leases(&self) -> impl Iterator<Item = Lease> + '_ {
+        self.vms.values().flat_map(|vm| {
+            vm.disks.iter().map(|disk| Lease {
+                vm: vm.id,
+                volume: disk.volume,
+                path: disk.path.clone(),
+                holder: vm.ownership.owner,
+                token: vm.ownership.token,
+            })
+        })
+    }
+
+    /// Machines that a node owns.
+    pub fn owned_by(&self, node: NodeId) -> impl Iterator<Item = &Vm> + '_ {
+        self.vms.owned_by(node)
+    }
+
+    /// VMs without an owner that have a disk which only this node reaches.
+    pub fn stranded_without(&self, node: NodeId) -> impl Iterator<Item = &Vm> + '_ {
+        let is_local = move |disk: &Disk| {
+            self.volumes.get(&disk.volume).is_some_and(|volume| {
+                let members = volume.nodes.iter().filter(|id| self.nodes.contains_key(id));
+                members.eq([&node])
+            })
+        };
+        let stopped = self.vms.values().filter(|vm| vm.ownership.owner.is_none());
+        stopped.filter(move |vm| vm.disks.iter().any(is_local))
+    }
+
+    /// Memory (MiB) and virtual processors spoken for on a node: its machines, and those on their way to it.
+    pub fn committed(&self, node: NodeId) -> (u64, u64) {
+        let coming = self
+            .migrations
+            .values()
+            .filter(|migration| migration.is_active() && migration.to == node)
+            .filter_map(|migration| self.vms.get(&migration.vm));
+        let (memory_mib, vcpus) =
+            self.owned_by(node)
+                .chain(coming)
+                .fold((0, 0), |(memory_mib, vcpus), vm| {
+                    let spec = &vm.spec;
+                    (
+                        memory_mib + self.footprint_mib(vm),
+                        vcpus + u64::from(spec.vcpus),
+                    )
+                });
+        let served = self.served_by(node).map(|vm| self.footprint_mib(vm));
+        (memory_mib + served.sum::<u64>(), vcpus)
+    }
+
+    /// Machines that run elsewhere and have memory left on a node.
+    pub fn served_by(&self, node: NodeId) -> impl Iterator<Item = &Vm> + '_ {
+        let left = move |vm: &&Vm| vm.remainder.as_ref().is_some_and(|left| left.with == node);
+        self.vms.values().filter(left)
+    }
+
+    /// Memory spoken for on a node, MiB.
+    pub fn memory_committed_mib(&self, node: NodeId) -> u64 {
+        self.committed(node).0
+    }
+
+    /// Memory of a node that machines may still take, MiB, after the reserve.
+    pub fn memory_free_mib(&self, node: &Node) -> u64 {
+        node.facts
+            .memory_mib
+            .saturating_sub(self.settings.memory_reserve_mib)
+            .saturating_sub(self.memory_committed_mib(node.id))
+    }
+
+    /// Whether every volume of a machine can fence its old owner without a person's help.
+    pub fn fence_allows_failover(&self, vm: &Vm) -> bool {
+        self.every_fence(vm, |fence| fence != FenceClass::None)
+    }
+
+    /// Whether a machine may be started elsewhere while its host lives: its storage refuses what is still on its way from
+    /// there, and its spec lets it.
+    pub fn may_leave(&self, vm: &Vm) -> bool {
+        vm.spec.failover && self.every_fence(vm, |fence| fence == FenceClass::GidToken)
+    }
+
+    fn every_fence(&self, vm: &Vm, is_good: impl Fn(FenceClass) -> bool) -> bool {
+        vm.disks.iter().all(|disk| {
+            let volume = self.volumes.get(&disk.volume);
+            volume.is_some_and(|volume| is_good(self.fence_of(volume)))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replicated::settings::{HotGuest, Transport};
+    use crate::testing::{World, spec};
+
+    #[test]
+    fn what_a_node_may_send_is_shared_by_the_machines_that_leave_it() {
+        let mut world = World::new(3, 1_024);
+        world.settings(|settings| settings.migration_bandwidth_mib_s = 100);
+        let mut leave = |label, to, asked_mib_s: u64| {
+            let vm = world.running(label, 64, NodeId(1));
+            let (id, _) = world.migrate(vm, to);
+            let begun = world.state.migrations.get_mut(&id).unwrap();
+            begun.options.bandwidth_max_bytes_s = asked_mib_s << 20;
+            let state = &world.state;
+            let active = state.migrations.values().filter(|known| known.is_active());
+            active
+                .map(|known| state.bandwidth_of(known) >> 20)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(leave("a", NodeId(2), 0), [100]);
+        assert_eq!(leave("b", NodeId(3), 20), [50, 20]);
+        world.settings(|settings| settings.migration_bandwidth_mib_s = 0);
+        let state = &world.state;
+        let shares = state
+            .migrations
+            .values()
+            .map(|known| state.bandwidth_of(known) >> 20);
+        assert_eq!(shares.collect::<Vec<_>>(), [0, 20]);
+    }
+
+    #[test]
+    fn a_blackout_is_expected_to_cost_what_most_of_the_last_ones_did() {
+        let mut world = World::new(2, 1_024);
+        let vm = world.running("a", 64, NodeId(1));
+        let mut seen = Vec::new();
+        for (blackout_us, to) in [(1_400_000, 2), (9_000, 1), (7_000, 2), (8_000, 1)] {
+            let (id, _) = world.migrate(vm, NodeId(to));
+            world.cutover(id);
+            world.activate(vm);
+            let round = |bytes| crate::migration::summary::Round {
+                bytes,
+                duration_us: bytes,
+                ..Default::default()
+            };
+            let summary = crate::MigrationSummary {
+                blackout_us,
+                rounds: vec![round(100_000), round(1_000)],
+                ..Default::default()
+            };
+            world.state.migrations.get_mut(&id).unwrap().summary = Some(summary);
+            seen.push(world.state.expected_fixed_us(vm));
+        }
+        assert_eq!(seen, [None, None, Some(8_000), Some(7_000)]);
+    }
+
+    #[test]
+    fn an_option_of_a_move_is_what_was_asked_for_else_the_machines_else_the_clusters() {
+        let mut world = World::new(1, 1_024);
+        world.settings(|settings| {
+            settings.downtime_max_ms = 200;
+            settings.migration_channels = 3;
+        });
+        let plain = world.create("plain", 64);
+        let mut asked = spec(64);
+        asked.downtime_max_ms = Some(50);
+        let own = world.create_with("own", asked);
+        let options = |channels, bandwidth_max_bytes_s, downtime_max_ms| MigrationOptions {
+            channels,
+            bandwidth_max_bytes_s,
+            downtime_max_ms,
+            ..MigrationOptions::default()
+        };
+        for (vm, given, in_force) in [
+            (plain, options(0, 0, 0), options(3, 0, 200)),
+            (own, options(0, 0, 0), options(3, 0, 50)),
+            (plain, options(8, 7, 10), options(8, 7, 10)),
+            (own, options(8, 7, 10), options(8, 7, 10)),
+        ] {
+            let in_force = MigrationOptions {
+                hot_guest: Some(HotGuest::Slow),
+                transport: Some(Transport::Compression),
+                ..in_force
+            };
+            assert_eq!(given.in_force(world.vm(vm), &world.state), in_force);
+        }
+        // Who may be stopped for longer may be so for as long as was foreseen, and some more.
+        for (hot_guest, expected_ms, may_ms) in [
+            (HotGuest::Slow, 9_000, 200),
+            (HotGuest::Stop, 100, 200),
+            (HotGuest::Stop, 9_200, 13_700),
+            (HotGuest::Stop, u32::MAX, 89_900),
+        ] {
+            let options = MigrationOptions {
+                hot_guest: Some(hot_guest),
+                ..options(1, 0, 200)
+            };
+            assert_eq!(options.blackout_ms(expected_ms), may_ms);
+        }
+    }
+
+    #[test]
+    fn memory_gets_across_as_the_move_says_else_the_machine_else_its_node_else_the_cluster() {
+        let mut world = World::new(2, 1_024);
+        let vm = world.running("a", 64, NodeId(1));
+        let now = |world: &World, asked: &MigrationOptions| {
+            let options = asked.in_force(world.vm(vm), &world.state);
+            (options.transport, options.channels)
+        };
+        let asked = MigrationOptions::default();
+        assert_eq!(now(&world, &asked), (Some(Transport::Compression), 2));
+        world.settings(|settings| settings.migration_transport = Transport::Multichannel);
+        assert_eq!(now(&world, &asked), (Some(Transport::Multichannel), 4));
+        let node = world.state.nodes.get_mut(&NodeId(1)).unwrap();
+        node.facts.migration_transport = Some(Transport::Tcp);
+        assert_eq!(now(&world, &asked), (Some(Transport::Tcp), 1));
+        let vm_of = world.state.vms.get_mut(&vm).unwrap();
+        vm_of.spec.migration_transport = Some(Transport::Compression);
+        assert_eq!(now(&world, &asked), (Some(Transport::Compression), 2));
+        let asked = MigrationOptions {
+            transport: Some(Transport::Tcp),
+            channels: 3,
+            ..asked
+        };
+        assert_eq!(now(&world, &asked), (Some(Transport::Tcp), 3));
+    }
+}

@@ -1,0 +1,250 @@
+//! Checks whether a node's QEMU can run or receive a VM, and chooses the machine type and CPU model.
+//!
+//! A guest needs stable hardware for its drivers and licences, and identical hardware while it runs. The machine type
+//! is therefore pinned at creation, and the CPU model at each start.
+
+#[cfg(test)]
+mod tests;
+
+use crate::replicated::limits::XAPIC_VCPUS_MAX;
+use crate::replicated::state::{
+    CpuExtras, Firmware, HardwareRevision, Node, Pc, Qemu, QemuFacts, QemuVersion, Vm,
+};
+use crate::scheduling::cpu::CpuModel;
+
+/// Before it, a QEMU that emulates the processor loses pages of a guest that it sends (QEMU's commit 03bfc2188f).
+const EMULATED_MOVES_FROM: QemuVersion = QemuVersion(9, 0);
+
+/// The first QEMU that emulates x2APIC.
+const EMULATED_X2APIC_FROM: QemuVersion = QemuVersion(9, 0);
+
+impl Qemu {
+    /// Whether a machine can leave it while it runs.
+    ///
+    /// # Errors
+    /// Says why not.
+    pub fn lets_go(self) -> Result<(), String> {
+        if self.kvm || self.version >= EMULATED_MOVES_FROM {
+            return Ok(());
+        }
+        Err(format!(
+            "QEMU {} emulates its processor and would lose memory on the way: that takes QEMU {EMULATED_MOVES_FROM} or KVM; stop it and start it there",
+            self.version
+        ))
+    }
+
+    /// Whether it can go on with what ran in `source`. A newer QEMU reads what an older one sends; nobody promises the other way.
+    ///
+    /// # Errors
+    /// Says why not.
+    pub fn follows(self, source: Qemu) -> Result<(), String> {
+        let how = |qemu: Qemu| if qemu.kvm { "by KVM" } else { "emulated" };
+        if self.kvm != source.kvm {
+            let (was, would) = (how(source), how(self));
+            return Err(format!(
+                "it runs {was} and would run {would} there; stop it and start it there"
+            ));
+        }
+        if self.version < source.version {
+            return Err(format!(
+                "it runs on QEMU {}, and the one there is older, {}: upgrade that, or stop it and start it there",
+                source.version, self.version
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Whether a node has all that such a machine is made of; answers what it has.
+///
+/// # Errors
+/// What it lacks first, and how it gets that.
+pub fn offers<'n>(node: &'n Node, pc: &Pc) -> Result<&'n QemuFacts, String> {
+    let lacks = |what: &str, how: &str| {
+        Err(format!(
+            "it has no {what}: {how}, then restart clusterd there"
+        ))
+    };
+    let Some(facts) = node.facts.qemu.as_deref() else {
+        return lacks("QEMU", "apt-get install qemu-system-x86");
+    };
+    if pc.firmware_image.is_none() && !facts.firmwares.contains(&pc.firmware) {
+        return match pc.firmware {
+            Firmware::Bios => lacks("BIOS", "apt-get install seabios"),
+            Firmware::Uefi => lacks("UEFI firmware", "apt-get install ovmf"),
+            Firmware::UefiSecure => lacks("firmware with Secure Boot", "apt-get install ovmf"),
+        };
+    }
+    let sizes = facts.flash_kib(pc.firmware);
+    if let Some(kib) = pc.flash_kib
+        && pc.firmware_image.is_none()
+        && !sizes.is_empty()
+        && !sizes.contains(&kib)
+    {
+        return Err(format!(
+            "it has no UEFI build with a {kib} KiB flash, which the VM's NVRAM needs: install one, or discard the NVRAM with `clusterctl vm set NAME --new-nvram`"
+        ));
+    }
+    if pc.has_hpet() && facts.hardware.lacks_hpet {
+        return Err("its QEMU has no HPET, which hardware revision 1 needs: clusterctl vm set NAME --hardware-revision 2".into());
+    }
+    if pc.tpm && !facts.tpm {
+        return lacks("TPM for guests", "apt-get install swtpm");
+    }
+    if pc.vsock && !facts.vsock {
+        return lacks("/dev/vhost-vsock", "modprobe vhost_vsock");
+    }
+    has(
+        facts,
+        "machine type",
+        &facts.machine_types,
+        pc.machine_type.as_ref(),
+    )?;
+    has(facts, "processor model", &facts.cpus, pc.cpu.as_ref())?;
+    Ok(facts)
+}
+
+fn has(
+    facts: &QemuFacts,
+    what: &str,
+    all: &[String],
+    wanted: Option<&String>,
+) -> Result<(), String> {
+    /// Enough to choose from.
+    const NAMED_MAX: usize = 4;
+    let Some(missing) = wanted.filter(|wanted| !all.contains(wanted)) else {
+        return Ok(());
+    };
+    let best = match all.len() {
+        0 => "none".to_owned(),
+        count => all[..count.min(NAMED_MAX)].join(", "),
+    };
+    let version = facts.qemu.version;
+    Err(format!(
+        "its QEMU {version} offers no {what} {missing} (at best: {best})"
+    ))
+}
+
+/// Whether a node can start a machine, with the memory that it is to go on with.
+pub(crate) fn starts(node: &Node, vm: &Vm) -> Result<(), String> {
+    let Some(pc) = vm.pc() else { return Ok(()) };
+    let facts = offers(node, pc)?;
+    if vm.spec.vcpus > XAPIC_VCPUS_MAX
+        && !facts.qemu.kvm
+        && facts.qemu.version < EMULATED_X2APIC_FROM
+    {
+        return Err(format!(
+            "more than {XAPIC_VCPUS_MAX} vCPUs need KVM or QEMU {EMULATED_X2APIC_FROM}"
+        ));
+    }
+    let Some(saved) = vm.resumed().and_then(|known| known.memory.as_ref()) else {
+        return Ok(());
+    };
+    if facts.qemu.follows(saved.qemu).is_err()
+        || !saved
+            .qemu_cpu_extras
+            .missing_on(&facts.hardware.cpu)
+            .is_empty()
+        || !saved.cpu.missing_on(&node.facts.cpu_features).is_empty()
+    {
+        return Err("its QEMU or its processor is less than what saved the snapshot's memory; revert with --disks-only".into());
+    }
+    has(
+        facts,
+        "processor model",
+        &facts.cpus,
+        saved.qemu_cpu.as_ref(),
+    )
+}
+
+/// Whether a running machine can pass from one node's QEMU to another's.
+pub(crate) fn passes(vm: &Vm, source: &Node, destination: &Node) -> Result<(), String> {
+    let Some(pc) = vm.pc() else { return Ok(()) };
+    let there = offers(destination, pc)?;
+    if pc.vsock && source.id == destination.id {
+        return Err(
+            "a host has each vsock address once: move its disks along to another node".into(),
+        );
+    }
+    // One that was taken from under its machines says nothing; the two monitors compare once more.
+    if let Some(here) = &source.facts.qemu {
+        here.qemu.lets_go()?;
+        there.qemu.follows(here.qemu)?;
+    }
+    let missing = vm.qemu_cpu_extras.missing_on(&there.hardware.cpu);
+    if !missing.is_empty() {
+        return Err(format!(
+            "its CPU lacks {}, which the guest uses: update the microcode there, or stop the VM and start it there",
+            missing.join(", ")
+        ));
+    }
+    has(there, "processor model", &there.cpus, vm.qemu_cpu.as_ref())
+}
+
+/// The first of what the first one has that all others have too.
+fn best_common<'f>(mut each: impl Iterator<Item = &'f Vec<String>>) -> Option<String> {
+    let mut common: Vec<&String> = each.next()?.iter().collect();
+    for other in each {
+        common.retain(|name| other.contains(name));
+    }
+    common.first().map(|name| (*name).clone())
+}
+
+/// The newest machine type that each of these nodes has, as far as they have a QEMU.
+pub(crate) fn newest_common_type<'n>(nodes: impl Iterator<Item = &'n Node>) -> Option<String> {
+    let facts = nodes.filter_map(|node| node.facts.qemu.as_ref());
+    best_common(facts.map(|facts| &facts.machine_types))
+}
+
+/// The processor model of a machine that starts on `node` and may move to `others`: the one that it names, or the cluster's
+/// baseline. `None` is all that the node has, which an emulated processor has everywhere.
+pub(crate) fn cpu_of<'n>(
+    vm: &Vm,
+    node: &'n Node,
+    others: impl Iterator<Item = &'n Node>,
+) -> Option<String> {
+    let named = &vm.pc()?.cpu;
+    if named.is_some() || vm.spec.cpu_model == CpuModel::Host {
+        return named.clone();
+    }
+    let by_kvm = |node: &'n Node| node.facts.qemu.as_ref().filter(|facts| facts.qemu.kvm);
+    let all = std::iter::once(by_kvm(node)?).chain(others.filter_map(by_kvm));
+    best_common(all.map(|facts| &facts.cpus))
+}
+
+/// What is added to the CPU model of a VM that starts on `node` and may migrate to `others`.
+pub(crate) fn cpu_extras_of<'n>(
+    vm: &Vm,
+    node: &Node,
+    others: impl Iterator<Item = &'n Node>,
+) -> CpuExtras {
+    if let Some(saved) = vm.resumed().and_then(|known| known.memory.as_ref()) {
+        return saved.qemu_cpu_extras.clone();
+    }
+    let pc = vm
+        .pc()
+        .filter(|pc| pc.hardware_revision >= HardwareRevision::V2);
+    let (Some(_), Some(facts)) = (pc, &node.facts.qemu) else {
+        return CpuExtras::default();
+    };
+    let own = facts.hardware.cpu.clone();
+    match vm.spec.cpu_model {
+        CpuModel::Host => own,
+        CpuModel::Common => others
+            .filter(|other| other.facts.cpu_vendor == node.facts.cpu_vendor)
+            .filter_map(|other| other.facts.qemu.as_ref())
+            .fold(own, |common, other| common.common(&other.hardware.cpu)),
+    }
+}
+
+/// The flash size for a blank NVRAM: the one that the VM names if any node has it, else the one that most nodes have.
+pub(crate) fn flash_of<'n>(pc: &Pc, nodes: impl Iterator<Item = &'n Node>) -> Option<u32> {
+    if pc.firmware_image.is_some() {
+        return None;
+    }
+    let facts = nodes.filter_map(|node| node.facts.qemu.as_ref());
+    let each: Vec<&[u32]> = facts.map(|facts| facts.flash_kib(pc.firmware)).collect();
+    let lacking = |kib: &u32| each.iter().filter(|sizes| !sizes.contains(kib)).count();
+    let named = pc.flash_kib.filter(|kib| lacking(kib) < each.len());
+    named.or_else(|| each.concat().into_iter().min_by_key(lacking))
+}

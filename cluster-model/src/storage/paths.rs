@@ -1,0 +1,115 @@
+//! Handles VMs whose node has lost its path to a volume that other nodes still reach.
+//!
+//! Such a node keeps its lease, so its VMs stall instead of failing over. The remedies, in order:
+//!
+//! ```text
+//!  path lost ──► redirect through another node ([`redirects`]) ──► if prolonged ──► live migration to a node with a path
+//!            └── no such node, or no improvement ──► release ([`Command::GiveUp`]) and restart elsewhere
+//! ```
+//!
+//! The owner ends the monitor before it releases the VM, so that two copies never run. If no node reaches the server,
+//! no VM moves.
+
+pub mod redirects;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::ids::{NodeId, VolumeId};
+use crate::replicated::command::Command;
+use crate::replicated::state::{ClusterState, Vm};
+use crate::scheduling::fleet::{Count, Fleet, Observed};
+use crate::scheduling::placement::best_node_in;
+
+/// A way may be cut this long before machines leave, ms: they lose their memory by it, a hiccup takes nothing from them.
+pub const PATIENCE_MS: u64 = 20_000;
+/// Machines that one look moves.
+const AT_ONCE: usize = 64;
+
+/// Since when this leader has heard of each cut way.
+#[derive(Clone, Debug, Default)]
+pub struct Paths {
+    cut_ms: BTreeMap<(NodeId, VolumeId), u64>,
+}
+
+impl Paths {
+    /// Who is to let go of which machines now; `steady_ms` is of a clock that only grows. To be asked regularly.
+    pub fn look(
+        &mut self,
+        state: &ClusterState,
+        observed: &Observed,
+        steady_ms: u64,
+    ) -> Vec<Command> {
+        let cut: BTreeMap<(NodeId, VolumeId), u64> = cut(state, observed)
+            .map(|way| {
+                let since = self.cut_ms.get(&way).copied().unwrap_or(steady_ms);
+                (way, since)
+            })
+            .collect();
+        self.cut_ms = cut;
+        let late: BTreeSet<&(NodeId, VolumeId)> = self
+            .cut_ms
+            .iter()
+            .filter(|(_, since)| steady_ms.saturating_sub(**since) >= PATIENCE_MS)
+            .map(|(way, _)| way)
+            .collect();
+        if late.is_empty() {
+            return Vec::new();
+        }
+        let stands = |vm: &&Vm| {
+            vm.ownership.owner.is_some_and(|owner| {
+                let mut disks = vm.disks.iter();
+                let load = observed.nodes.get(&owner);
+                // Who has asked whether the volume answers may be wrong; a disk that answers is not.
+                let served = load.is_some_and(|load| load.served.contains(&vm.id));
+                !vm.leaves
+                    && !served
+                    && state.may_leave(vm)
+                    && disks.any(|disk| late.contains(&(owner, disk.volume)))
+            })
+        };
+        let mut fleet = Fleet::new(state, observed, Count::Open);
+        let mut commands = Vec::new();
+        for vm in state.vms.values().filter(stands) {
+            if commands.len() == AT_ONCE {
+                break;
+            }
+            // It starts anew there: nothing of what runs has to fit, or to find a way.
+            let mut fresh = vm.clone();
+            let here = fresh.ownership.owner.take();
+            // Where nobody else can take it, it waits where it is.
+            let Ok(choice) = best_node_in(&fleet, &fresh, &here.into_iter().collect()) else {
+                continue;
+            };
+            commands.push(Command::GiveUp {
+                vm: vm.id,
+                expects: vm.ownership.token,
+                why: choice.why(
+                    "its node does not reach its storage, and others do: it is started where it is reached",
+                    &fleet,
+                ),
+            });
+            fleet.promise_start(vm, choice.node);
+        }
+        commands
+    }
+}
+
+/// The ways that are cut for one node and open for another.
+fn cut<'s>(
+    state: &'s ClusterState,
+    observed: &'s Observed,
+) -> impl Iterator<Item = (NodeId, VolumeId)> + 's {
+    let ways = observed.nodes.iter().flat_map(|(node, load)| {
+        let down = load.volumes_down.iter();
+        down.map(|volume| (*node, *volume))
+    });
+    ways.filter(|(node, id)| {
+        state.volumes.get(id).is_some_and(|volume| {
+            observed.nodes.iter().any(|(other, load)| {
+                other != node && volume.reaches(*other) && !load.volumes_down.contains(id)
+            })
+        })
+    })
+}

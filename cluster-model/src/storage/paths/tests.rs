@@ -1,0 +1,153 @@
+//! Who leaves a node that lost its way to the storage, and who stays.
+
+use super::*;
+use crate::ids::{Incarnation, LogIndex, VmId};
+use crate::node::agent::{Act, MonitorPhase, MonitorView, NodeView, decide};
+use crate::replicated::command::ReleaseReason;
+use crate::replicated::rejection::Rejection;
+use crate::replicated::state::{FenceClass, OwnershipCause};
+use crate::scheduling::fleet::NodeLoad;
+use crate::testing::World;
+
+const S: NodeId = NodeId(1);
+
+/// The volume of a new world of three.
+fn shared() -> VolumeId {
+    World::new(3, 64).volume()
+}
+
+fn heard(down_on: &[u64]) -> Observed {
+    let load = |node: u64| NodeLoad {
+        volumes_down: down_on.contains(&node).then(shared).into_iter().collect(),
+        ..NodeLoad::default()
+    };
+    Observed {
+        nodes: (1..=3).map(|node| (NodeId(node), load(node))).collect(),
+        ..Observed::default()
+    }
+}
+
+fn left(commands: &[Command]) -> Vec<VmId> {
+    let vm = |command: &Command| match command {
+        Command::GiveUp { vm, .. } => *vm,
+        other => panic!("{other:?}"),
+    };
+    commands.iter().map(vm).collect()
+}
+
+#[test]
+fn machines_leave_a_node_that_alone_is_cut_off_and_only_after_a_while() {
+    let mut world = World::new(3, 1_024);
+    let vm = world.running("a", 64, S);
+    world.running("b", 64, NodeId(2));
+    let mut paths = Paths::default();
+    assert_eq!(paths.look(&world.state, &heard(&[1]), 0), Vec::new());
+    let almost = PATIENCE_MS - 1;
+    assert_eq!(paths.look(&world.state, &heard(&[1]), almost), Vec::new());
+    let now = paths.look(&world.state, &heard(&[1]), PATIENCE_MS);
+    assert_eq!(left(&now), [vm]);
+    // Back for a moment: it begins anew.
+    assert_eq!(
+        paths.look(&world.state, &heard(&[]), PATIENCE_MS),
+        Vec::new()
+    );
+    let later = 2 * PATIENCE_MS - 1;
+    assert_eq!(paths.look(&world.state, &heard(&[1]), later), Vec::new());
+}
+
+#[test]
+fn a_server_that_is_silent_for_all_moves_nobody() {
+    let mut world = World::new(3, 1_024);
+    world.running("a", 64, S);
+    let mut paths = Paths::default();
+    for at_ms in [0, PATIENCE_MS, 100 * PATIENCE_MS] {
+        let all = heard(&[1, 2, 3]);
+        assert_eq!(paths.look(&world.state, &all, at_ms), Vec::new());
+    }
+}
+
+#[test]
+fn the_owner_ends_the_monitor_first_and_then_lets_go_and_nothing_counts_as_a_crash() {
+    let mut world = World::new(3, 1_024);
+    let vm = world.running("a", 64, S);
+    let token = world.token(vm);
+    let mut paths = Paths::default();
+    paths.look(&world.state, &heard(&[1]), 0);
+    for command in paths.look(&world.state, &heard(&[1]), PATIENCE_MS) {
+        world.done(command);
+    }
+    let monitor = MonitorView {
+        vm,
+        token,
+        nonce: 7,
+        phase: MonitorPhase::Running,
+        said_quiet: false,
+        writes_unanswered: true,
+        write_latency_p999_us: 0,
+        stop_asked: false,
+        undrained: false,
+        reboots: 0,
+        to_restart: false,
+        snapshots: Vec::new(),
+        migration: None,
+        failure: None,
+        lease_deadline_passed: false,
+        attends: Default::default(),
+    };
+    let mut view = NodeView {
+        me: S,
+        incarnation: Incarnation(1),
+        session_since: Some(LogIndex(6)),
+        lease_valid: true,
+        monitors: vec![monitor],
+        ..NodeView::default()
+    };
+    let acts = decide(&world.state, &view);
+    assert!(matches!(acts[..], [Act::Kill { nonce: 7, .. }]), "{acts:?}");
+    view.monitors.clear();
+    let [Act::Release { reason, .. }] = &decide(&world.state, &view)[..] else {
+        panic!("it is not let go of");
+    };
+    assert_eq!(*reason, ReleaseReason::PathLost);
+    world.done(Command::Release {
+        vm,
+        node: S,
+        expects: token,
+        reason: reason.clone(),
+    });
+    let known = world.vm(vm);
+    assert!(known.crashes.is_empty() && !known.leaves);
+    assert!(known.ownership.settle, "its last writes may be under way");
+    assert_eq!(known.ownership.cause, OwnershipCause::Release);
+}
+
+#[test]
+fn who_has_its_disks_all_the_same_or_could_still_write_to_them_stays() {
+    for (fence, served, leaves) in [
+        (FenceClass::GidToken, false, true),
+        (FenceClass::GidToken, true, false),
+        // Nothing would refuse what its host still has to send.
+        (FenceClass::Time, false, false),
+        (FenceClass::None, false, false),
+    ] {
+        let mut world = World::with_fence(3, 1_024, fence);
+        let vm = world.running("a", 64, S);
+        let mut heard = heard(&[1]);
+        if served {
+            heard.nodes.entry(S).or_default().served.insert(vm);
+        }
+        let mut paths = Paths::default();
+        paths.look(&world.state, &heard, 0);
+        let now = paths.look(&world.state, &heard, PATIENCE_MS);
+        assert_eq!(!now.is_empty(), leaves, "{fence:?}, served: {served}");
+        let give_up = Command::GiveUp {
+            vm,
+            expects: world.token(vm),
+            why: crate::replicated::event::Why::default(),
+        };
+        if !world.state.may_leave(world.vm(vm)) {
+            let refused = world.refused(give_up);
+            assert!(matches!(refused, Rejection::NoFence { .. }), "{refused}");
+        }
+    }
+}
