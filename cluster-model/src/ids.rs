@@ -129,7 +129,7 @@ pub struct Name(String);
 /// Why a text is not a [`Name`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{text}` is not a name: use 1 to 63 characters of a-z, 0-9 and '-', beginning and ending with a letter or digit"
+    "`{text}` is not a valid name: use 1 to 63 characters of a-z, 0-9 and '-', beginning and ending with a letter or digit"
 )]
 pub struct NameError {
     /// The text as given, cut to a printable length.

@@ -9,3 +9,4 @@ pub mod rejection;
 pub mod reply;
 pub mod settings;
 pub mod state;
+pub(crate) mod text;

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_model::fleet::NodeLoad;
+use cluster_model::scheduling::fleet::NodeLoad;
 use cluster_model::*;
 
 /// The design size, and a sixteenth of it with as many machines on each node.

@@ -140,7 +140,7 @@ async fn a_dry_run_says_what_and_why_and_a_run_moves_it_live() -> anyhow::Result
         "{planned:?}"
     );
     for word in [
-        "too full and the move pays",
+        "overloaded, and the benefit outweighs the cost",
         "threshold, %: 80",
         "source before, %: 96",
         "destination after, %: 32",
@@ -156,7 +156,7 @@ async fn a_dry_run_says_what_and_why_and_a_run_moves_it_live() -> anyhow::Result
     ensure!(
         printed.contains(&planned.vm)
             && printed.contains(&format!("{HOT} → "))
-            && printed.contains("too full")
+            && printed.contains("overloaded")
             && !printed.contains("queued"),
         "{printed}"
     );
@@ -194,7 +194,10 @@ async fn a_dry_run_says_what_and_why_and_a_run_moves_it_live() -> anyhow::Result
         "{reason:?}"
     );
     let printed = done(&cluster, &["why", &format!("vm/{}", end.vm)]).await?;
-    ensure!(printed.contains("too full and the move pays"), "{printed}");
+    ensure!(
+        printed.contains("overloaded, and the benefit outweighs the cost"),
+        "{printed}"
+    );
 
     let after = balance(&cluster, false).await?;
     ensure!(
@@ -258,7 +261,7 @@ async fn nothing_moves_past_the_room_there_is_nor_before_it_has_rested() -> anyh
     ensure!(
         plan.left_alone
             .iter()
-            .any(|left| left.vm == "vm-a" && left.why.contains("rests for 3600 s")),
+            .any(|left| left.vm == "vm-a" && left.why.contains("the cooldown is 3600 s")),
         "{:?}",
         plan.left_alone
     );

@@ -112,7 +112,10 @@ async fn over_its_networks(
         cluster.ctl(&["cluster", "set", &setting]).await
     };
     let refused = set("eth1").await?.ended(1)?;
-    ensure!(refused.err.contains("`eth1` is no network"), "{refused:?}");
+    ensure!(
+        refused.err.contains("`eth1` is not a network"),
+        "{refused:?}"
+    );
     set(&format!("{MOVES}/64")).await?.ended(0)?;
     cluster
         .wait("the word that n3 is not there", async || {

@@ -107,17 +107,17 @@ impl fmt::Display for Needs {
         match self {
             Needs::Role(role) => write!(
                 f,
-                "it takes the role {0}; ask an admin for a token: clusterctl token create --role {0}",
+                "it requires the role {0}; ask an admin for a token: clusterctl token create --role {0}",
                 role.as_str()
             ),
             Needs::Tags(tags) => write!(
                 f,
-                "the token is for machines tagged {} only; choose one of those, or ask an admin for a token with another tag",
+                "the token is limited to VMs tagged {}; choose one of those, or ask an admin for a token with another tag",
                 list(tags)
             ),
             Needs::Unnarrowed(tags) => write!(
                 f,
-                "the token is for machines tagged {} only; it takes a token without tags",
+                "the token is limited to VMs tagged {}; this call requires a token without tags",
                 list(tags)
             ),
         }
@@ -198,7 +198,7 @@ pub(crate) fn authorise_tagged(
 pub enum TokenRefusal {
     /// There is no such token, or that is not its secret: which of both is not said.
     #[error(
-        "this access token is not known here, or was revoked; ask an admin for another one: clusterctl token create"
+        "this access token is unknown or was revoked; ask an admin for another one: clusterctl token create"
     )]
     Unknown,
     /// Its time is over.

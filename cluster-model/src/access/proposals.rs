@@ -52,7 +52,7 @@ pub enum MemberStatus {
 pub enum ProposalDenied {
     /// It does not belong to the cluster.
     #[error(
-        "{node} is no member of this cluster, so nothing is taken from it; to let it in: clusterctl node add"
+        "{node} is not a member of this cluster, so its proposals are rejected; to add it: clusterctl node add"
     )]
     NotAMember {
         /// Who.
@@ -61,7 +61,7 @@ pub enum ProposalDenied {
     /// It declares a node lost, which only who leads may: it led when it saw so, and its successor may have renewed
     /// that node's lease since.
     #[error(
-        "{node} does not lead any more and may not declare {object} lost; nothing to do: the leader counts that node's lease itself"
+        "{node} is no longer the leader and may not declare {object} lost; no action is needed, because the new leader tracks that node's lease"
     )]
     LeadsNoMore {
         /// Who.
@@ -71,7 +71,7 @@ pub enum ProposalDenied {
     },
     /// A learner asked for what is neither its own nor asked for by a person.
     #[error(
-        "{node} is a learner and may not change {object}: it hands on what is its own, or what an access token allows; try a voter: clusterctl node list"
+        "{node} is a learner and may not change {object}: a learner may propose only its own changes, or those that an access token allows; try a voter: clusterctl node list"
     )]
     NotItsOwn {
         /// Who.
@@ -84,7 +84,7 @@ pub enum ProposalDenied {
     Denied(Denied),
     /// It wanted it done in the name of somebody else.
     #[error(
-        "{node} showed the token of {user}, so it may not speak as `{actor}`; give the change no other actor"
+        "{node} presented the token of {user}, so it may not act as `{actor}`; do not set another actor"
     )]
     OtherActor {
         /// Who.
@@ -96,7 +96,7 @@ pub enum ProposalDenied {
     },
     /// A learner's own entry is larger than any that it has reason for.
     #[error(
-        "{node} handed on an entry of more than {OWN_ENTRY_BYTES_MAX} bytes, or with a request id of more than {OWN_REQUEST_BYTES_MAX}; shorten it"
+        "{node} proposed an entry of more than {OWN_ENTRY_BYTES_MAX} bytes, or a request id of more than {OWN_REQUEST_BYTES_MAX}; shorten it"
     )]
     TooLarge {
         /// Who.
@@ -114,7 +114,7 @@ pub enum ProposalDenied {
     },
     /// A person's change that would leave no trace in the audit.
     #[error(
-        "{node} showed the token of {user} and did not say from where and by which call the change was asked for; upgrade clusterd there"
+        "{node} presented the token of {user} without the request's origin and method; upgrade clusterd on that node"
     )]
     Unrecorded {
         /// Who.

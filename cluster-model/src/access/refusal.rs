@@ -17,18 +17,18 @@ pub enum TrustRefusal {
     NotFounded,
     /// There is one already, and it is another.
     #[error(
-        "the cluster has a certificate authority already; to change it: clusterctl cluster ca rotate"
+        "the cluster already has a certificate authority; to change it: clusterctl cluster ca rotate"
     )]
     AlreadyFounded,
     /// A root or issuing CA that cannot be.
-    #[error("the certificate authority cannot be so: {problem}")]
+    #[error("invalid certificate authority: {problem}")]
     BadAuthority {
         /// What is wrong and what would be right.
         problem: String,
     },
     /// Somebody rotated it meanwhile.
     #[error(
-        "the issuing CA is of generation {is}, not {expected}: it was rotated meanwhile; look: clusterctl cluster ca show"
+        "the issuing CA was rotated meanwhile: its generation is {is}, not {expected}; see: clusterctl cluster ca show"
     )]
     AuthorityMoved {
         /// The generation that the caller believed in.
@@ -37,34 +37,34 @@ pub enum TrustRefusal {
         is: u64,
     },
     /// No trusted root has that fingerprint.
-    #[error("no trusted root has the fingerprint {fingerprint}; look: clusterctl cluster ca show")]
+    #[error("no trusted root has the fingerprint {fingerprint}; see: clusterctl cluster ca show")]
     UnknownRoot {
         /// As it was asked for.
         fingerprint: Sha256,
     },
     /// Without it nobody would be trusted.
     #[error(
-        "this is the only root, every certificate leads to it; make a new one first: clusterctl cluster ca rotate --root"
+        "cannot retire the only root, because every certificate depends on it; create a new one first: clusterctl cluster ca rotate --root"
     )]
     OnlyRoot,
     /// A token's id that cannot be.
-    #[error("a token's id has 1 to {max} letters, digits, '-' and '_'")]
+    #[error("a token id must have 1 to {max} letters, digits, '-' or '_'")]
     BadTokenId {
         /// The bound, bytes.
         max: u64,
     },
     /// Another token has that id.
-    #[error("there is another token with the id {id}; draw a new id and try again")]
+    #[error("a token with the id {id} already exists; try again with a new id")]
     TokenIdTaken {
         /// The id.
         id: String,
     },
     /// A token that would never be good.
-    #[error("the token would be worth nothing from the start; give it a longer time: --ttl")]
+    #[error("the token would expire immediately; use a longer --ttl")]
     ExpiredAtOnce,
     /// Another join token for that name stands.
     #[error(
-        "a join token for `{node}` stands already; use it, or revoke it first: clusterctl join-tokens revoke {id}"
+        "a join token for `{node}` already exists; use it, or revoke it first: clusterctl join-tokens revoke {id}"
     )]
     JoinTokenStands {
         /// The node's name.
@@ -80,12 +80,12 @@ pub enum TrustRefusal {
     },
     /// No such token, or not its secret: which of both is not said.
     #[error(
-        "this join token lets nobody in; have another one made on a member: clusterctl node add"
+        "this join token is not valid; create a new one on a cluster member: clusterctl node add"
     )]
     JoinTokenWrong,
     /// Its time is over.
     #[error(
-        "the join token for `{node}` has expired; have another one made on a member: clusterctl node add {node}"
+        "the join token for `{node}` has expired; create a new one on a cluster member: clusterctl node add {node}"
     )]
     JoinTokenExpired {
         /// The node's name.
@@ -93,7 +93,7 @@ pub enum TrustRefusal {
     },
     /// Another has come in by it, or the same one has left the doorstep.
     #[error(
-        "the join token for `{node}` was used already; if that was not you, remove the node (clusterctl node remove {node}) and have another token made"
+        "the join token for `{node}` was already used; if that was not you, remove the node (clusterctl node remove {node}) and create a new token"
     )]
     JoinTokenUsed {
         /// The node's name.
@@ -109,7 +109,7 @@ pub enum TrustRefusal {
     },
     /// Another node has that public key: the disk of one was copied to the other.
     #[error(
-        "this key is that of the node `{node}` already; remove the key files that were copied here, and join again"
+        "this key already belongs to the node `{node}`; remove the copied key files and join again"
     )]
     KeyTaken {
         /// Whose key it is.
@@ -123,14 +123,14 @@ pub enum TrustRefusal {
     },
     /// A trusted cluster of that name, with another root.
     #[error(
-        "another cluster is trusted as `{name}`; choose another name, or first: clusterctl cluster trust remove {name}"
+        "another cluster is trusted as `{name}`; choose another name, or remove it first: clusterctl cluster trust remove {name}"
     )]
     ClusterNameTaken {
         /// The name.
         name: Name,
     },
     /// The same root under another name.
-    #[error("that root is trusted as the cluster `{name}` already")]
+    #[error("that root is already trusted as the cluster `{name}`")]
     RootTrustedAs {
         /// The name it has.
         name: Name,

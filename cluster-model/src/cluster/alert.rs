@@ -206,37 +206,37 @@ impl Look<'_> {
             AlertKind::VolumeSilent(id) => {
                 let (name, url) = volume(id);
                 format!(
-                    "volume {name} is silent: no node reaches {url}; machines wait, and go on by themselves when it answers"
+                    "volume {name} is not responding: no node can reach {url}; VMs wait and resume automatically when it responds"
                 )
             }
             AlertKind::PathLost(node, id) => {
                 let ((name, url), node) = (volume(id), state.node_label(*node));
                 format!(
-                    "{node} does not reach volume {name}, and other nodes do: look at its way to {url}"
+                    "{node} cannot reach volume {name}, but other nodes can; check its network path to {url}"
                 )
             }
             AlertKind::DiskFull(node) => {
                 let load = self.observed.nodes.get(node);
                 let percent = load.map_or(0, |load| load.disk_permille / 10);
                 format!(
-                    "the disk of {}'s log is {percent} % full: make room in its data directory, a node without any stops",
+                    "the disk that holds the Raft log of {} is {percent} % full; free space in its data directory, or the node will stop",
                     state.node_label(*node)
                 )
             }
             AlertKind::OffNetworks(node) => format!(
-                "{} has no address on the migration networks: no machine moves to it or away from it; see: clusterctl cluster settings",
+                "{} has no address on the migration networks, so VMs cannot migrate to or from it; see: clusterctl cluster settings",
                 state.node_label(*node)
             ),
-            AlertKind::RootEnds => "the cluster's root CA ends within 30 days, and nothing renews it: clusterctl cluster ca rotate --root".to_owned(),
+            AlertKind::RootEnds => "the cluster's root CA expires within 30 days and is not renewed automatically; run: clusterctl cluster ca rotate --root".to_owned(),
             AlertKind::TokenEnds(id) => {
                 let token = state.trust.access_tokens.get(id);
                 let user = token.map_or_else(String::new, |token| token.user.to_string());
                 format!(
-                    "the access token {id} of {user} ends soon: make another (clusterctl token create {user})"
+                    "the access token {id} of {user} expires soon; create a new one: clusterctl token create {user}"
                 )
             }
             AlertKind::BackupsFail => format!(
-                "for an hour no backup has reached volume {}: clusterctl cluster backup create says why",
+                "cluster backups to volume {} have failed for an hour; to see the error: clusterctl cluster backup create",
                 state.settings.backup_volume
             ),
             AlertKind::VmBackupFailed(name) => format!(
@@ -265,7 +265,7 @@ pub fn of_state(state: &ClusterState) -> Vec<Shown> {
             Liveness::Quarantined => say(
                 "node-quarantined",
                 format!(
-                    "node {} was lost too often and takes no machines: clusterctl uncordon {}",
+                    "node {} is quarantined after repeated losses and accepts no VMs; to release it: clusterctl uncordon {}",
                     node.name, node.name
                 ),
             ),
@@ -286,15 +286,12 @@ pub fn of_state(state: &ClusterState) -> Vec<Shown> {
     }
     for vm in state.vms.values() {
         if let Some(reason) = &vm.held {
-            say(
-                "machine-held",
-                format!("machine {} is held: {reason}", vm.name),
-            );
+            say("machine-held", format!("VM {} is held: {reason}", vm.name));
         } else if vm.desired == Desired::Running && vm.ownership.owner.is_none() {
             say(
                 "machine-waits",
                 format!(
-                    "machine {} waits for a node that can take it: clusterctl why vm/{}",
+                    "VM {} is waiting for a node that can run it; see: clusterctl why vm/{}",
                     vm.name, vm.name
                 ),
             );
@@ -307,15 +304,11 @@ pub fn of_state(state: &ClusterState) -> Vec<Shown> {
         says: match &alert.kind {
             AlertKind::VolumeSilent(id) => match waiting(state, *id) {
                 0 => alert.says.clone(),
-                count => format!(
-                    "{} ({} there)",
-                    alert.says,
-                    counted(count, "running machine")
-                ),
+                count => format!("{} ({} affected)", alert.says, counted(count, "running VM")),
             },
             AlertKind::PathLost(node, id) => match through(state, *node, *id) {
                 None => alert.says.clone(),
-                Some(relay) => format!("{}; it goes through {relay} meanwhile", alert.says),
+                Some(relay) => format!("{}; its I/O is redirected through {relay}", alert.says),
             },
             _ => alert.says.clone(),
         },

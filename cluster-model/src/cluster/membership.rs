@@ -221,10 +221,11 @@ pub fn plan(state: &ClusterState, raft: &RaftView) -> Option<VoterChange> {
             .collect::<Vec<_>>()
             .join(", ")
     };
-    let why = Why::rule("an odd number of healthy voters, at most five; lost ones are replaced")
-        .with("before", names(&raft.voters))
-        .with("after", names(&voters))
-        .with("nodes that may vote", eligible.len());
+    let why =
+        Why::rule("keep an odd number of healthy voters, at most five, and replace lost ones")
+            .with("before", names(&raft.voters))
+            .with("after", names(&voters))
+            .with("nodes that may vote", eligible.len());
     let steps = steps(state, raft, &voters);
     Some(VoterChange { voters, steps, why })
 }

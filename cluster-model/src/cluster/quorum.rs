@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use crate::ids::NodeId;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{ClusterState, Duty, Liveness};
+use crate::replicated::text::text;
 
 /// Whether a node with a vote may leave: of the votes that are left most must be there, the one among them that takes its
 /// place.
@@ -44,11 +45,15 @@ pub fn may_go(state: &ClusterState, node: NodeId) -> Result<(), Rejection> {
     Err(Rejection::NodeInUse {
         node,
         reason: match missing.is_empty() {
-            true => "has the only vote; let another node in first: clusterctl node add".into(),
-            false => format!(
-                "has a vote that is needed while {} is away: without both there is no majority, and the cluster stands still; bring {} back, or remove it first",
-                missing.join(", "),
-                missing.join(", ")
+            true => text!(
+                state.level,
+                "is the only voter; add another node first: clusterctl node add"
+            )
+            .into(),
+            false => text!(
+                state.level,
+                "is needed for quorum while {down} is down, and without quorum all VMs freeze; bring {down} back, or remove it first",
+                down = missing.join(", ")
             ),
         },
     })
@@ -79,18 +84,23 @@ pub fn may_power_off(state: &ClusterState, node: NodeId) -> Result<(), String> {
         .collect();
     let most = |off: usize| (state.voters.len() - off) * 2 > state.voters.len();
     if state.voters.len() == 1 {
-        Err(format!(
-            "leave {name} on: it has the only vote, and without it the cluster stands still"
+        Err(text!(
+            state.level,
+            "keep {name} powered on: it is the only voter, and without quorum all VMs freeze",
+            name
         ))
     } else if !most(1 + away.len()) {
-        Err(format!(
-            "leave {name} on while {} is away: its vote is needed, and without it the cluster stands still",
-            label(&away)
+        Err(text!(
+            state.level,
+            "keep {name} powered on while {down} is down: its vote is needed, and without quorum all VMs freeze",
+            down = label(&away),
+            name
         ))
     } else if !most(1 + away.len() + drained.len()) {
-        Err(format!(
-            "switch it off only while {} stays on: with both off there is no majority, and the cluster stands still",
-            label(&drained)
+        Err(text!(
+            state.level,
+            "power it off only while {drained} stays on: with both off the cluster loses quorum and all VMs freeze",
+            drained = label(&drained)
         ))
     } else {
         Ok(())
@@ -116,7 +126,7 @@ mod tests {
         world.lose(NodeId(3));
         let refused = world.refused(Command::RemoveNode { node: NodeId(2) });
         let words = refused.in_words(&world.state);
-        assert!(words.contains("n3 is away"), "{words}");
+        assert!(words.contains("n3 is down"), "{words}");
         assert_eq!(world.state.nodes[&NodeId(2)].duty, Duty::Active);
         world.done(Command::RemoveNode { node: NodeId(3) });
         // It is gone when the group has let go of its vote, and not before.
@@ -156,6 +166,6 @@ mod tests {
         assert!(said.contains("only while n2 stays on"), "{said}");
         world.lose(NodeId(2));
         let why = may_power_off(&world.state, NodeId(3)).unwrap_err();
-        assert!(why.contains("leave n3 on while n2 is away"), "{why}");
+        assert!(why.contains("keep n3 powered on while n2 is down"), "{why}");
     }
 }

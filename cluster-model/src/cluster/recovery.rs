@@ -71,35 +71,37 @@ pub fn asked_again(
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecoveryRefusal {
     /// It is in the list itself, or has no vote.
-    #[error("{0} cannot go on alone: {1}")]
+    #[error("cannot recover on {0}: {1}")]
     NotThisOne(String, &'static str),
     /// There is no such node.
     #[error("there is no node {0} in this cluster")]
     Unknown(String),
     /// Somebody leads.
-    #[error("{0} follows {1}: the cluster has a majority, and this node only has to reach it")]
+    #[error(
+        "{0} follows the leader {1}, so the cluster has a quorum; restore this node's connection to it instead"
+    )]
     Led(String, String),
     /// It is there.
-    #[error(
-        "{0} answers, so it is not gone: leave it out; or switch it off for good, then ask again"
-    )]
+    #[error("{0} still responds; remove it from --gone, or power it off permanently and try again")]
     Answers(String),
     /// Nobody said what has become of it.
-    #[error("{0} does not answer and is not named as gone: bring it back, or name it too")]
+    #[error(
+        "{0} does not respond and is not listed in --gone; bring it back, or add it to the list"
+    )]
     Silent(String),
     /// It is there, and knows who knows what.
     #[error(
-        "{0} is there and does not say how far its log goes: this node may have been removed, or is of another version. Recover there"
+        "{0} responds but does not report its log position; this node may have been removed, or runs another version. Run the recovery on that node"
     )]
     SaysNothing(String),
     /// A majority is left.
     #[error(
-        "{0} are there, which is most of the votes: start clusterd on each and wait; nothing is to be recovered"
+        "{0} are reachable and form a quorum, so no recovery is needed; start clusterd on each and wait"
     )]
     Majority(String),
     /// Another one knows more.
     #[error(
-        "{0} knows more of what was agreed on (its log ends at entry {1}, here at {2}): recover there. If it was removed from the cluster, switch it off for good and name it with --gone"
+        "{0} has a more recent Raft log (entry {1}; this node has {2}); run the recovery there. If it was removed from the cluster, power it off permanently and list it in --gone"
     )]
     KnowsMore(String, u64, u64),
 }
@@ -121,7 +123,7 @@ pub fn may_go_on(
     if gone.contains(&me) {
         return Err(RecoveryRefusal::NotThisOne(
             label(me),
-            "it is named as gone",
+            "it is listed in --gone",
         ));
     }
     if !state
@@ -131,7 +133,7 @@ pub fn may_go_on(
     {
         return Err(RecoveryRefusal::NotThisOne(
             label(me),
-            "it never had a vote; take one that had, or a backup: clusterctl cluster backup restore",
+            "it was never a voter; use a former voter, or restore a backup: clusterctl cluster backup restore",
         ));
     }
     if let Some(unknown) = gone.iter().find(|node| !state.nodes.contains_key(node)) {

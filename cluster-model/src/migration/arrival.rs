@@ -11,7 +11,7 @@ pub use self::ArrivalRefusal as NoArrival;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ArrivalRefusal {
     /// It goes elsewhere.
-    #[error("{migration} does not come to {node}")]
+    #[error("the destination of {migration} is not {node}")]
     Elsewhere {
         /// Which migration.
         migration: MigrationId,
@@ -19,7 +19,7 @@ pub enum ArrivalRefusal {
         node: NodeId,
     },
     /// Only the node that has the machine may say which monitor sends it.
-    #[error("{migration} comes from {source_node}")]
+    #[error("the source of {migration} is {source_node}")]
     OtherSource {
         /// Which migration.
         migration: MigrationId,
@@ -90,8 +90,8 @@ mod tests {
         world.done(world.start_command(id));
         assert_eq!(asked(&world), Ok(true));
         for (node, asker, refused) in [
-            (third, source, "does not come to"),
-            (destination, third, "comes from"),
+            (third, source, "the destination of"),
+            (destination, third, "the source of"),
         ] {
             let why = world.state.may_arrive(id, node, asker).unwrap_err();
             assert!(why.to_string().contains(refused), "{why}");

@@ -49,7 +49,7 @@ pub fn next(state: &ClusterState, observed: &Observed) -> Vec<Next> {
     for (migration, vm) in queued {
         let verdict = match vm {
             Some(vm) => judge(&fleet, migration, vm),
-            None => Verdict::Never("the machine was deleted".into()),
+            None => Verdict::Never("the VM was deleted".into()),
         };
         match (verdict, vm) {
             (Verdict::Now, Some(vm)) => {
@@ -78,16 +78,16 @@ enum Verdict {
 fn judge(fleet: &Fleet<'_>, migration: &Migration, vm: &Vm) -> Verdict {
     let state = fleet.state;
     if vm.ownership.owner != Some(migration.from) {
-        return Verdict::Never("the machine is no longer on its source".into());
+        return Verdict::Never("the VM is no longer on the source".into());
     }
     if vm.desired == Desired::Stopped {
-        return Verdict::Never("the machine is to stop".into());
+        return Verdict::Never("the VM is being stopped".into());
     }
     let (Some(source), Some(destination)) = (
         state.nodes.get(&migration.from),
         state.nodes.get(&migration.to),
     ) else {
-        return Verdict::Never("a node of it left the cluster".into());
+        return Verdict::Never("the source or destination left the cluster".into());
     };
     if !vm.ownership.activated || vm.remainder.is_some() || source.liveness != Liveness::Up {
         return Verdict::Wait;
@@ -95,7 +95,7 @@ fn judge(fleet: &Fleet<'_>, migration: &Migration, vm: &Vm) -> Verdict {
     let storage = migration.options.storage.as_ref();
     let along = state.along(vm, destination, storage, migration.id);
     if source.id == destination.id && along.disks_made() {
-        return Verdict::Never("its disks are there already".into());
+        return Verdict::Never("its disks are already on that volume".into());
     }
     let fits =
         compatible(vm, source, destination).and_then(|()| may_run_in(fleet, &along, destination));

@@ -78,7 +78,7 @@ fn verdict(
                 rate => rate.min(DISK_BYTES_MS),
             };
             let limit_ms = timeout_ms.saturating_add(bytes / capped);
-            ("was under way", migration.started_at_ms, limit_ms)
+            ("was in progress", migration.started_at_ms, limit_ms)
         }
         MigrationState::CutOver { .. } | MigrationState::Aborted { .. } => return None,
     };

@@ -65,7 +65,7 @@ pub fn ignored_options(
             .filter_map(|disk| state.volumes.get(&disk.volume));
         for device in volumes.filter(|volume| volume.is_device()) {
             ignored.push(format!(
-                "the disk on {} is a whole device and does not move to the new volume",
+                "the disk on {} is a block device and does not move to the new volume",
                 device.name
             ));
         }

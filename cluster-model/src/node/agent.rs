@@ -171,7 +171,7 @@ fn decide_vm(
                 };
                 if let Some(second) = second {
                     strays = true;
-                    acts.push(kill(second, "a second monitor of the same machine"));
+                    acts.push(kill(second, "duplicate monitor for the same VM"));
                 }
             }
             MonitorRole::Incoming => receiving = Some(monitor),
@@ -248,7 +248,7 @@ fn decide_vm(
         acts.push(Act::EndPostCopy {
             vm: id,
             migration: left.migration,
-            lost: Some("the monitor that had it is gone".to_owned()),
+            lost: Some("the monitor that held the remaining memory has exited".to_owned()),
         });
     }
 }

@@ -96,7 +96,7 @@ pub enum GuestEnd {
 
 /// An event that is not allowed in the monitor's current phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{event} is not possible while the machine is {phase}")]
+#[error("{event} is not possible while the VM is {phase}")]
 pub struct InvalidTransition {
     /// How it stands.
     pub phase: Phase,
@@ -270,9 +270,9 @@ impl std::fmt::Display for Phase {
             Phase::Ready => "ready",
             Phase::Running => "running",
             Phase::Frozen => "frozen",
-            Phase::Refused { rekeyed: false } => "refused by its storage",
+            Phase::Refused { rekeyed: false } => "fenced off by its storage",
             Phase::Refused { rekeyed: true } => "re-keyed",
-            Phase::Stopping => "stopping for its cutover",
+            Phase::Stopping => "pausing for its cutover",
             Phase::Quiet { rekeyed: false } => "quiet",
             Phase::Quiet { rekeyed: true } => "quiet and re-keyed",
             Phase::Incoming => "incoming",
@@ -286,16 +286,16 @@ impl std::fmt::Display for Phase {
 impl std::fmt::Display for Event {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Event::Permitted => "to run",
-            Event::LeaseLapsed => "a lapse",
-            Event::MemoryCutOff => "to stop for want of memory",
-            Event::DiskRefused => "a refusal",
+            Event::Permitted => "running",
+            Event::LeaseLapsed => "a lease expiry",
+            Event::MemoryCutOff => "pausing for missing memory",
+            Event::DiskRefused => "a rejection by the storage",
             Event::Rekeyed => "a re-key",
-            Event::StopForCutover => "to stop for a cutover",
-            Event::SaidQuiet => "to say quiet",
-            Event::GaveUp => "to give a cutover up",
-            Event::Arrived => "an arrival",
-            Event::ShutDown => "to stop",
+            Event::StopForCutover => "pausing for a cutover",
+            Event::SaidQuiet => "reporting quiet",
+            Event::GaveUp => "abandoning a cutover",
+            Event::Arrived => "completing an incoming migration",
+            Event::ShutDown => "stopping",
             Event::Failed => "a failure",
         })
     }

@@ -48,7 +48,7 @@ pub enum LeaseRefusal {
         node: NodeId,
     },
     /// The log knows another life of its host.
-    #[error("{node} has not registered this life of its host yet")]
+    #[error("{node} has not registered its current incarnation yet")]
     OtherIncarnation {
         /// Which.
         node: NodeId,
@@ -62,7 +62,7 @@ pub enum LeaseRefusal {
         is: String,
     },
     /// The quorum was asked before the heartbeat came: the leader may have been deposed in between.
-    #[error("the quorum has not confirmed the leader since the heartbeat of {node} came")]
+    #[error("the quorum has not confirmed the leader since the heartbeat of {node} arrived")]
     Unconfirmed {
         /// Which.
         node: NodeId,
@@ -75,7 +75,7 @@ pub enum LeaseRefusal {
     },
     /// It cannot use what it is granted: its replica does not get what a grant needs.
     #[error(
-        "the log does not reach {node}: it has applied {applied} and was granted a lease at {owed} that it could not use"
+        "{node} is not receiving the Raft log: it has applied entry {applied}, and could not use the lease granted at entry {owed}"
     )]
     Behind {
         /// Which.
@@ -87,7 +87,7 @@ pub enum LeaseRefusal {
     },
     /// It cannot use what it is granted: its heartbeats arrive, their replies do not.
     #[error(
-        "replies do not reach {node}: the last that it has heard is that to heartbeat {heard}, it was granted a lease at {owed}"
+        "{node} is not receiving heartbeat replies: its last reply was to heartbeat {heard}, but a lease was granted at heartbeat {owed}"
     )]
     Unheard {
         /// Which.

@@ -23,7 +23,7 @@ pub use self::{LeaseDeadline as Fuse, StaleIncarnation as EarlierLife};
 
 /// The permit's deadline passed on its way here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the permit's lease ended before the guest could be let go: renew it first")]
+#[error("the permit's lease expired before the guest could run; renew the lease first")]
 pub struct TooLate;
 
 /// Why the guest was not let go.
@@ -40,7 +40,7 @@ pub enum GateRefused {
 /// A call from an earlier run of `clusterd`, after a later run has shortened the deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the call is of an earlier life of clusterd, registered by entry {offered}, and this monitor obeys that of entry {known}"
+    "the call comes from an earlier run of clusterd (registered at log entry {offered}); this monitor now follows the run registered at entry {known}"
 )]
 pub struct StaleIncarnation {
     /// The call's.

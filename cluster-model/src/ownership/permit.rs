@@ -139,13 +139,13 @@ pub enum PermitError {
     #[error(transparent)]
     Log(#[from] PermitRefusal),
     /// The confirm was begun before the claim was acknowledged: the log may have moved between.
-    #[error("the confirm for {vm} began before its claim was acknowledged: ask again")]
+    #[error("the confirmation for {vm} started before its claim was acknowledged; confirm again")]
     ConfirmTooEarly {
         /// Which machine.
         vm: VmId,
     },
     /// The monitor runs another machine.
-    #[error("the claim is for {claimed}, and the monitor runs {monitor}")]
+    #[error("the claim is for {claimed}, but the monitor runs {monitor}")]
     OtherMachine {
         /// Whose files were claimed.
         claimed: VmId,
@@ -153,7 +153,9 @@ pub enum PermitError {
         monitor: VmId,
     },
     /// The monitor has not taken up the claimed token.
-    #[error("{vm}: {claimed} was claimed, and its monitor stands under {monitor}: re-key it first")]
+    #[error(
+        "{vm}: fencing token {claimed} was claimed, but its monitor uses {monitor}; re-key the monitor first"
+    )]
     OtherToken {
         /// Which machine.
         vm: VmId,
@@ -164,14 +166,14 @@ pub enum PermitError {
     },
     /// A source that said quiet runs again only after the applied abort, under a fresher token.
     #[error(
-        "{vm} said quiet: it runs again only under a token granted after its migration's abort"
+        "{vm} is paused for a cutover; it can resume only with a fencing token issued after the migration's abort"
     )]
     SaidQuiet {
         /// Which machine.
         vm: VmId,
     },
     /// This node does not hold its lease.
-    #[error("{vm} may not run: this node's lease ran out {} ms ago", late_ns / 1_000_000)]
+    #[error("{vm} may not run: this node's lease expired {} ms ago", late_ns / 1_000_000)]
     LeasePassed {
         /// Which machine.
         vm: VmId,

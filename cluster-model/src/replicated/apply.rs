@@ -43,6 +43,7 @@ use crate::replicated::event::{Event, Object, Severity, Why};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::{Outcome, Reply};
 use crate::replicated::state::{Answered, ClusterState, Node, REQUESTS_MAX, Vm};
+use crate::replicated::text::text;
 use crate::safeguards::{Safeguard, Safeguards};
 
 /// The longest text that a person may give as a reason, bytes.
@@ -143,7 +144,11 @@ impl ClusterState {
                 Severity::Warn,
                 vec![Object::Cluster],
                 "cluster.tokens-low",
-                format!("{left} of 2^30 fencing tokens are left; plan to move into a new cluster"),
+                text!(
+                    self.level,
+                    "only {left} of 2^30 fencing tokens remain; plan to move the VMs to a new cluster",
+                    left
+                ),
                 None,
             );
         }

@@ -11,8 +11,10 @@ mod tests;
 use std::fmt;
 use std::ops::RangeInclusive;
 
+use crate::replicated::level::LEVELS;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{Boot, HardwareRevision, NicModel, Pc, VmSpec};
+use crate::replicated::text::text;
 
 /// Memory of a machine, MiB: from what a loader needs to 1 TiB, where the monitor's tables of pages end.
 pub const MEMORY_MIB: RangeInclusive<u64> = 16..=1 << 20;
@@ -148,6 +150,15 @@ pub fn check_spec(
     spec: &VmSpec,
     disk_bytes: impl ExactSizeIterator<Item = u64> + Clone,
 ) -> Result<(), OutOfLimits> {
+    check_spec_at(LEVELS.newest, spec, disk_bytes)
+}
+
+/// [`check_spec`], with errors in the wording that `level` stores.
+pub(crate) fn check_spec_at(
+    level: u32,
+    spec: &VmSpec,
+    disk_bytes: impl ExactSizeIterator<Item = u64> + Clone,
+) -> Result<(), OutOfLimits> {
     for (number, nic) in spec.nics.iter().enumerate() {
         let Some(mtu) = nic.mtu else { continue };
         let field = format!("nics[{number}].mtu");
@@ -159,13 +170,16 @@ pub fn check_spec(
         }
         within(&field, mtu, &MTU, "bytes")?;
     }
-    check(&Measures {
-        memory_mib: spec.memory_mib,
-        vcpus: spec.vcpus,
-        boot: &spec.boot,
-        disk_bytes,
-        nics: spec.nics.len(),
-    })
+    check_at(
+        level,
+        &Measures {
+            memory_mib: spec.memory_mib,
+            vcpus: spec.vcpus,
+            boot: &spec.boot,
+            disk_bytes,
+            nics: spec.nics.len(),
+        },
+    )
 }
 
 /// Holds a machine against the table.
@@ -173,6 +187,13 @@ pub fn check_spec(
 /// # Errors
 /// The first measure that is out of its limits.
 pub fn check<D>(machine: &Measures<'_, D>) -> Result<(), OutOfLimits>
+where
+    D: ExactSizeIterator<Item = u64> + Clone,
+{
+    check_at(LEVELS.newest, machine)
+}
+
+fn check_at<D>(level: u32, machine: &Measures<'_, D>) -> Result<(), OutOfLimits>
 where
     D: ExactSizeIterator<Item = u64> + Clone,
 {
@@ -215,23 +236,31 @@ where
             working_set_mib, ..
         } => {
             let first_disk = machine.disk_bytes.clone().next();
-            check_self_check(machine.memory_mib, (*working_set_mib).into(), first_disk)
+            check_self_check(
+                level,
+                machine.memory_mib,
+                (*working_set_mib).into(),
+                first_disk,
+            )
         }
-        Boot::Disk(pc) => check_pc(pc, disks),
+        Boot::Disk(pc) => check_pc(level, pc, disks),
         Boot::Linux {
             kernel,
             initrd,
             cmdline,
-        } => check_linux(kernel, initrd.as_deref(), cmdline),
+        } => check_linux(level, kernel, initrd.as_deref(), cmdline),
     }
 }
 
-fn check_pc(pc: &Pc, disks: usize) -> Result<(), OutOfLimits> {
+fn check_pc(level: u32, pc: &Pc, disks: usize) -> Result<(), OutOfLimits> {
     if disks == 0 && pc.cdroms.is_empty() {
-        return out("disks", "give it one to boot from, or a CD");
+        return out("disks", text!(level, "add a disk or a CD to boot from"));
     }
     if pc.cdroms.len() > CDROMS {
-        return out("cdroms", format!("it has {CDROMS} CD drives"));
+        return out(
+            "cdroms",
+            text!(level, "a VM has only {CDROMS} CD drives", CDROMS),
+        );
     }
     if let Some(timeout) = pc.shutdown_timeout_s {
         within(
@@ -251,20 +280,30 @@ fn check_pc(pc: &Pc, disks: usize) -> Result<(), OutOfLimits> {
             .as_ref()
             .is_some_and(|name| !(1..=64).contains(&name.len()) || !name.bytes().all(plain))
         {
-            return out(field, "use a name that QEMU knows: clusterctl node check");
+            return out(
+                field,
+                text!(
+                    level,
+                    "use a name that QEMU supports; see: clusterctl node check"
+                ),
+            );
         }
     }
     let told = pc.cloud_init.iter();
     let bytes = told.map(|told| told.user_data.len() + told.network_config.len());
     if bytes.sum::<usize>() > CLOUD_INIT_BYTES_MAX {
-        let problem =
-            format!("over {CLOUD_INIT_BYTES_MAX} bytes; have it fetch the rest (`#include`)");
+        let problem = text!(
+            level,
+            "more than {CLOUD_INIT_BYTES_MAX} bytes; use `#include` to fetch the rest",
+            CLOUD_INIT_BYTES_MAX
+        );
         return out("cloud_init", problem);
     }
     Ok(())
 }
 
 fn check_self_check(
+    level: u32,
     memory_mib: u64,
     working_set_mib: u64,
     first_disk_bytes: Option<u64>,
@@ -281,21 +320,31 @@ fn check_self_check(
     match first_disk_bytes {
         Some(bytes) if bytes < SELF_CHECK_DISK_BYTES_MIN => out(
             "disks[0]",
-            format!(
-                "{bytes} bytes; the self-checking guest needs {SELF_CHECK_DISK_BYTES_MIN} at least"
+            text!(
+                level,
+                "{bytes} bytes; the test guest needs at least {SELF_CHECK_DISK_BYTES_MIN}",
+                bytes,
+                SELF_CHECK_DISK_BYTES_MIN
             ),
         ),
         _ => Ok(()),
     }
 }
 
-fn check_linux(kernel: &str, initrd: Option<&str>, cmdline: &str) -> Result<(), OutOfLimits> {
+fn check_linux(
+    level: u32,
+    kernel: &str,
+    initrd: Option<&str>,
+    cmdline: &str,
+) -> Result<(), OutOfLimits> {
     let path_fits = |path: &str| path.starts_with('/') && path.len() <= PATH_BYTES_MAX;
     if !path_fits(kernel) || !initrd.is_none_or(path_fits) {
         return out(
             "boot",
-            format!(
-                "kernel and initrd: absolute paths that every node has, at most {PATH_BYTES_MAX} bytes each"
+            text!(
+                level,
+                "kernel and initrd must be absolute paths that exist on every node, of at most {PATH_BYTES_MAX} bytes each",
+                PATH_BYTES_MAX
             ),
         );
     }

@@ -1,6 +1,7 @@
 //! Defines the reasons for rejecting a command, and their error messages.
 
 mod display;
+mod frozen;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +20,7 @@ pub enum Rejection {
     #[error("there is no cluster yet; try: clusterctl cluster init")]
     NotInitialised,
     /// Names are unique among their kind.
-    #[error("there is a {kind} named `{name}` already; choose another name")]
+    #[error("{kind} `{name}` already exists; choose another name")]
     NameTaken {
         /// node, machine, volume.
         kind: String,
@@ -46,7 +47,7 @@ pub enum Rejection {
     #[error(transparent)]
     BadSettings(SettingsError),
     /// The caller believes in an older owner or token.
-    #[error("{vm} is owned by {} under {token}, not as you believe ({expected}); look again: clusterctl vm show", owner.map_or("nobody".to_owned(), |node| node.to_string()))]
+    #[error("{vm} is owned by {} under {token}, but the request expected {expected}; see: clusterctl vm show", owner.map_or("nobody".to_owned(), |node| node.to_string()))]
     Stale {
         /// Which machine.
         vm: VmId,
@@ -66,13 +67,13 @@ pub enum Rejection {
         owner: NodeId,
     },
     /// The machine has no owner.
-    #[error("{vm} does not run; start it first: clusterctl vm start")]
+    #[error("{vm} is not running; start it first: clusterctl vm start")]
     NotRunning {
         /// Which machine.
         vm: VmId,
     },
     /// The machine should not run.
-    #[error("{vm} should be stopped; to run it: clusterctl vm start")]
+    #[error("{vm} is set to be stopped; to start it: clusterctl vm start")]
     NotDesired {
         /// Which machine.
         vm: VmId,
@@ -86,7 +87,7 @@ pub enum Rejection {
         reason: String,
     },
     /// A node cannot take machines.
-    #[error("{node} takes no machines: {reason}")]
+    #[error("{node} does not accept VMs: {reason}")]
     NodeUnfit {
         /// Which node.
         node: NodeId,
@@ -94,7 +95,7 @@ pub enum Rejection {
         reason: String,
     },
     /// A node's QEMU is not what a machine needs.
-    #[error("{node} cannot take {vm}: {why}")]
+    #[error("{node} cannot run {vm}: {why}")]
     Hypervisor {
         /// Which machine.
         vm: VmId,
@@ -104,13 +105,15 @@ pub enum Rejection {
         why: String,
     },
     /// A machine stands still for a snapshot.
-    #[error("the memory of {vm} is being saved for a snapshot; ask again when that is taken")]
+    #[error(
+        "the memory of {vm} is being saved for a snapshot; try again when the snapshot is complete"
+    )]
     Saving {
         /// Which.
         vm: VmId,
     },
     /// A node has no room.
-    #[error("{node} has no room: it needs {needs} of {what}, {free} is free")]
+    #[error("{node} has insufficient {what}: {needs} needed, {free} free")]
     NoRoom {
         /// Which node.
         node: NodeId,
@@ -123,7 +126,7 @@ pub enum Rejection {
     },
     /// A node does not reach a volume.
     #[error(
-        "{node} does not reach volume `{volume}`; choose a node that does (clusterctl volume list), or move its disks along: --with-storage"
+        "{node} cannot reach volume `{volume}`; choose a node that can (clusterctl volume list), or migrate the disks too with --with-storage"
     )]
     VolumeUnreachable {
         /// Which node.
@@ -133,7 +136,7 @@ pub enum Rejection {
     },
     /// CPUs differ too much.
     #[error(
-        "{to} has a CPU of {theirs}, {from} of {ours}: a running machine cannot move between makers; stop it and start it there"
+        "cannot migrate between CPU vendors: {from} has {ours} and {to} has {theirs}; stop the VM and start it on the destination"
     )]
     CpuDiffers {
         /// Source.
@@ -147,7 +150,7 @@ pub enum Rejection {
     },
     /// A CPU cannot do what a guest was told that its own can.
     #[error(
-        "the CPU of {node} lacks what the guest of {vm} was told of when it started ({lacks}): move it to a node that has that, or stop it and start it there"
+        "cannot migrate {vm} to {node}: missing CPU features ({lacks}); choose a node that has them, or stop the VM and start it there"
     )]
     CpuLacks {
         /// Whose guest.
@@ -159,7 +162,7 @@ pub enum Rejection {
     },
     /// The destination speaks another stream version.
     #[error(
-        "{to} runs an older Baton ({theirs}) that does not read what {from} ({ours}) sends; upgrade it first"
+        "{to} runs an older Baton ({theirs}) that cannot read the migration stream of {from} ({ours}); upgrade it first"
     )]
     VersionsDiffer {
         /// Source.
@@ -172,7 +175,7 @@ pub enum Rejection {
         theirs: String,
     },
     /// A migration to where it is.
-    #[error("{vm} is on {node} already; choose another node with --to")]
+    #[error("{vm} is already on {node}; choose another node with --to")]
     SameNode {
         /// Which machine.
         vm: VmId,
@@ -191,7 +194,7 @@ pub enum Rejection {
     },
     /// The simultaneous migrations of a node are used up.
     #[error(
-        "{node} has {running} of {max} migrations {direction} under way; it waits in the queue"
+        "{node} already has {running} of {max} migrations {direction}; this migration waits in the queue"
     )]
     TooManyMigrations {
         /// Which node.
@@ -224,7 +227,7 @@ pub enum Rejection {
         tries: u8,
     },
     /// The node lives another life than the caller believes.
-    #[error("{node} registered anew since; look again: clusterctl node show")]
+    #[error("{node} has registered again since the request was made; see: clusterctl node show")]
     OtherIncarnation {
         /// Which node.
         node: NodeId,
@@ -239,7 +242,7 @@ pub enum Rejection {
     },
     /// The volume is in use.
     #[error(
-        "volume `{volume}` carries disks of {vms}; delete them first: clusterctl vm delete, image delete"
+        "volume `{volume}` is in use by {vms}; delete them first: clusterctl vm delete, image delete"
     )]
     VolumeInUse {
         /// Which volume.
@@ -258,7 +261,7 @@ pub enum Rejection {
         hint: String,
     },
     /// A placement rule forbids it.
-    #[error("rule `{rule}` keeps {vm} off {node}; change the rule, or choose another node")]
+    #[error("rule `{rule}` does not allow {vm} on {node}; change the rule, or choose another node")]
     RuleForbids {
         /// Which rule.
         rule: Name,
@@ -269,35 +272,35 @@ pub enum Rejection {
     },
     /// The storage cannot fence the lost owner.
     #[error(
-        "{vm} lies on a volume of fence class none: its lost owner cannot be stopped from writing; make sure that its host is off, then: clusterctl node confirm-off (for this machine alone: clusterctl vm start)"
+        "{vm} is on a volume of fence class none, so its lost owner may still write to it; make sure that the host is powered off, then run: clusterctl node confirm-off (or, for this VM only: clusterctl vm start)"
     )]
     NoFence {
         /// Which machine.
         vm: VmId,
     },
     /// Programs have its disks.
-    #[error("the disks of {vm} are being served to programs; stop it first: clusterctl vm stop")]
+    #[error("the disks of {vm} are exported; stop the export first: clusterctl vm stop")]
     Exported {
         /// Which machine.
         vm: VmId,
     },
     /// Snapshots are of the disks that they were taken of.
     #[error(
-        "{vm} has snapshots, which do not go along with its disks; delete them first (clusterctl vm snapshot list), or move it without its disks"
+        "{vm} has snapshots, which cannot migrate with its disks; delete them first (clusterctl vm snapshot list), or migrate it without its disks"
     )]
     HasSnapshots {
         /// Which machine.
         vm: VmId,
     },
     /// The counter's end.
-    #[error("all 2^30 fencing tokens were granted; restore into a new cluster")]
+    #[error("all 2^30 fencing tokens have been issued; restore into a new cluster")]
     TokensUsedUp,
     /// Certificates and tokens.
     #[error(transparent)]
     Trust(TrustRefusal),
     /// Older nodes could not read it.
     #[error(
-        "this takes level {needs}, and the cluster works at level {level} until every node has a clusterd for it and that is finalized; look: clusterctl cluster upgrade status"
+        "this requires level {needs}, but the cluster is at level {level}; upgrade every node and finalize the upgrade; see: clusterctl cluster upgrade status"
     )]
     TooNew {
         /// The level that brought it.
@@ -307,7 +310,7 @@ pub enum Rejection {
     },
     /// A node cannot work at the cluster's level.
     #[error(
-        "{node} cannot work at level {level}: its clusterd is too old, or not heard of yet; upgrade it first"
+        "{node} does not support level {level}: its clusterd is too old or has not registered yet; upgrade it first"
     )]
     TooOld {
         /// Which.
@@ -317,7 +320,7 @@ pub enum Rejection {
     },
     /// The id was used for something else.
     #[error(
-        "the request id `{}` was used for another request before; ask again under a new one",
+        "the request id `{}` was already used for a different request; try again with a new id",
         request.0
     )]
     RequestTaken {
@@ -325,7 +328,7 @@ pub enum Rejection {
         request: RequestId,
     },
     /// A text or list is too long, or another bound was passed.
-    #[error("{what} is over its bound of {max}")]
+    #[error("limit of {max} exceeded: {what}")]
     TooLarge {
         /// What.
         what: String,

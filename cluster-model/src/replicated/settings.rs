@@ -4,6 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Name;
 use crate::migration::networks::Networks;
+use crate::replicated::level::LEVELS;
+use crate::replicated::text::text;
 
 /// No settle is shorter, ms: late landings were measured up to 108 ms (and none after 50 ms of waiting), so
 /// this has a margin of ten.
@@ -203,7 +205,7 @@ impl Default for Settings {
 
 /// Which setting makes no sense, and what would.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-#[error("{setting} = {value} cannot be: {must}")]
+#[error("{setting} = {value} is invalid: must be {must}")]
 pub struct SettingsError {
     /// The setting's name.
     pub setting: String,
@@ -239,6 +241,11 @@ impl Settings {
     /// # Errors
     /// Names the first setting that is out of its range.
     pub fn validate(&self) -> Result<(), SettingsError> {
+        self.validate_at(LEVELS.newest)
+    }
+
+    /// [`Settings::validate`], with errors in the wording that `level` stores.
+    pub(crate) fn validate_at(&self, level: u32) -> Result<(), SettingsError> {
         let bad = |setting: &str, value: String, must: &str| {
             Err(SettingsError {
                 setting: setting.into(),
@@ -257,7 +264,10 @@ impl Settings {
             return bad(
                 "freeze_ms",
                 self.freeze_ms.to_string(),
-                "at least three heartbeats, so that one lost packet freezes nobody, and at most 600000",
+                text!(
+                    level,
+                    "at least three heartbeats (so that one lost packet freezes no VM) and at most 600000"
+                ),
             );
         }
         // Clocks may differ in rate by some percent between two nodes, so lost must be clearly later.
@@ -266,8 +276,11 @@ impl Settings {
             return bad(
                 "lost_ms",
                 self.lost_ms.to_string(),
-                &format!(
-                    "{lost_min} (freeze_ms and a fifth, at least {MARGIN_MS_MIN} ms more) to 900000"
+                &text!(
+                    level,
+                    "{lost_min} (freeze_ms plus 20 %, and at least {MARGIN_MS_MIN} ms more) to 900000",
+                    lost_min,
+                    MARGIN_MS_MIN
                 ),
             );
         }
@@ -275,14 +288,14 @@ impl Settings {
             return bad(
                 "migrations_out_max",
                 self.migrations_out_max.to_string(),
-                "1 to 64, or 0: as the link allows",
+                text!(level, "1 to 64, or 0 for a limit based on the link speed"),
             );
         }
         if self.migrations_in_max > 64 {
             return bad(
                 "migrations_in_max",
                 self.migrations_in_max.to_string(),
-                "1 to 64, or 0: as the link allows",
+                text!(level, "1 to 64, or 0 for a limit based on the link speed"),
             );
         }
         if !(1..=60_000).contains(&self.downtime_max_ms) {
@@ -313,8 +326,11 @@ impl Settings {
             return bad(
                 "settle_ms_min",
                 self.settle_ms_min.to_string(),
-                &format!(
-                    "{SETTLE_MS_MIN} to {SETTLE_MS_MAX}: under a second late writes of a lost owner were seen to land"
+                &text!(
+                    level,
+                    "{SETTLE_MS_MIN} to {SETTLE_MS_MAX}, because a lost owner's writes can arrive up to a second late",
+                    SETTLE_MS_MIN,
+                    SETTLE_MS_MAX
                 ),
             );
         }
@@ -346,14 +362,19 @@ impl Settings {
             return bad(
                 "backup_volume",
                 self.backup_volume.clone(),
-                "a volume's name, or nothing",
+                text!(level, "a volume name, or empty"),
             );
         }
         if let Err(wrong) = self.migration_networks.parse::<Networks>() {
+            let wrong = wrong.message_at(level);
             return bad(
                 "migration_networks",
                 self.migration_networks.clone(),
-                &format!("networks with commas between them, or nothing ({wrong})"),
+                &text!(
+                    level,
+                    "a comma-separated list of networks, or empty ({wrong})",
+                    wrong
+                ),
             );
         }
         if self.crashes_max == 0 {

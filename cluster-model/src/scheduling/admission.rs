@@ -36,7 +36,7 @@ pub fn tolerates_one_loss(state: &ClusterState) -> Result<(), String> {
         for vm in machines {
             if !state.fence_allows_failover(vm) {
                 return Err(format!(
-                    "{} lies on a volume that cannot fence a lost owner ({} runs it)",
+                    "{} is on a volume that cannot fence a lost owner ({} runs it)",
                     vm.name, lost.name
                 ));
             }
@@ -55,7 +55,7 @@ pub fn tolerates_one_loss(state: &ClusterState) -> Result<(), String> {
                 Some((_, room)) => *room -= state.footprint_mib(vm),
                 None => {
                     return Err(format!(
-                        "if {} were lost, {} ({} MiB) would fit nowhere",
+                        "if {} were lost, no other node would have capacity for {} ({} MiB)",
                         lost.name, vm.name, vm.spec.memory_mib
                     ));
                 }

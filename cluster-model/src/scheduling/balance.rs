@@ -248,7 +248,7 @@ fn resting(vm: &Vm, fleet: &Fleet<'_>, now_ms: u64) -> Option<String> {
         Some(reason.into())
     } else if vm.moved_at_ms > 0 && rested_ms < cooldown_ms {
         Some(format!(
-            "it moved {} s ago and rests for {} s",
+            "it was moved {} s ago, and the cooldown is {} s",
             rested_ms / 1_000,
             settings.balance_cooldown_s
         ))
@@ -304,7 +304,7 @@ fn consider(
     let label = fleet.state.node_label(to);
     if after_to.worst() > threshold {
         return Err(format!(
-            "{label}, the best place, would be too full itself ({} %)",
+            "the best destination, {label}, would be overloaded ({} %)",
             after_to.worst() / 10
         ));
     }
@@ -315,19 +315,22 @@ fn consider(
     let gain_min = (here.memory / COST_PER_GAIN_MAX).max(1);
     if gain_permille < gain_min {
         return Err(format!(
-            "moving it to {label}, the best place, would gain {} points for copying {} % of its node's memory",
+            "moving it to the best destination, {label}, would reduce the load by only {} points and copy {} % of its node's memory",
             points(gain_permille),
             points(here.memory)
         ));
     }
     if after_to.worst() + HYSTERESIS_PERMILLE > before_from.worst() {
         return Err(format!(
-            "{label}, the best place, would be as full ({} %) as its node is now",
+            "the best destination, {label}, would be as loaded ({} %) as its current node",
             points(after_to.worst())
         ));
     }
     let why = choice
-        .why("balance: its node is too full and the move pays", fleet)
+        .why(
+            "balance: its node is overloaded, and the benefit outweighs the cost of the migration",
+            fleet,
+        )
         .with("threshold, %", threshold / 10)
         .with("source before, %", before_from.worst() / 10)
         .with("source after, %", after_from.worst() / 10)

@@ -244,7 +244,7 @@ pub struct CpuFeatures(Vec<u32>);
 
 /// A text that says no features.
 #[derive(Debug, thiserror::Error)]
-#[error("features of a processor are up to {WORDS_MAX} words of {DIGITS} hexadecimal digits")]
+#[error("CPU features must be at most {WORDS_MAX} words of {DIGITS} hexadecimal digits")]
 pub struct NoFeatures;
 
 impl CpuFeatures {

@@ -158,7 +158,7 @@ pub fn plan(
                         method: Method::Live,
                         to: choice.node,
                         predicted_ms: copy,
-                        why: choice.why("drain: the best other node with room", &fleet),
+                        why: choice.why("drain: the best other node with capacity", &fleet),
                     }
                 }
                 Err(no_place) => Step::Stays {
@@ -187,7 +187,7 @@ pub(crate) fn not_now(vm: &Vm) -> Option<&'static str> {
     } else if !vm.ownership.activated {
         Some("it is starting")
     } else if vm.remainder.is_some() {
-        Some("its memory is still arriving")
+        Some("post-copy is still transferring its memory")
     } else {
         None
     }
@@ -276,7 +276,7 @@ fn next_of(fleet: &mut Fleet<'_>, drain: &Drain) -> Vec<Command> {
         let choice = best(&avoid).or_else(|_| best(&BTreeSet::new()));
         match choice {
             Ok(choice) => {
-                let rule = "drain: the best other node with room";
+                let rule = "drain: the best other node with capacity";
                 let queued = queue(fleet, vm, node, &choice, (cause.clone(), storage), rule);
                 commands.push(queued);
                 open += 1;

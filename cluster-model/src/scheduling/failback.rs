@@ -23,7 +23,7 @@ use crate::scheduling::fleet::{Count, Fleet, Observed};
 use crate::scheduling::placement::{Choice, PlacementError, best_node_along, takes_machines};
 use crate::storage::migration::StorageMove;
 
-const RULE: &str = "fail-back: a drain took it from here";
+const RULE: &str = "failback: return to the node that it was drained from";
 
 /// The machines that are to return to a node and are not back yet, the important ones first. One that stopped,
 /// is held, or that a person moved is not among them.
@@ -168,7 +168,7 @@ fn step(fleet: &mut Fleet<'_>, vm: &Vm, failback: &Failback, rate_bytes_s: u64) 
         return Step::Moving { to };
     }
     let Some(owner) = vm.ownership.owner else {
-        return later("it waits for a node that can take it");
+        return later("it is waiting for a node that can run it");
     };
     if let Some(reason) = not_now(vm) {
         return later(reason);

@@ -70,7 +70,7 @@ pub fn plan(state: &ClusterState, observed: &Observed) -> Vec<Command> {
         };
         let detail = clip(
             format!(
-                "{} waits: no node can take it: {}",
+                "{} is waiting: no node can run it: {}",
                 vm.name, refused.reasons
             ),
             DETAIL_BYTES_MAX,
@@ -125,7 +125,10 @@ impl Refusals {
     fn learn(&mut self, fleet: &Fleet<'_>, vm: &Vm, no_place: &PlacementError) -> Refused {
         let refused = Refused {
             reasons: no_place.reasons(fleet.state),
-            why: no_place.why("a machine is started only where it fits", fleet),
+            why: no_place.why(
+                "a VM starts only on a node that meets its requirements",
+                fleet,
+            ),
         };
         if fleet.rules_of(vm.id).is_empty() {
             self.by_needs
@@ -138,16 +141,16 @@ impl Refusals {
 fn rule(vm: &Vm) -> &'static str {
     match vm.ownership.cause {
         OwnershipCause::NodeLost => {
-            "failover: its node was lost; restarted by priority on the best node with room"
+            "failover: its node was lost; restarted by priority on the best node with capacity"
         }
         OwnershipCause::NodeRebooted => {
-            "failover: its node came back as another life; restarted by priority on the best node with room"
+            "failover: its node rebooted; restarted by priority on the best node with capacity"
         }
         OwnershipCause::Created
         | OwnershipCause::Start
         | OwnershipCause::Release
         | OwnershipCause::Cutover
-        | OwnershipCause::Rekey => "start: it should run; placed on the best node with room",
+        | OwnershipCause::Rekey => "start: placed on the best node with capacity",
     }
 }
 
@@ -184,7 +187,7 @@ pub fn why_not_running(state: &ClusterState, vm: &Vm) -> Option<String> {
         return None;
     }
     if vm.desired == Desired::Stopped {
-        return Some("it should be stopped".into());
+        return Some("it is set to be stopped".into());
     }
     if let Some(reason) = &vm.held {
         return Some(format!("it is held: {reason}"));

@@ -12,12 +12,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{MigrationId, Name, NodeId, VmId, VolumeId};
 use crate::replicated::event::{Why, counted};
-use crate::replicated::level::HARDWARE_REVISIONS;
+use crate::replicated::level::{HARDWARE_REVISIONS, LEVELS};
 use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{
     ClusterState, Desired, Disk, Duty, Liveness, Node, NodeRole, Rule, Vm, Volume,
 };
+use crate::replicated::text::text;
 use crate::scheduling::cpu::{CpuFeatures, CpuModel};
 use crate::scheduling::fleet::{Fleet, permille};
 use crate::scheduling::qemu;
@@ -40,6 +41,10 @@ const FILL_STEP_PERMILLE: u16 = 50;
 /// # Errors
 /// [`Rejection::NodeUnfit`] with the reason.
 pub fn takes_machines(node: &Node) -> Result<(), Rejection> {
+    takes_machines_at(LEVELS.newest, node)
+}
+
+fn takes_machines_at(level: u32, node: &Node) -> Result<(), Rejection> {
     let unfit = |reason: &str| {
         Err(Rejection::NodeUnfit {
             node: node.id,
@@ -47,15 +52,19 @@ pub fn takes_machines(node: &Node) -> Result<(), Rejection> {
         })
     };
     match (node.role, node.liveness, node.duty) {
-        (NodeRole::Witness, _, _) => unfit("it is a witness: it only votes"),
+        (NodeRole::Witness, _, _) => unfit(text!(level, "it is a witness, which only votes")),
         (_, Liveness::Joining, _) => unfit("it has not started yet"),
         (_, Liveness::Lost, _) => unfit("it is lost; see: clusterctl why node"),
-        (_, Liveness::Quarantined, _) => {
-            unfit("it was lost too often and is quarantined; clear it: clusterctl node uncordon")
-        }
+        (_, Liveness::Quarantined, _) => unfit(text!(
+            level,
+            "it is quarantined after repeated losses; to release it: clusterctl node uncordon"
+        )),
         (_, _, Duty::Draining) => unfit("it is being drained"),
         (_, _, Duty::Leaving) => unfit("it is leaving the cluster"),
-        (_, _, Duty::Drained) => unfit("it is drained; take it back: clusterctl node uncordon"),
+        (_, _, Duty::Drained) => unfit(text!(
+            level,
+            "it is drained; to return it to service: clusterctl node uncordon"
+        )),
         (_, Liveness::Up, Duty::Active) => Ok(()),
     }
 }
@@ -64,7 +73,7 @@ pub fn takes_machines(node: &Node) -> Result<(), Rejection> {
 pub type Check = (&'static str, Result<(), Rejection>);
 
 /// Whether a running machine can pass from one node's hardware and software to another's.
-fn passage(vm: &Vm, source: &Node, destination: &Node) -> impl Iterator<Item = Check> {
+fn passage(level: u32, vm: &Vm, source: &Node, destination: &Node) -> impl Iterator<Item = Check> {
     let (from, to) = (source.id, destination.id);
     let (ours, theirs) = (&source.facts, &destination.facts);
     let maker = move || {
@@ -105,7 +114,7 @@ fn passage(vm: &Vm, source: &Node, destination: &Node) -> impl Iterator<Item = C
     };
     let guest = match vm.exported {
         true => Err(Rejection::Exported { vm: vm.id }),
-        false => qemu::passes(vm, source, destination).map_err(cannot_run(vm, destination)),
+        false => qemu::passes(level, vm, source, destination).map_err(cannot_run(vm, destination)),
     };
     once(("guest", guest))
         .chain(once_with(move || ("cpu maker", maker())))
@@ -139,7 +148,7 @@ pub fn on_networks(state: &ClusterState, nodes: &[NodeId]) -> Result<(), Rejecti
 /// # Errors
 /// [`Rejection::CpuDiffers`], [`Rejection::CpuLacks`] or [`Rejection::VersionsDiffer`].
 pub fn compatible(vm: &Vm, source: &Node, destination: &Node) -> Result<(), Rejection> {
-    passage(vm, source, destination).try_for_each(|(_, result)| result)
+    passage(LEVELS.newest, vm, source, destination).try_for_each(|(_, result)| result)
 }
 
 /// All that has to be so for a running machine to move, each thing only looked at when it is asked for.
@@ -160,10 +169,11 @@ pub fn preflight(
         None => Ok(()),
         Some(left) => Err(Rejection::NodeUnfit {
             node: source.id,
-            reason: format!(
-                "memory of {} is still arriving there from {}: wait until it has",
-                vm.name,
-                state.node_label(left.with)
+            reason: text!(
+                state.level,
+                "it is still receiving the memory of {vm} from {source}; wait until post-copy has finished",
+                vm = vm.name,
+                source = state.node_label(left.with)
             ),
         }),
     };
@@ -176,9 +186,9 @@ pub fn preflight(
         .chain(once(("memory", whole)))
         .chain(once(("snapshots", snapshots)))
         .chain(once_with(move || {
-            ("destination", takes_machines(destination))
+            ("destination", takes_machines_at(state.level, destination))
         }))
-        .chain(passage(vm, source, destination))
+        .chain(passage(state.level, vm, source, destination))
         .chain(constraints_now(state, vm, destination))
 }
 
@@ -252,7 +262,7 @@ fn constraints<'s>(
             return Ok(());
         }
         let disks = vm.disks.iter().map(|disk| disk.size_bytes);
-        limits::check_spec(&vm.spec, disks).map_err(Rejection::from)
+        limits::check_spec_at(state.level, &vm.spec, disks).map_err(Rejection::from)
     };
     let volumes = move || {
         let reached = |id| volume(id).is_some_and(|volume| volume.reaches(node.id));
@@ -295,7 +305,12 @@ fn constraints<'s>(
             })
         })
     };
-    let hypervisor = move |_| ("qemu", qemu::starts(node, vm).map_err(cannot_run(vm, node)));
+    let hypervisor = move |_| {
+        (
+            "qemu",
+            qemu::starts(state.level, node, vm).map_err(cannot_run(vm, node)),
+        )
+    };
     let needs_kvm = state.level >= HARDWARE_REVISIONS && vm.pc().is_none() && !vm.exported;
     let no_kvm = (needs_kvm && !node.facts.kvm).then(|| {
         let why = "it has no /dev/kvm, which the built-in VMM needs".to_owned();
@@ -337,7 +352,7 @@ fn constraints_now(state: &ClusterState, vm: &Vm, node: &Node) -> impl Iterator<
 /// # Errors
 /// The first constraint that forbids it.
 pub fn may_run(state: &ClusterState, vm: &Vm, node: &Node) -> Result<(), Rejection> {
-    takes_machines(node)?;
+    takes_machines_at(state.level, node)?;
     constraints_now(state, vm, node).try_for_each(|(_, result)| result)
 }
 
@@ -469,15 +484,15 @@ impl Score {
 
     fn words(&self) -> String {
         let mut words = format!(
-            "memory {}.{} % with it, {}",
+            "memory {}.{} % after placement, {}",
             self.memory_permille / 10,
             self.memory_permille % 10,
-            counted(self.machines as usize, "machine")
+            counted(self.machines as usize, "VM")
         );
         for (is, word) in [
-            (self.failed_here, "could not start it before"),
+            (self.failed_here, "an earlier start failed here"),
             (self.not_preferred, "not preferred"),
-            (self.copies_disks, "its disks are copied there"),
+            (self.copies_disks, "requires copying its disks"),
             (self.crowded, "crowded"),
             (self.migrations > 0, "busy migrating"),
         ] {
@@ -503,7 +518,7 @@ pub struct Choice {
 
 /// No node can run the VM.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]
-#[error("no node can take {vm}: {}", refusals(.considered, ToString::to_string))]
+#[error("no node can run {vm}: {}", refusals(.considered, ToString::to_string))]
 pub struct PlacementError {
     /// Which machine.
     pub vm: VmId,
@@ -533,7 +548,7 @@ impl PlacementError {
     /// The same as `Display`, with people's names.
     pub fn in_words(&self, state: &ClusterState) -> String {
         format!(
-            "no node can take {}: {}",
+            "no node can run {}: {}",
             state.vm_label(self.vm),
             self.reasons(state)
         )

@@ -6,10 +6,12 @@
 #[cfg(test)]
 mod tests;
 
+use crate::replicated::level::LEVELS;
 use crate::replicated::limits::XAPIC_VCPUS_MAX;
 use crate::replicated::state::{
     CpuExtras, Firmware, HardwareRevision, Node, Pc, Qemu, QemuFacts, QemuVersion, Vm,
 };
+use crate::replicated::text::text;
 use crate::scheduling::cpu::CpuModel;
 
 /// Before it, a QEMU that emulates the processor loses pages of a guest that it sends (QEMU's commit 03bfc2188f).
@@ -24,12 +26,18 @@ impl Qemu {
     /// # Errors
     /// Says why not.
     pub fn lets_go(self) -> Result<(), String> {
+        self.lets_go_at(LEVELS.newest)
+    }
+
+    fn lets_go_at(self, level: u32) -> Result<(), String> {
         if self.kvm || self.version >= EMULATED_MOVES_FROM {
             return Ok(());
         }
-        Err(format!(
-            "QEMU {} emulates its processor and would lose memory on the way: that takes QEMU {EMULATED_MOVES_FROM} or KVM; stop it and start it there",
-            self.version
+        Err(text!(
+            level,
+            "QEMU {version} can lose memory when it migrates an emulated CPU; live migration requires QEMU {EMULATED_MOVES_FROM} or KVM; stop the VM and start it on the destination",
+            version = self.version,
+            EMULATED_MOVES_FROM
         ))
     }
 
@@ -38,17 +46,32 @@ impl Qemu {
     /// # Errors
     /// Says why not.
     pub fn follows(self, source: Qemu) -> Result<(), String> {
-        let how = |qemu: Qemu| if qemu.kvm { "by KVM" } else { "emulated" };
+        self.follows_at(LEVELS.newest, source)
+    }
+
+    fn follows_at(self, level: u32, source: Qemu) -> Result<(), String> {
+        let how = |qemu: Qemu| {
+            if qemu.kvm {
+                text!(level, "with KVM")
+            } else {
+                "emulated"
+            }
+        };
         if self.kvm != source.kvm {
             let (was, would) = (how(source), how(self));
-            return Err(format!(
-                "it runs {was} and would run {would} there; stop it and start it there"
+            return Err(text!(
+                level,
+                "the VM runs {was} but would run {would} on the destination; stop it and start it there",
+                was,
+                would
             ));
         }
         if self.version < source.version {
-            return Err(format!(
-                "it runs on QEMU {}, and the one there is older, {}: upgrade that, or stop it and start it there",
-                source.version, self.version
+            return Err(text!(
+                level,
+                "the VM runs on QEMU {source}, but the destination has the older version {destination}; upgrade the destination, or stop the VM and start it there",
+                source = source.version,
+                destination = self.version
             ));
         }
         Ok(())
@@ -60,9 +83,16 @@ impl Qemu {
 /// # Errors
 /// What it lacks first, and how it gets that.
 pub fn offers<'n>(node: &'n Node, pc: &Pc) -> Result<&'n QemuFacts, String> {
+    offers_at(LEVELS.newest, node, pc)
+}
+
+fn offers_at<'n>(level: u32, node: &'n Node, pc: &Pc) -> Result<&'n QemuFacts, String> {
     let lacks = |what: &str, how: &str| {
-        Err(format!(
-            "it has no {what}: {how}, then restart clusterd there"
+        Err(text!(
+            level,
+            "it has no {what}; run `{how}`, then restart clusterd on that node",
+            what,
+            how
         ))
     };
     let Some(facts) = node.facts.qemu.as_deref() else {
@@ -89,22 +119,30 @@ pub fn offers<'n>(node: &'n Node, pc: &Pc) -> Result<&'n QemuFacts, String> {
         return Err("its QEMU has no HPET, which hardware revision 1 needs: clusterctl vm set NAME --hardware-revision 2".into());
     }
     if pc.tpm && !facts.tpm {
-        return lacks("TPM for guests", "apt-get install swtpm");
+        return lacks(text!(level, "TPM emulator"), "apt-get install swtpm");
     }
     if pc.vsock && !facts.vsock {
         return lacks("/dev/vhost-vsock", "modprobe vhost_vsock");
     }
     has(
+        level,
         facts,
         "machine type",
         &facts.machine_types,
         pc.machine_type.as_ref(),
     )?;
-    has(facts, "processor model", &facts.cpus, pc.cpu.as_ref())?;
+    has(
+        level,
+        facts,
+        text!(level, "CPU model"),
+        &facts.cpus,
+        pc.cpu.as_ref(),
+    )?;
     Ok(facts)
 }
 
 fn has(
+    level: u32,
     facts: &QemuFacts,
     what: &str,
     all: &[String],
@@ -120,15 +158,20 @@ fn has(
         count => all[..count.min(NAMED_MAX)].join(", "),
     };
     let version = facts.qemu.version;
-    Err(format!(
-        "its QEMU {version} offers no {what} {missing} (at best: {best})"
+    Err(text!(
+        level,
+        "its QEMU {version} does not support the {what} {missing} (best available: {best})",
+        version,
+        what,
+        missing,
+        best
     ))
 }
 
 /// Whether a node can start a machine, with the memory that it is to go on with.
-pub(crate) fn starts(node: &Node, vm: &Vm) -> Result<(), String> {
+pub(crate) fn starts(level: u32, node: &Node, vm: &Vm) -> Result<(), String> {
     let Some(pc) = vm.pc() else { return Ok(()) };
-    let facts = offers(node, pc)?;
+    let facts = offers_at(level, node, pc)?;
     if vm.spec.vcpus > XAPIC_VCPUS_MAX
         && !facts.qemu.kvm
         && facts.qemu.version < EMULATED_X2APIC_FROM
@@ -147,29 +190,37 @@ pub(crate) fn starts(node: &Node, vm: &Vm) -> Result<(), String> {
             .is_empty()
         || !saved.cpu.missing_on(&node.facts.cpu_features).is_empty()
     {
-        return Err("its QEMU or its processor is less than what saved the snapshot's memory; revert with --disks-only".into());
+        return Err(text!(
+            level,
+            "its QEMU or CPU cannot restore the snapshot's memory; revert with --disks-only"
+        )
+        .into());
     }
     has(
+        level,
         facts,
-        "processor model",
+        text!(level, "CPU model"),
         &facts.cpus,
         saved.qemu_cpu.as_ref(),
     )
 }
 
 /// Whether a running machine can pass from one node's QEMU to another's.
-pub(crate) fn passes(vm: &Vm, source: &Node, destination: &Node) -> Result<(), String> {
+pub(crate) fn passes(level: u32, vm: &Vm, source: &Node, destination: &Node) -> Result<(), String> {
     let Some(pc) = vm.pc() else { return Ok(()) };
-    let there = offers(destination, pc)?;
+    let there = offers_at(level, destination, pc)?;
     if pc.vsock && source.id == destination.id {
         return Err(
-            "a host has each vsock address once: move its disks along to another node".into(),
+            text!(
+                level,
+                "a vsock address can be used only once per host; migrate the VM with its disks to another node"
+            ).into(),
         );
     }
     // One that was taken from under its machines says nothing; the two monitors compare once more.
     if let Some(here) = &source.facts.qemu {
-        here.qemu.lets_go()?;
-        there.qemu.follows(here.qemu)?;
+        here.qemu.lets_go_at(level)?;
+        there.qemu.follows_at(level, here.qemu)?;
     }
     let missing = vm.qemu_cpu_extras.missing_on(&there.hardware.cpu);
     if !missing.is_empty() {
@@ -178,7 +229,13 @@ pub(crate) fn passes(vm: &Vm, source: &Node, destination: &Node) -> Result<(), S
             missing.join(", ")
         ));
     }
-    has(there, "processor model", &there.cpus, vm.qemu_cpu.as_ref())
+    has(
+        level,
+        there,
+        text!(level, "CPU model"),
+        &there.cpus,
+        vm.qemu_cpu.as_ref(),
+    )
 }
 
 /// The first of what the first one has that all others have too.

@@ -86,7 +86,7 @@ impl Paths {
                 vm: vm.id,
                 expects: vm.ownership.token,
                 why: choice.why(
-                    "its node does not reach its storage, and others do: it is started where it is reached",
+                    "its node cannot reach its storage, so it restarts on a node that can",
                     &fleet,
                 ),
             });

@@ -300,7 +300,7 @@ async fn a_machine_starts_moves_live_and_stops() {
         .nodes
         .keys()
         .find(|id| ![source, destination].contains(id));
-    for (asker, why) in [(third.unwrap(), "comes from"), (&source, "has ended")] {
+    for (asker, why) in [(third.unwrap(), "the source of"), (&source, "has ended")] {
         let refused = scene.ask_to_prepare(*asker, destination, id).await;
         assert!(refused.contains(why), "{refused}");
     }

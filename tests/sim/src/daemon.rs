@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_model::agent::{Memory, Sight};
-use cluster_model::paths::Paths;
-use cluster_model::supervise::Supervisor;
+use cluster_model::migration::supervisor::Supervisor;
+use cluster_model::node::agent::{Memory, Sight};
+use cluster_model::storage::paths::Paths;
 use cluster_model::{Envelope, HeldLease, Incarnation, MonitorView};
 use rand::Rng;
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_model::flow::{Answer, Step};
+use cluster_model::node::flow::{Answer, Step};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cluster_model::phase;
-use cluster_model::storage_move::StorageMove;
+use cluster_model::node::phase;
+use cluster_model::storage::migration::StorageMove;
 use cluster_model::{
     Command, Desired, Duty, Envelope, Keeps, MigrationCause, MigrationOptions, RequestId, Settings,
     SnapshotChange, Vm, VmId, VolumeId, Why,
@@ -521,7 +521,7 @@ impl World {
         if self.rng.random_ratio(1, 4) {
             return self.ask_for(Command::Wish {
                 vm: vm.id,
-                wish: cluster_model::state::Wish::Resume,
+                wish: cluster_model::replicated::state::PowerAction::Resume,
             });
         }
         let number = self.number();

@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster_model::agent::{Act, Ended, Work};
-use cluster_model::flow::{
+use cluster_model::node::agent::{Act, Ended, Work};
+use cluster_model::node::flow::{
     Answer, DiskPosition, Failure, FailureKind, Flow as Core, Next, Ready, Seen, Step,
 };
-use cluster_model::fuse::permit::Offered;
-use cluster_model::phase::Phase;
+use cluster_model::node::phase::Phase;
+use cluster_model::ownership::lease_deadline::permit::Offered;
 use cluster_model::{
     ClusterState, Command, Disk, Envelope, MigrationId, OnIsolation, Reply, RequestId, Side, Token,
     VmId,

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_model::fleet::Reported;
-use cluster_model::queue::Next;
+use cluster_model::migration::queue::Next;
+use cluster_model::scheduling::fleet::Reported;
 use cluster_model::{
     ClusterState, Command, Envelope, Loss, LossOutcome, NodeId, Observed, Reply, RequestId, VmId,
-    VolumeId, decision, drain, failback, failover, queue,
+    VolumeId, migration::queue, scheduling::decision, scheduling::drain, scheduling::failback,
+    scheduling::failover,
 };
 use rand::Rng;
 

@@ -1,11 +1,11 @@
 //! The lease of a node, from its heartbeat to its monitors' deadlines, and the way into and out of a planned
-//! absence. What is granted, what a deadline is and when an absence is over are `cluster_model::lease`'s to say.
+//! absence. What is granted, what a deadline is and when an absence is over are `cluster_model::ownership::lease`'s to say.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cluster_model::lease::{is_renewed, registration_due};
-use cluster_model::phase::Phase;
+use cluster_model::node::phase::Phase;
+use cluster_model::ownership::lease::{is_renewed, registration_due};
 use cluster_model::safeguards::Safeguards;
 use cluster_model::{
     Command, Envelope, Grant, Heartbeat, Incarnation, LeaseRefusal, LogIndex, Reply, RequestId,

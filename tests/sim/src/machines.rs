@@ -1,8 +1,8 @@
 //! What monitors and their guests do: write, flush, check, freeze, and move. A monitor's phases are those of the
-//! product's table (`cluster_model::phase`).
+//! product's table (`cluster_model::node::phase`).
 
-use cluster_model::fuse::permit::Offered;
-use cluster_model::phase::{self, Phase};
+use cluster_model::node::phase::{self, Phase};
+use cluster_model::ownership::lease_deadline::permit::Offered;
 use cluster_model::{Arrival, LogIndex, MigrationId, MonitorView, Side, Token, VmId};
 use rand::Rng;
 

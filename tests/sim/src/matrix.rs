@@ -6,8 +6,8 @@
 
 use std::fmt;
 
-use cluster_model::flow::Step;
-use cluster_model::phase::Phase;
+use cluster_model::node::flow::Step;
+use cluster_model::node::phase::Phase;
 use cluster_model::{Command, MigrationCause, MigrationOptions, MigrationState, Token, VmId, Why};
 
 use crate::mutants::Mutant;

@@ -1,9 +1,9 @@
 //! Who is in the Raft group: nodes that are let in, learn, get a vote, lose it, and are taken out; and the snapshots by
-//! which those learn that are far behind. Which change is due is `cluster_model::membership`'s to say.
+//! which those learn that are far behind. Which change is due is `cluster_model::cluster::membership`'s to say.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_model::membership::{MemberChange, RaftView, VoteStep, members, plan, record};
+use cluster_model::cluster::membership::{MemberChange, RaftView, VoteStep, members, plan, record};
 use cluster_model::{ClusterState, Command, NodeId};
 use rand::Rng;
 

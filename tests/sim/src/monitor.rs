@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use cluster_model::fuse::Fuse;
-use cluster_model::fuse::permit::{Expected, Offered, PermitRefused, RunPermit};
-use cluster_model::phase::{self, Phase};
+use cluster_model::node::phase::{self, Phase};
+use cluster_model::ownership::lease_deadline::LeaseDeadline;
+use cluster_model::ownership::lease_deadline::permit::{
+    Expected, Offered, PermitRefused, RunPermit,
+};
 use cluster_model::{
-    Arrival, Attends, LogIndex, MigrationId, MonitorMigration, MonitorView, Side, SnapshotId,
-    Token, VmId,
+    Arrival, LogIndex, MigrationId, MonitorActivity, MonitorMigration, MonitorView, Side,
+    SnapshotId, Token, VmId,
 };
 
 use crate::storage::{BLOCKS, Block, File};
@@ -137,7 +139,7 @@ pub struct Monitor {
     /// A vCPU is in the guest: it was let in while the deadline was ahead, and nothing has got it out since.
     pub in_guest: bool,
     /// Until when the guest may run, and by whose word.
-    pub fuse: Fuse,
+    pub fuse: LeaseDeadline,
     /// Given back when the guest was stopped for its cutover.
     pub cutover_permit: Option<RunPermit>,
     /// Source: it said *quiet* and was not let run since.
@@ -187,7 +189,7 @@ impl Monitor {
             highest: token,
             phase,
             in_guest: false,
-            fuse: Fuse::default(),
+            fuse: LeaseDeadline::default(),
             cutover_permit: None,
             said_quiet: false,
             part: None,
@@ -281,10 +283,10 @@ impl Monitor {
             reboots: 0,
             to_restart: false,
             snapshots: self.snapshots.clone(),
-            attends: Attends {
+            attends: MonitorActivity {
                 wishes: Some(self.wishes),
                 resumes_snapshots: true,
-                ..Attends::default()
+                ..MonitorActivity::default()
             },
             migration: self.part.as_ref().map(|part| MonitorMigration {
                 id: part.id,

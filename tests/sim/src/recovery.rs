@@ -1,10 +1,10 @@
 //! Most voters are gone for good, and one of those that are left goes on without them: what a person does with
-//! `clusterd recover-from-quorum-loss`. Whether it may, and how long it waits, is `cluster_model::recovery`'s to say.
+//! `clusterd recover-from-quorum-loss`. Whether it may, and how long it waits, is `cluster_model::cluster::recovery`'s to say.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_model::recovery::{self, LogEnd, NotAlone, Survivor, TOKENS_LEFT_OUT};
+use cluster_model::cluster::recovery::{self, LogEnd, RecoveryRefusal, Survivor, TOKENS_LEFT_OUT};
 use cluster_model::{ClusterState, Command, Envelope, NodeId, RequestId, Vm, VmChange};
 use rand::Rng;
 
@@ -137,7 +137,7 @@ impl World {
         &self,
         node: usize,
         answers: &BTreeMap<NodeId, Survivor>,
-    ) -> Result<ClusterState, NotAlone> {
+    ) -> Result<ClusterState, RecoveryRefusal> {
         let state = self.all_in_the_log(node);
         let config = self.hosts[node].raft.config();
         let set = |voters: &BTreeSet<usize>| voters.iter().map(|&peer| node_id(peer)).collect();
@@ -182,13 +182,13 @@ impl World {
                 self.say(|| format!("n{} is to go on alone, in {} ms", node + 1, wait / MS));
                 self.at(then, Event::Alone { node, incarnation });
             }
-            Err(why @ (NotAlone::Majority(_) | NotAlone::Led(..))) => {
+            Err(why @ (RecoveryRefusal::Majority(_) | RecoveryRefusal::Led(..))) => {
                 self.say(|| format!("n{} need not go on alone: {why}", node + 1));
                 self.start_daemon(node);
             }
             Err(why) => {
                 self.say(|| format!("n{} may not go on alone: {why}", node + 1));
-                if matches!(why, NotAlone::KnowsMore(..)) {
+                if matches!(why, RecoveryRefusal::KnowsMore(..)) {
                     // As it is told: one that was taken out is switched off, and named too.
                     let is_out = |peer: &usize| {
                         let state = self.all_in_the_log(*peer);

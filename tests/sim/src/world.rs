@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_model::agent::Memory;
+use cluster_model::node::agent::Memory;
 use cluster_model::{
     ClusterState, Envelope, HeldLease, LogIndex, Loss, MonitorView, Name, NodeId, Term, Vm, VmId,
     VolumeId,
@@ -128,11 +128,11 @@ pub struct Daemon {
     /// When the controllers planned last.
     pub planned_at: u64,
     /// What it has seen of open migrations.
-    pub supervisor: cluster_model::supervise::Supervisor,
+    pub supervisor: cluster_model::migration::supervisor::Supervisor,
     /// The ways to volumes that it has heard are cut.
-    pub paths: cluster_model::paths::Paths,
+    pub paths: cluster_model::storage::paths::Paths,
     /// Who goes through whom, and since when.
-    pub redirects: cluster_model::paths::redirects::Redirects,
+    pub redirects: cluster_model::storage::paths::redirects::Redirects,
 }
 
 /// How a node finds out that it does not reach the volume: now and then, and not at the first failure.

@@ -718,7 +718,7 @@ fn has_run_by_itself(log: &str) -> bool {
     log.match_indices("let its guest run by itself")
         .any(|(at, _)| {
             let last = log[..at].rsplit(" event=").next().unwrap_or_default();
-            !last.starts_with("to stop for a cutover") && !last.starts_with("to give a cutover up")
+            !last.starts_with("pausing for a cutover") && !last.starts_with("abandoning a cutover")
         })
 }
 

@@ -62,7 +62,7 @@ const REFUSALS: &[Refusal] = &[
         page: "snapshots.md",
         commands: TAKE_A_SNAPSHOT,
         applies: |vm| vm.pending.contains(&Pending::NewDisk),
-        message: "has no disk that ever held anything",
+        message: "a disk that has not been created yet",
     },
 ];
 

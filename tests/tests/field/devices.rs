@@ -68,12 +68,14 @@ async fn a_device_moves_with_its_machine_between_nodes_that_reach_it_and_outlive
     cluster.ctl(&create("db")).await?.ended(0)?;
     cluster.wait_progress("db").await?;
     let second = cluster.ctl(&create("web")).await?;
-    ensure!(second.refuses_with(&["db has it already"]), "{second:?}");
+    ensure!(second.refuses_with(&["db already uses"]), "{second:?}");
 
     let check = ["vm", "migrate", "db", "--to", "n3", "--check"];
     let check = cluster.ctl(&check).await?;
     ensure!(
-        check.refuses_with(&["of n1, n2, which n3 does not reach: a pass-through disk moves only"]),
+        check.refuses_with(&[
+            "of n1, n2, which n3 cannot reach; a pass-through disk can migrate only"
+        ]),
         "{check:?}"
     );
     for _ in 0..2 {

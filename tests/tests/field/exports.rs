@@ -76,7 +76,7 @@ async fn programs_have_the_disks_of_a_machine_that_is_off_and_it_stays_off_meanw
     }
     let drain = ["node", "drain", "n1", "--dry-run"];
     let drain = cluster.ctl(&drain).await?;
-    ensure!(drain.out.contains("served to programs"), "{drain:?}");
+    ensure!(drain.out.contains("are exported"), "{drain:?}");
     // What is written last is not flushed by whoever writes it.
     let last = Bytes::from(8u64.to_le_bytes().repeat(BLOCK / 8));
     disk.write(0, last).await?;

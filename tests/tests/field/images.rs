@@ -177,7 +177,10 @@ async fn a_disk_grows_while_its_machine_runs_and_where_it_has_moved_to() -> anyh
     grow("32MiB").await?.ended(0)?;
     ensure!(file_mib().await? == 32);
     let smaller = grow("20MiB").await?;
-    ensure!(smaller.refuses_with(&["disks only grow"]), "{smaller:?}");
+    ensure!(
+        smaller.refuses_with(&["disks can only grow"]),
+        "{smaller:?}"
+    );
     let from = cluster.vm("db").await?.node;
     let to = if from == "n1" { "n2" } else { "n1" };
     cluster.migrate("db", to).await?;

@@ -34,7 +34,7 @@ async fn machines_of_a_node_without_a_way_to_its_storage_live_through_another_an
     wait_told(&cluster, "volume.redirected", 1).await?;
     cluster.wait_progress("db").await?;
     let words = alert(&cluster, "path-lost").await?;
-    ensure!(words.contains("goes through"), "{words}");
+    ensure!(words.contains("redirected through"), "{words}");
     let list = cluster.ctl(&["volume", "list"]).await?.ended(0)?;
     let through = format!("{node} through ");
     ensure!(list.out.contains(&through), "{}", list.out);

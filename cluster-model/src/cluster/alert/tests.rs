@@ -49,7 +49,7 @@ fn a_silent_volume_is_told_with_who_waits_and_ends_when_a_node_hears_it() {
     let silent = heard(&[(1, false), (2, false), (3, false)]);
     assert_eq!(look(&mut world, &silent, 0), ["volume-silent"]);
     let shown = of_state(&world.state);
-    assert!(shown[0].says.contains("1 running machine"), "{shown:?}");
+    assert!(shown[0].says.contains("1 running VM"), "{shown:?}");
     assert!(shown[0].since_ms > 0);
     // A new leader has heard nobody yet.
     assert_eq!(look(&mut world, &heard(&[]), 0), ["volume-silent"]);

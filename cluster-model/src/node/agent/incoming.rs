@@ -35,7 +35,7 @@ pub(super) fn receive(
         return if view.prepared.contains(&id) {
             abort(match view.start_failures.get(&(vm, reserved)) {
                 Some(ReleaseReason::StartFailed(why)) => format!("the destination failed: {why}"),
-                _ => "the destination's monitor is gone, or could not be made".into(),
+                _ => "the destination's monitor exited or could not be started".into(),
             })
         } else {
             Some(Act::PrepareIncoming {
@@ -64,7 +64,7 @@ pub(super) fn receive(
         | MonitorPhase::Quiet
         | MonitorPhase::Stopped => {
             return abort(format!(
-                "the destination's monitor is {:?}, which no incoming one can be",
+                "the destination's monitor is in the unexpected phase {:?}",
                 monitor.phase
             ));
         }

@@ -33,7 +33,7 @@ pub(super) fn classify(
         return if monitor.vm.0 > applied {
             MonitorRole::Ahead
         } else {
-            MonitorRole::Void("its machine was deleted")
+            MonitorRole::Void("its VM was deleted")
         };
     };
     let mut image = monitor.token;
@@ -65,12 +65,14 @@ pub(super) fn classify(
         // Granted to nobody, so reserved for a migration; it waits for its source, or came too late.
         match incoming {
             Some(_) => MonitorRole::Incoming,
-            None => MonitorRole::Void("its token was reserved for a migration that ended"),
+            None => {
+                MonitorRole::Void("its fencing token was reserved for a migration that has ended")
+            }
         }
     } else if ownership.owner != Some(me) {
-        MonitorRole::Void("the machine is not this node's under that token")
+        MonitorRole::Void("this node does not own the VM under that fencing token")
     } else if image < ownership.image {
-        MonitorRole::Void("the machine began anew since; its image is void for ever")
+        MonitorRole::Void("the VM has restarted or moved since, so this monitor's memory is stale")
     } else {
         MonitorRole::Live { image }
     }

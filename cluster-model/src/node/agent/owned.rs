@@ -83,7 +83,7 @@ impl Owned<'_> {
             return Some(Act::ProposeAbort {
                 vm,
                 migration: migration.id,
-                reason: "the source's monitor is gone".to_owned(),
+                reason: "the source's monitor has exited".to_owned(),
             });
         }
         if self.vm.leaves {
@@ -96,7 +96,7 @@ impl Owned<'_> {
         }
         if record.activated {
             return Some(self.release(ReleaseReason::MonitorEnded(
-                "its monitor is gone".to_owned(),
+                "its monitor process no longer exists".to_owned(),
             )));
         }
         if let Some(why) = self.view.start_failures.get(&(vm, record.token)) {
@@ -124,11 +124,11 @@ impl Owned<'_> {
             }),
             (Desired::Running, false) => self.rekey(
                 true,
-                "its token may have been claimed already and no monitor stands under it",
+                "its fencing token may already have been claimed, and no monitor uses it",
             ),
             (Desired::Stopped, true) => Some(self.release(ReleaseReason::Stopped)),
             (Desired::Stopped, false) => Some(self.release(ReleaseReason::MonitorEnded(
-                "it was asked to stop while it started".to_owned(),
+                "it was stopped while starting".to_owned(),
             ))),
         }
     }
@@ -149,9 +149,9 @@ impl Owned<'_> {
         if self.state.active_migration(self.vm.id).is_some() {
             None
         } else if self.vm.leaves {
-            Some("its storage is not reached here, and elsewhere it is")
+            Some("this node cannot reach its storage, but other nodes can")
         } else if self.stops_at_once() && stands_still {
-            Some("it is to stop at once")
+            Some("a forced stop was requested")
         } else {
             None
         }
@@ -169,7 +169,7 @@ impl Owned<'_> {
             Arrival::CutOff => {
                 let is_up = source.is_some_and(|source| source.liveness == Liveness::Up);
                 let gone = !is_up && self.view.cut_off.contains(&left.migration);
-                let why = || "the node that had the rest was lost".to_owned();
+                let why = || "the node that held the remaining memory was lost".to_owned();
                 left.lost.clone().or_else(|| gone.then(why))
             }
         }
@@ -185,7 +185,7 @@ impl Owned<'_> {
         (waits && left.with == self.view.me && !serves).then(|| Act::EndPostCopy {
             vm: self.vm.id,
             migration: left.migration,
-            lost: Some("the monitor that had it is gone".to_owned()),
+            lost: Some("the monitor that held the remaining memory has exited".to_owned()),
         })
     }
 
@@ -210,17 +210,14 @@ impl Owned<'_> {
             ];
         }
         match monitor.phase {
-            MonitorPhase::Ready => vec![kill(
-                monitor,
-                "left over from a start that ended before its permit",
-            )],
+            MonitorPhase::Ready => vec![kill(monitor, "left over from an interrupted start")],
             MonitorPhase::Failed => vec![
-                kill(monitor, "it failed"),
+                kill(monitor, "the monitor failed"),
                 self.release(ReleaseReason::MonitorEnded(
                     monitor
                         .failure
                         .clone()
-                        .unwrap_or_else(|| "it gave no reason".to_owned()),
+                        .unwrap_or_else(|| "no reason given".to_owned()),
                 )),
             ],
             MonitorPhase::Stopped
@@ -235,7 +232,7 @@ impl Owned<'_> {
                     ReleaseReason::StoppedUndrained
                 } else {
                     ReleaseReason::MonitorEnded(
-                        "it stopped before its disks were drained".to_owned(),
+                        "it stopped before its disk I/O had completed".to_owned(),
                     )
                 })]
             }
@@ -277,7 +274,7 @@ impl Owned<'_> {
                 self.catch_up(monitor, None).into_iter().collect()
             }
             MonitorPhase::Refused => {
-                let reason = "the storage server refused its token, or a write is in doubt";
+                let reason = "the storage server rejected its fencing token, or the outcome of a write is unknown";
                 self.rekey(monitor.writes_unanswered, reason)
                     .into_iter()
                     .collect()
@@ -318,7 +315,10 @@ impl Owned<'_> {
                 nonce: monitor.nonce,
             })
         } else {
-            self.rekey(writes, "its monitor could not take up the last token")
+            self.rekey(
+                writes,
+                "its monitor could not switch to the previous fencing token",
+            )
         }
     }
 

@@ -10,7 +10,7 @@ use crate::replicated::state::ClusterState;
 #[serde(rename_all = "kebab-case")]
 pub enum PermitRefusal {
     /// The log knows no such machine.
-    #[error("{vm} may not run: the log knows no such machine")]
+    #[error("{vm} may not run: the VM is not in the cluster state")]
     Unknown {
         /// Which.
         vm: VmId,
@@ -26,7 +26,7 @@ pub enum PermitRefusal {
         owner: Option<NodeId>,
     },
     /// The token moved.
-    #[error("{vm} may not run under {asked}: its token is {token}")]
+    #[error("{vm} may not run under {asked}: its fencing token is {token}")]
     TokenMoved {
         /// Which.
         vm: VmId,

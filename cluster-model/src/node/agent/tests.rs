@@ -795,7 +795,7 @@ fn a_machine_that_stopped_with_writes_under_way_has_its_next_owner_settle() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let token = world.vm(vm).ownership.token;
-    let ended = ReleaseReason::MonitorEnded("it stopped before its disks were drained".into());
+    let ended = ReleaseReason::MonitorEnded("it stopped before its disk I/O had completed".into());
     for (stop_asked, says) in [(false, ended), (true, ReleaseReason::StoppedUndrained)] {
         let stopped = MonitorView {
             stop_asked,

@@ -28,8 +28,7 @@ impl Flow {
         let unheard = unheard.filter(|vm| vm.unheard.is_some_and(|unheard| unheard.has(newest)));
         if let Some(name) = unheard.map(|vm| vm.name.clone()) {
             let why = format!(
-                "a disk of {name} was taken under {newest}, of which this cluster has not heard: it was recovered from an older log. \
-                 It may be another machine's by now. If it is {name}'s: clusterctl vm set {name} --accept-disks"
+                "a disk of {name} was claimed with fencing token {newest}, which is unknown because the cluster was recovered from an older state. The disk may now belong to another VM. If it belongs to {name}, run: clusterctl vm set {name} --accept-disks"
             );
             self.fail(Failure::new(FailureKind::NotItsDisks, why));
         }
@@ -75,7 +74,7 @@ impl Flow {
                 let ended = !open.is_some_and(Migration::is_active);
                 let late = seen.now_ns.saturating_sub(since) >= READY_PATIENCE_NS;
                 if for_good || ended || late {
-                    let why = format!("the destination has no monitor ready: {why}");
+                    let why = format!("the destination's monitor is not ready: {why}");
                     self.step_failed(Op::AskReady(id), Failure::new(FailureKind::Host, why));
                 } else {
                     self.ops.push_front(Op::AskReady(id));
@@ -89,7 +88,7 @@ impl Flow {
             | (op, Answer::RevertFrom(_) | Answer::Remaining(_))
             | (op, Answer::Ready(_) | Answer::NotReady { .. }) => {
                 // An executor's mistake; nothing may be built on it.
-                let why = format!("{op:?} was answered with something else");
+                let why = format!("unexpected answer to {op:?}");
                 self.fail(Failure::new(FailureKind::Host, why));
             }
             (_, Answer::Done) => {}
@@ -141,7 +140,7 @@ impl Flow {
         if std::mem::take(&mut self.proofs.building) {
             self.ops.push_back(Op::Built);
             self.ops
-                .push_back(Op::EndBuilt("its token was not claimed"));
+                .push_back(Op::EndBuilt("its fencing token was not claimed"));
         }
         self.failure.get_or_insert(failure);
     }

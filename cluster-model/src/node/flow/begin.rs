@@ -35,7 +35,7 @@ impl Flow {
                     ns: settle.ms.saturating_mul(1_000_000),
                     why: Waits::Settle(settle),
                 },
-                None => return Begun::log("the log knows no such machine"),
+                None => return Begun::log("the VM is not in the cluster state"),
             },
             Op::VerifyAndCommit(token) => Step::VerifyAndCommit { vm, token: *token },
             Op::LookAtDisks => Step::LookAtDisks { vm },
@@ -80,7 +80,7 @@ impl Flow {
                     nonce: monitor.nonce,
                     snapshots: snapshots.clone(),
                 },
-                None => return Begun::host("it has no monitor to keep snapshots"),
+                None => return Begun::host("the VM has no monitor to take its snapshots"),
             },
             Op::Build(token, incoming) => {
                 self.proofs.building = true;
@@ -113,7 +113,9 @@ impl Flow {
                     nonce: monitor.nonce,
                     token: *token,
                 },
-                None => return Begun::host("it has no monitor to re-key"),
+                None => {
+                    return Begun::host("the VM has no monitor to receive the new fencing token");
+                }
             },
             Op::Run => match self.permit(seen) {
                 Ok(permit) => Step::Run(permit),
@@ -309,7 +311,7 @@ impl Flow {
             return Begun::host("the destination is not known");
         };
         let Some(machine) = self.machine() else {
-            return Begun::host("the log knows no such machine");
+            return Begun::host("the VM is not in the cluster state");
         };
         let step = Step::Send {
             nonce: monitor.nonce,

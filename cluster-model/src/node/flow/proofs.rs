@@ -20,7 +20,7 @@ impl Flow {
     /// The monitor is told a token only after the log said that it is current.
     pub(super) fn allowed(&self, token: Token) -> Begun {
         let Some(confirm) = &self.proofs.confirm else {
-            return Begun::log("the log was not confirmed");
+            return Begun::log("ownership was not confirmed by a quorum");
         };
         match permit_allowed(confirm.state(), self.work.vm, self.me, token) {
             Ok(_) => Begun::Done,
@@ -34,7 +34,7 @@ impl Flow {
                 self.proofs.monitor = Some(monitor.clone());
                 Begun::Done
             }
-            None => Begun::host("its monitor is gone"),
+            None => Begun::host("its monitor process no longer exists"),
         }
     }
 
@@ -64,7 +64,7 @@ impl Flow {
                 self.proofs.confirm = Some(confirm);
                 Begun::Done
             }
-            None => Begun::log("the log does not show the cutover here"),
+            None => Begun::log("this node has not applied the cutover"),
         }
     }
 
@@ -72,15 +72,15 @@ impl Flow {
         let missing = |what: &str| Failure::new(FailureKind::Log, what);
         let proofs = &self.proofs;
         let monitor = proofs.monitor.as_ref();
-        let monitor = monitor.ok_or_else(|| missing("it has no monitor"))?;
+        let monitor = monitor.ok_or_else(|| missing("the VM has no monitor"))?;
         let claim = match proofs.claim {
             None if !self.safeguards.hold(Safeguard::ClaimBeforeRun) => {
                 ClaimAck::acknowledged(monitor.vm, monitor.token, 0)
             }
-            claim => claim.ok_or_else(|| missing("its files were not claimed"))?,
+            claim => claim.ok_or_else(|| missing("the VM's disks were not claimed"))?,
         };
         let confirm = proofs.confirm.as_ref();
-        let confirm = confirm.ok_or_else(|| missing("the log was not confirmed"))?;
+        let confirm = confirm.ok_or_else(|| missing("ownership was not confirmed by a quorum"))?;
         let outlived;
         let confirm = if self.safeguards.hold(Safeguard::LeaseOfTheConfirm) {
             confirm
@@ -96,6 +96,11 @@ impl Flow {
             seen.now_ns,
             self.safeguards,
         )
-        .map_err(|error| Failure::new(FailureKind::Log, format!("no permit: {error}")))
+        .map_err(|error| {
+            Failure::new(
+                FailureKind::Log,
+                format!("cannot issue a run permit: {error}"),
+            )
+        })
     }
 }

@@ -320,7 +320,7 @@ impl LeaseTable {
         Command::NodeLost {
             node: node.id,
             incarnation: node.incarnation,
-            why: Why::rule("no heartbeat was answered for the lost-time")
+            why: Why::rule("the leader answered no heartbeat from the node within lost_ms")
                 .with(
                     "last reply, ms ago",
                     now_ns.saturating_sub(since_ns) / NS_IN_MS,

@@ -49,7 +49,7 @@ pub struct RunPermit {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PermitRefused {
     /// It is for another machine.
-    #[error("the permit is for {permit}, and this monitor runs {here}")]
+    #[error("the permit is for {permit}, but this monitor runs {here}")]
     OtherMachine {
         /// Whose it is.
         permit: VmId,
@@ -57,13 +57,11 @@ pub enum PermitRefused {
         here: VmId,
     },
     /// It is for another life of this machine's monitor.
-    #[error(
-        "the permit carries the nonce of another monitor: ask this one for its own with Describe"
-    )]
+    #[error("the permit has another monitor's nonce; get this monitor's nonce with Describe")]
     OtherMonitor,
     /// A newer token has been seen.
     #[error(
-        "the permit is for {permit}, and this monitor has seen {highest}: the machine has moved on"
+        "the permit is for {permit}, but this monitor has seen the newer fencing token {highest}"
     )]
     OlderToken {
         /// The permit's token.
@@ -72,7 +70,7 @@ pub enum PermitRefused {
         highest: Token,
     },
     /// The disks are not under its token yet.
-    #[error("the permit is for {permit}, and the disks are under {disks}: re-key first")]
+    #[error("the permit is for {permit}, but the disks use {disks}; re-key first")]
     NotRekeyed {
         /// The permit's token.
         permit: Token,
@@ -80,7 +78,7 @@ pub enum PermitRefused {
         disks: Token,
     },
     /// Its lease has run out already.
-    #[error("the permit's lease ended {late_ns} ns ago: renew it first")]
+    #[error("the permit's lease expired {late_ns} ns ago; renew it first")]
     DeadlinePassed {
         /// By how much.
         late_ns: u64,

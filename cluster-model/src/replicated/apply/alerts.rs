@@ -5,6 +5,7 @@ use crate::replicated::event::Severity;
 use crate::replicated::event::{ALERTS_MAX, Alert, AlertKind};
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::ClusterState;
+use crate::replicated::text::text;
 
 impl ClusterState {
     pub(super) fn set_alert(
@@ -27,7 +28,7 @@ impl ClusterState {
             }
             (Some(at), None) => {
                 let alert = self.alerts.remove(at);
-                let detail = format!("over: {}", alert.says);
+                let detail = text!(self.level, "resolved: {alert}", alert = alert.says);
                 (Severity::Info, "alert.over".to_owned(), detail)
             }
             (Some(_), Some(_)) | (None, None) => return Ok(Outcome::Nothing),

@@ -8,6 +8,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::settings::SETTLE_MS_MAX;
 use crate::replicated::state::{ClusterState, FenceClass, Volume};
+use crate::replicated::text::text;
 
 impl Volume {
     /// What is to be written down of a fence that was tried again. A quick trial sees late WRITEs by luck alone, so it never shortens
@@ -56,11 +57,14 @@ impl ClusterState {
             true => Severity::Error,
             false => Severity::Info,
         };
-        let detail = format!(
-            "{} has fence class {} (it had {}), and takeovers settle for {settle_ms} ms (they did for {settled_ms})",
-            volume.name,
-            fence.as_str(),
-            before.as_str()
+        let detail = text!(
+            self.level,
+            "{volume} has fence class {class} (was {former_class}) and a settle time of {settle_ms} ms (was {settled_ms} ms)",
+            volume = volume.name,
+            class = fence.as_str(),
+            former_class = before.as_str(),
+            settle_ms,
+            settled_ms
         );
         let objects = vec![Object::Volume(id)];
         self.note(entry, severity, objects, "volume.fence", detail, None);

@@ -15,6 +15,7 @@ use crate::replicated::state::{
     Absence, ClusterInfo, ClusterState, Duty, LOSSES_MAX, Liveness, Node, NodeFacts, NodeRole,
     OwnershipCause,
 };
+use crate::replicated::text::text;
 use crate::safeguards::Safeguard;
 use crate::{ABSENT_MS_MAX, FIRST_NODE};
 
@@ -93,14 +94,17 @@ impl ClusterState {
     }
 
     pub(super) fn remove_node(&mut self, entry: &mut Entry<'_>, node: NodeId) -> Applied {
+        let level = self.level;
         let name = self.node(node)?.name.clone();
         let owned: Vec<String> = self.owned_by(node).map(|vm| vm.name.to_string()).collect();
         if !owned.is_empty() {
             return Err(Rejection::NodeInUse {
                 node,
-                reason: format!(
-                    "still has {}; empty it first: clusterctl drain {name}",
-                    owned.join(", ")
+                reason: text!(
+                    level,
+                    "still runs {vms}; drain it first: clusterctl drain {name}",
+                    vms = owned.join(", "),
+                    name
                 ),
             });
         }
@@ -111,16 +115,21 @@ impl ClusterState {
         if let Some(vm) = self.served_by(node).next() {
             return Err(Rejection::NodeInUse {
                 node,
-                reason: format!(
-                    "still has memory of {}, which runs elsewhere; wait",
-                    vm.name
+                reason: text!(
+                    level,
+                    "still serves memory to {vm} after a post-copy migration; wait until that has finished",
+                    vm = vm.name
                 ),
             });
         }
         if open {
             return Err(Rejection::NodeInUse {
                 node,
-                reason: "has migrations under way; wait, or: clusterctl migration list".into(),
+                reason: text!(
+                    level,
+                    "has migrations in progress; wait for them: clusterctl migration list"
+                )
+                .into(),
             });
         }
         if self.nodes.len() == 1 {
@@ -140,7 +149,11 @@ impl ClusterState {
                     Severity::Info,
                     vec![Object::Node(node)],
                     "node.leaving",
-                    format!("{name} is to leave the cluster: its vote goes first"),
+                    text!(
+                        level,
+                        "removing {name} from the cluster, starting with its vote",
+                        name
+                    ),
                     None,
                 );
             }
@@ -184,10 +197,12 @@ impl ClusterState {
             let before = self.labels(&self.voters);
             self.voters = voters.clone();
             let after = self.labels(voters);
-            let why =
-                Why::rule("an odd number of healthy voters, at most five; lost ones are replaced")
-                    .with("before", before)
-                    .with("after", &after);
+            let why = Why::rule(text!(
+                self.level,
+                "keep an odd number of healthy voters, at most five, and replace lost ones"
+            ))
+            .with("before", before)
+            .with("after", &after);
             self.note(
                 entry,
                 Severity::Info,
@@ -222,6 +237,7 @@ impl ClusterState {
         address: &str,
         facts: &NodeFacts,
     ) -> Applied {
+        let level = self.level;
         let known = self.node(node)?;
         if !facts.levels.include(self.level) {
             return Err(Rejection::TooOld {
@@ -267,10 +283,11 @@ impl ClusterState {
         if before != Liveness::Up || rebooted {
             let reboot = match (rebooted, ended.len()) {
                 (false, _) => String::new(),
-                (true, 0) => ", after a reboot of its host".into(),
-                (true, some) => format!(
-                    ", after a reboot of its host, which ended {}",
-                    counted(some, "machine")
+                (true, 0) => text!(level, ", after a host reboot").into(),
+                (true, some) => text!(
+                    level,
+                    ", after a host reboot that stopped {vms}",
+                    vms = counted(some, text!(level, "VM"))
                 ),
             };
             let severity = match ended.is_empty() {
@@ -280,7 +297,10 @@ impl ClusterState {
             let mut objects = vec![Object::Node(node)];
             objects.extend(ended.iter().map(|&vm| Object::Vm(vm)));
             let why = (!ended.is_empty()).then(|| {
-                Why::rule("a host that rebooted runs nothing of its former life: its machines are placed anew, each under the next token")
+                Why::rule(text!(
+                    level,
+                    "a host reboot stops all of its VMs, so each is placed again with a new fencing token"
+                ))
                     .with("former life", former)
                     .with("present life", incarnation)
             });
@@ -328,7 +348,11 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Cluster],
             "cluster.upgraded",
-            format!("the cluster works at level {to}; no node goes back below it"),
+            text!(
+                self.level,
+                "the cluster is now at level {to}; nodes can no longer be downgraded below it",
+                to
+            ),
             None,
         );
         Ok(Outcome::Nothing)
@@ -341,6 +365,7 @@ impl ClusterState {
         incarnation: Incarnation,
         duration_ms: u32,
     ) -> Applied {
+        let level = self.level;
         if duration_ms > ABSENT_MS_MAX {
             return Err(Rejection::TooLarge {
                 what: "announced absence (ms)".into(),
@@ -369,7 +394,12 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Node(node)],
             "node.absent",
-            format!("clusterd of {name} stops for up to {duration_ms} ms; its machines run on"),
+            text!(
+                level,
+                "clusterd on {name} is stopping for up to {duration_ms} ms; its VMs keep running",
+                name,
+                duration_ms
+            ),
             None,
         );
         Ok(Outcome::Nothing)
@@ -399,6 +429,7 @@ impl ClusterState {
         incarnation: Incarnation,
         why: &Why,
     ) -> Applied {
+        let level = self.level;
         let known = self.node(node)?;
         if known.incarnation != incarnation {
             return Err(Rejection::OtherIncarnation { node });
@@ -434,7 +465,10 @@ impl ClusterState {
             Severity::Error,
             objects,
             "node.lost",
-            format!("{name} is lost with {}", counted(owned.len(), "machine")),
+            format!(
+                "{name} is lost with {}",
+                counted(owned.len(), text!(level, "VM"))
+            ),
             Some(why.clone()),
         );
         if quarantine {
@@ -443,7 +477,12 @@ impl ClusterState {
                 Severity::Warn,
                 vec![Object::Node(node)],
                 "node.quarantined",
-                format!("{name} was lost {recent} times within an hour; clear it: clusterctl node uncordon {name}"),
+                text!(
+                    level,
+                    "{name} was lost {recent} times within an hour and is quarantined; to release it: clusterctl node uncordon {name}",
+                    name,
+                    recent
+                ),
                 None,
             );
         }
@@ -477,12 +516,16 @@ impl ClusterState {
         vm: VmId,
         node: NodeId,
     ) -> Result<(), Rejection> {
+        let level = self.level;
         let known = self.vm(vm)?;
         let unfenced = !self.fence_allows_failover(known);
         let reason = if unfenced {
-            Rejection::NoFence { vm }.to_string()
+            Rejection::NoFence { vm }.message_at(level)
         } else if !known.spec.failover {
-            "its node was lost and failover is off for it; to run it elsewhere: clusterctl vm start"
+            text!(
+                level,
+                "its node was lost and failover is disabled for this VM; to start it on another node: clusterctl vm start"
+            )
                 .to_owned()
         } else {
             return Ok(());

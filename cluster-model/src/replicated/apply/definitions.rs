@@ -22,6 +22,7 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
     ClusterState, Definition, Disk, DiskSpec, LEFTOVERS_MAX, OwnershipCause, Vm, VmSpec, own_ending,
 };
+use crate::replicated::text::text;
 use crate::scheduling::placement;
 
 fn are_same_disks(one: &[Disk], other: &[Disk]) -> bool {
@@ -50,14 +51,23 @@ impl ClusterState {
         let was_lost =
             vm.ownership.cause == OwnershipCause::NodeLost && !self.fence_allows_failover(vm);
         if vm.has_contents_kept() {
-            Some("it has snapshots, which are of the disks that it has; delete them first")
+            Some(text!(
+                self.level,
+                "cannot add or remove disks while the VM has snapshots; delete them first"
+            ))
         } else if was_lost || vm.unfenced.is_some() || vm.unheard.is_some() {
-            Some("another host may still have its disks; have it run first")
+            Some(text!(
+                self.level,
+                "another host may still be using the VM's disks; start the VM once first"
+            ))
         } else if placement::possible_owners(self, vm.id, others)
             .next()
             .is_none()
         {
-            Some("no node reaches all the disks that it would have; look: clusterctl volume list")
+            Some(text!(
+                self.level,
+                "no node can reach all of the requested disks; see: clusterctl volume list"
+            ))
         } else {
             None
         }
@@ -97,7 +107,7 @@ impl ClusterState {
     ) -> Result<Vm, Rejection> {
         let known = self.vm(vm)?;
         if self.vm_named(name).is_some_and(|other| other.id != vm) {
-            return Err(name_taken("machine", name));
+            return Err(name_taken(text!(self.level, "VM"), name));
         }
         let mut wanted = self.definition(index, (vm, name), asked)?;
         if !are_same_disks(&wanted.disks, &known.wanted().disks)
@@ -109,7 +119,10 @@ impl ClusterState {
             if self.leftovers.len() + known.disks_spoken_for().count() > LEFTOVERS_MAX {
                 return bad(
                     "disks",
-                    "too many files wait to be deleted or taken; look: clusterctl volume files",
+                    text!(
+                        self.level,
+                        "too many files await deletion or reuse; see: clusterctl volume files"
+                    ),
                 );
             }
         }
@@ -167,10 +180,11 @@ impl ClusterState {
         let before = self.vm(vm)?.clone();
         if before.defined != expects {
             return bad(
-                "machine",
-                format!(
-                    "somebody else has just changed {}; look at it, and ask again",
-                    before.name
+                text!(self.level, "vm"),
+                text!(
+                    self.level,
+                    "{vm} was changed by another request; review it and try again",
+                    vm = before.name
                 ),
             );
         }
@@ -180,7 +194,7 @@ impl ClusterState {
         given_back.retain(|disk| disk.made);
         self.keep_disks(entry, &before, &given_back);
         self.take_kept_files(&spoken_for);
-        let detail = changes_in_words(&before, &changed);
+        let detail = changes_in_words(self.level, &before, &changed);
         self.vms.insert(vm, changed);
         self.note(
             entry,
@@ -234,9 +248,11 @@ impl ClusterState {
         }
         let other_disks = !are_same_disks(&disks, &known.disks);
         if other_disks && let Some(why) = self.keeps_its_disks(known, &disks) {
-            let detail = format!(
-                "{} stays as it was, and its changes wait: {why}",
-                known.name
+            let detail = text!(
+                self.level,
+                "the changes to {vm} remain pending: {why}",
+                vm = known.name,
+                why
             );
             return self.note(
                 entry,
@@ -274,7 +290,7 @@ impl Vm {
 }
 
 /// As `web: memory_mib 512, nics`.
-fn changes_in_words(before: &Vm, after: &Vm) -> String {
+fn changes_in_words(level: u32, before: &Vm, after: &Vm) -> String {
     let (was, is) = (before.wanted(), after.wanted());
     let fields = |spec| match serde_json::to_value(spec) {
         Ok(serde_json::Value::Object(fields)) => fields,
@@ -298,9 +314,11 @@ fn changes_in_words(before: &Vm, after: &Vm) -> String {
             .cloned(),
     );
     words.extend((was.disks != is.disks).then(|| "disks".to_owned()));
-    words.extend((before.name != after.name).then(|| format!("is called {} now", after.name)));
+    words.extend(
+        (before.name != after.name).then(|| text!(level, "renamed to {name}", name = after.name)),
+    );
     if words.is_empty() {
-        words.push("stays as it is".into());
+        words.push(text!(level, "unchanged").into());
     }
     format!("{}: {}", before.name, words.join(", "))
 }

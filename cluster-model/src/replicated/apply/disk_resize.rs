@@ -17,6 +17,7 @@ use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{Bus, ClusterState, Keeps, OwnershipCause, Vm, Volume};
+use crate::replicated::text::text;
 
 fn bad<T>(problem: impl Into<String>) -> Result<T, Rejection> {
     Err(Rejection::BadSpec {
@@ -63,6 +64,7 @@ impl ClusterState {
         number: u32,
         size_bytes: u64,
     ) -> Applied {
+        let level = self.level;
         let known = self.vm(vm)?;
         let name = known.name.clone();
         let Some(disk) = known.disks.get(number as usize) else {
@@ -73,36 +75,52 @@ impl ClusterState {
             return Ok(Outcome::Nothing);
         }
         if disk.bus == Bus::Nvram {
-            return bad(format!(
-                "disk {number} of {name} is its NVRAM, which has one size"
+            return bad(text!(
+                level,
+                "disk {number} of {name} is its NVRAM, which cannot be resized",
+                number,
+                name
             ));
         }
         let has = disk.size_bytes;
         if size_bytes < has || (size_bytes == has && disk.grows_to.is_none()) {
-            return bad(format!(
-                "disk {number} of {name} has {has} bytes already; disks only grow"
+            return bad(text!(
+                level,
+                "disk {number} of {name} already has {has} bytes; disks can only grow",
+                number,
+                name,
+                has
             ));
         }
         let sizes = known.disks.iter().enumerate().map(|(at, disk)| {
             let grows = at == number as usize;
             if grows { size_bytes } else { disk.size_bytes }
         });
-        limits::check_spec(&known.spec, sizes)?;
+        limits::check_spec_at(self.level, &known.spec, sizes)?;
         let volume = self.volumes.get(&disk.volume);
         if volume.is_some_and(Volume::is_device) {
-            return bad(format!(
-                "disk {number} of {name} is a whole device, and has the device's size"
+            return bad(text!(
+                level,
+                "disk {number} of {name} is a block device, which Baton cannot resize",
+                number,
+                name
             ));
         }
         let keeps = |known: &&crate::Snapshot| known.keeps == Keeps::Contents && !known.deleted;
         if let Some(snapshot) = known.snapshots.iter().find(keeps) {
-            return bad(format!(
-                "{name} has snapshots, which are of disks of one size; delete them first, {} too",
-                snapshot.name
+            return bad(text!(
+                level,
+                "cannot resize a disk while {name} has snapshots; delete them first, including {snapshot}",
+                snapshot = snapshot.name,
+                name
             ));
         }
         if self.open_migration(vm).is_some() {
-            return bad(format!("{name} is moving; ask again when it has arrived"));
+            return bad(text!(
+                level,
+                "{name} is migrating; try again when the migration has finished",
+                name
+            ));
         }
         let owner = known.ownership.owner;
         // Another size may be under way to its file.
@@ -140,9 +158,10 @@ impl ClusterState {
         sizes: &[u64],
         told: bool,
     ) -> Applied {
+        let level = self.level;
         if self.active_migration(vm).is_some() {
             // Who receives it has opened them as they were.
-            return bad("the machine moves");
+            return bad(text!(level, "the VM is migrating"));
         }
         let known = self.under(vm, token)?;
         let grown = known.disks.iter_mut().zip(sizes);

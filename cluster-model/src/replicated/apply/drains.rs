@@ -11,6 +11,7 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
     ClusterState, Desired, Drain, Duty, Liveness, MigrationCause, MigrationState,
 };
+use crate::replicated::text::text;
 use crate::safeguards::Safeguard;
 
 impl ClusterState {
@@ -21,6 +22,7 @@ impl ClusterState {
         reason: &str,
         with_storage: bool,
     ) -> Applied {
+        let level = self.level;
         if reason.len() > REASON_BYTES_MAX {
             return Err(Rejection::TooLarge {
                 what: "reason (bytes)".into(),
@@ -37,8 +39,8 @@ impl ClusterState {
         if running {
             return Err(Rejection::DrainState {
                 node,
-                is: "being drained already".into(),
-                hint: "watch it: clusterctl node show".into(),
+                is: text!(level, "already being drained").into(),
+                hint: text!(level, "to follow the progress: clusterctl node show").into(),
             });
         }
         self.failbacks.remove(&node);
@@ -80,9 +82,9 @@ impl ClusterState {
             vec![Object::Node(node)],
             "drain.started",
             if reason.is_empty() {
-                format!("{name} is being emptied")
+                text!(level, "draining {name}", name)
             } else {
-                format!("{name} is being emptied: {reason}")
+                text!(level, "draining {name}: {reason}", name, reason)
             },
             None,
         );
@@ -97,13 +99,14 @@ impl ClusterState {
         reason: &str,
         stuck: bool,
     ) -> Applied {
+        let level = self.level;
         self.running_drain(node)?;
         let label = self.vm_label(vm);
         if self.vm(vm)?.ownership.owner != Some(node) {
             return Err(Rejection::DrainState {
                 node,
-                is: format!("no longer where {label} is"),
-                hint: "look again: clusterctl vm show".into(),
+                is: text!(level, "no longer the owner of {label}", label),
+                hint: text!(level, "see: clusterctl vm show").into(),
             });
         }
         let reason = &super::clip(reason.to_owned(), REASON_BYTES_MAX);
@@ -123,9 +126,16 @@ impl ClusterState {
             vec![Object::Vm(vm), Object::Node(node)],
             if stays { "drain.stuck" } else { "drain.retry" },
             if stays {
-                format!("{label} stays: {reason}")
+                text!(level, "cannot move {label}: {reason}", label, reason)
             } else {
-                format!("{label} will be tried again ({tries} of {tries_max} failed): {reason}")
+                text!(
+                    level,
+                    "will retry {label} ({tries} of {tries_max} attempts failed): {reason}",
+                    label,
+                    tries,
+                    tries_max,
+                    reason
+                )
             },
             None,
         );
@@ -138,12 +148,13 @@ impl ClusterState {
             _ => Err(Rejection::DrainState {
                 node,
                 is: "not being drained".into(),
-                hint: "begin: clusterctl drain".into(),
+                hint: text!(self.level, "to start a drain: clusterctl drain").into(),
             }),
         }
     }
 
     pub(super) fn end_drain(&mut self, entry: &mut Entry<'_>, node: NodeId) -> Applied {
+        let level = self.level;
         let left: Vec<VmId> = self.owned_by(node).map(|vm| vm.id).collect();
         let served = self.served_by(node).map(|vm| vm.name.clone()).next();
         let at_ms = entry.at_ms;
@@ -152,13 +163,17 @@ impl ClusterState {
         if let Some(vm) = left.iter().find(|vm| !drain.stuck.contains_key(vm)) {
             return Err(Rejection::NodeInUse {
                 node,
-                reason: format!("still has {vm}, which can move"),
+                reason: text!(level, "still runs {vm}, which can be migrated", vm),
             });
         }
         if let Some(vm) = &served {
             return Err(Rejection::NodeInUse {
                 node,
-                reason: format!("still has memory of {vm}, which runs elsewhere already"),
+                reason: text!(
+                    level,
+                    "still serves memory to {vm} after a post-copy migration",
+                    vm
+                ),
             });
         }
         drain.ended_at_ms = at_ms.max(1);
@@ -188,9 +203,11 @@ impl ClusterState {
                 Severity::Warn,
                 vec![Object::Node(node)],
                 "drain.incomplete",
-                format!(
-                    "{name} keeps {} that cannot move",
-                    counted(left.len(), "machine")
+                text!(
+                    level,
+                    "{name} still runs {vms} that cannot be moved",
+                    vms = counted(left.len(), text!(level, "VM")),
+                    name
                 ),
                 None,
             );
@@ -208,12 +225,16 @@ impl ClusterState {
                 _ => stopped += 1,
             }
         }
-        let mut words = format!("{} moved", counted(moved, "machine"));
+        let mut words = format!("{} moved", counted(moved, text!(self.level, "VM")));
         if stopped > 0 {
             words += &format!(", {stopped} stopped meanwhile");
         }
         if waits > 0 {
-            words += &format!(", {waits} ended and waiting for a node");
+            words += &text!(
+                self.level,
+                ", {waits} waiting to restart on another node",
+                waits
+            );
         }
         words
     }
@@ -224,6 +245,7 @@ impl ClusterState {
         node: NodeId,
         failback: bool,
     ) -> Applied {
+        let level = self.level;
         let known = self.node_mut(node)?;
         let name = known.name.clone();
         known.duty = Duty::Active;
@@ -245,14 +267,18 @@ impl ClusterState {
             .map(|migration| migration.id)
             .collect();
         for migration in queued {
-            self.end_migration_aborted(entry, migration, "the drain was ended by uncordon");
+            self.end_migration_aborted(
+                entry,
+                migration,
+                text!(level, "the drain was cancelled by uncordon"),
+            );
         }
         self.note(
             entry,
             Severity::Info,
             vec![Object::Node(node)],
             "node.uncordoned",
-            format!("{name} takes machines again"),
+            text!(level, "{name} accepts VMs again", name),
             None,
         );
         if failback {

@@ -14,6 +14,7 @@ use crate::replicated::level::EXCLUSIVE_EXPORTS;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Desired, Vm};
+use crate::replicated::text::text;
 
 impl Vm {
     /// It has no owner any more: whatever its disks were served for is over.
@@ -39,6 +40,7 @@ impl ClusterState {
         vm: VmId,
         on: Option<NodeId>,
     ) -> Applied {
+        let level = self.level;
         if let Some(node) = on {
             self.node(node)?;
         }
@@ -54,8 +56,8 @@ impl ClusterState {
             return Err(Rejection::Owned { vm, owner });
         }
         let problem = match known.desired {
-            Desired::Running => "it is to run: stop it first",
-            Desired::Stopped if known.disks.is_empty() => "it has none",
+            Desired::Running => text!(level, "the VM is set to run; stop it first"),
+            Desired::Stopped if known.disks.is_empty() => text!(level, "the VM has no disks"),
             Desired::Stopped => "",
         };
         if !problem.is_empty() {
@@ -75,7 +77,7 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Vm(vm)],
             "vm.export-asked",
-            format!("the disks of {name} are to be served to programs"),
+            text!(level, "export of the disks of {name} requested", name),
             None,
         );
         Ok(Outcome::Nothing)
@@ -139,10 +141,10 @@ mod tests {
             forced: false,
             on: None,
         });
-        assert!(refused.to_string().contains("served"), "{refused}");
+        assert!(refused.to_string().contains("exported"), "{refused}");
         let away = World::queue_command(vm, NodeId(2), MigrationCause::Asked);
         let refused = world.refused(away);
-        assert!(refused.to_string().contains("served"), "{refused}");
+        assert!(refused.to_string().contains("exported"), "{refused}");
         world.done(end(vm));
         assert!(world.vm(vm).exported);
         release(&mut world, vm, NodeId(1));

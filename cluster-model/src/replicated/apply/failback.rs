@@ -8,6 +8,7 @@ use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Failback};
+use crate::replicated::text::text;
 use crate::scheduling::failback::away;
 
 impl ClusterState {
@@ -27,7 +28,11 @@ impl ClusterState {
         };
         let count = away(self, &failback).len();
         self.failbacks.insert(node, failback);
-        let detail = format!("{} to {}", returns(count), self.node_label(node));
+        let detail = format!(
+            "{} to {}",
+            returns(self.level, count),
+            self.node_label(node)
+        );
         self.note(
             entry,
             Severity::Info,
@@ -77,7 +82,7 @@ impl ClusterState {
             return Err(Rejection::DrainState {
                 node,
                 is: format!("not waiting for {} to return", self.vm_label(vm)),
-                hint: "look again: clusterctl vm show".into(),
+                hint: text!(self.level, "see: clusterctl vm show").into(),
             });
         }
         self.stays_away(entry, node, vm, reason);
@@ -86,10 +91,12 @@ impl ClusterState {
 
     fn stays_away(&mut self, entry: &mut Entry<'_>, node: NodeId, vm: VmId, reason: &str) {
         let reason = clip(reason.to_owned(), REASON_BYTES_MAX);
-        let detail = format!(
-            "{} does not return to {}: {reason}",
-            self.vm_label(vm),
-            self.node_label(node)
+        let detail = text!(
+            self.level,
+            "{vm} cannot return to {node}: {reason}",
+            vm = self.vm_label(vm),
+            node = self.node_label(node),
+            reason
         );
         if let Some(failback) = self.failbacks.get_mut(&node) {
             failback.stays.insert(vm, reason);
@@ -109,7 +116,11 @@ impl ClusterState {
         if let Some(vm) = away(self, failback).first() {
             return Err(Rejection::NodeInUse {
                 node,
-                reason: format!("still waits for {} to return", vm.name),
+                reason: text!(
+                    self.level,
+                    "is still waiting for {vm} to return",
+                    vm = vm.name
+                ),
             });
         }
         let stays = failback.stays.len();
@@ -124,13 +135,15 @@ impl ClusterState {
         let (severity, detail) = match stays {
             0 => (
                 Severity::Info,
-                format!("what a drain took from {name} is back"),
+                text!(self.level, "failback to {name} is complete", name),
             ),
             stays => (
                 Severity::Warn,
-                format!(
-                    "what a drain took from {name} is back, but for {}; to try again: clusterctl uncordon {name} --failback",
-                    counted(stays, "machine")
+                text!(
+                    self.level,
+                    "failback to {name} is complete except for {vms}; to try again: clusterctl uncordon {name} --failback",
+                    vms = counted(stays, text!(self.level, "VM")),
+                    name
                 ),
             ),
         };
@@ -150,16 +163,16 @@ impl ClusterState {
             .get(&node)
             .ok_or_else(|| Rejection::DrainState {
                 node,
-                is: "not having its machines back".into(),
-                hint: "begin: clusterctl uncordon --failback".into(),
+                is: text!(self.level, "not the target of a failback").into(),
+                hint: text!(self.level, "to start one: clusterctl uncordon --failback").into(),
             })
     }
 }
 
-fn returns(count: usize) -> String {
+fn returns(level: u32, count: usize) -> String {
     match count {
-        0 => "no machine returns".into(),
-        1 => "1 machine returns".into(),
-        more => format!("{more} machines return"),
+        0 => text!(level, "no VMs will return").into(),
+        1 => text!(level, "1 VM will return").into(),
+        more => text!(level, "{more} VMs will return", more),
     }
 }

@@ -7,6 +7,7 @@ use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Liveness};
+use crate::replicated::text::text;
 
 impl ClusterState {
     pub(super) fn host_off(
@@ -23,7 +24,11 @@ impl ClusterState {
         if !matches!(known.liveness, Liveness::Lost | Liveness::Quarantined) {
             return Err(Rejection::NodeInUse {
                 node,
-                reason: "is not lost: it answers, and so its host is not off".into(),
+                reason: text!(
+                    self.level,
+                    "is not lost: it still responds, so its host is not powered off"
+                )
+                .into(),
             });
         }
         let name = known.name.clone();
@@ -32,7 +37,11 @@ impl ClusterState {
         objects.extend(freed.iter().map(|&vm| Object::Vm(vm)));
         let machines = match freed.len() {
             0 => String::new(),
-            count => format!("; {} may run elsewhere", counted(count, "machine")),
+            count => text!(
+                self.level,
+                "; {vms} can now fail over",
+                vms = counted(count, text!(self.level, "VM"))
+            ),
         };
         let detail = format!("the host of {name} is off: {says}{machines}");
         self.note(entry, Severity::Warn, objects, "node.off", detail, None);
@@ -104,7 +113,7 @@ mod tests {
         assert_eq!((starts(&world), world.vm(vm).held.clone()), (1, None));
         assert!(world.state.to_switch_off().is_empty());
         let told = &world.state.events.back().expect("an event").detail;
-        assert!(told.contains("1 machine may run elsewhere"), "{told}");
+        assert!(told.contains("1 VM can now fail over"), "{told}");
     }
 
     #[test]

@@ -15,6 +15,7 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
     ClusterState, Disk, DiskSpec, LEFTOVERS_MAX, Leftover, Liveness, NodeRole, Vm, Volume,
 };
+use crate::replicated::text::text;
 
 impl ClusterState {
     /// Disks that a machine has no more: their files wait for whoever takes them.
@@ -101,7 +102,7 @@ impl ClusterState {
         if !super::specs::file_name_is_plain(path) {
             return Err(Rejection::BadSpec {
                 field: "file".into(),
-                problem: format!("`{path}` is no name of a disk file"),
+                problem: text!(self.level, "`{path}` is not a valid disk file name", path),
             });
         }
         if token.0 >= Token::LIMIT {
@@ -116,7 +117,13 @@ impl ClusterState {
         if let Some(image) = self.image_at(volume, path) {
             return Err(Rejection::BadSpec {
                 field: "file".into(),
-                problem: format!("{path} on {name} is the image {image}: clusterctl image delete"),
+                problem: text!(
+                    self.level,
+                    "{path} on {name} is the image {image}; use: clusterctl image delete",
+                    path,
+                    name,
+                    image
+                ),
             });
         }
         if let Some(operation) = self.operation_at(volume, path) {
@@ -132,12 +139,17 @@ impl ClusterState {
         if keep && goes {
             return Err(Rejection::BadSpec {
                 field: "file".into(),
-                problem: format!("{path} on {name} is being deleted, and may be gone already"),
+                problem: text!(
+                    self.level,
+                    "{path} on {name} is being deleted and may no longer exist",
+                    path,
+                    name
+                ),
             });
         }
         if self.leftovers.len() >= LEFTOVERS_MAX && !self.leftovers.contains_key(&key) {
             return Err(Rejection::TooLarge {
-                what: "files that belong to no machine".into(),
+                what: text!(self.level, "files that belong to no VM").into(),
                 max: LEFTOVERS_MAX as u64,
             });
         }
@@ -161,8 +173,11 @@ impl ClusterState {
             },
         );
         let (kind, words) = match keep {
-            true => ("file.kept", "waits for a machine that takes it"),
-            false => ("file.to-delete", "is to be deleted"),
+            true => (
+                "file.kept",
+                text!(self.level, "is kept and can be attached to a VM"),
+            ),
+            false => ("file.to-delete", text!(self.level, "will be deleted")),
         };
         self.note(
             entry,
@@ -193,7 +208,13 @@ impl ClusterState {
                 Severity::Info,
                 vec![Object::Volume(volume)],
                 "file.deleted",
-                format!("{path} on {}, of {}", self.volume_label(volume), gone.of),
+                text!(
+                    self.level,
+                    "{path} on {volume} (belonged to {owner})",
+                    volume = self.volume_label(volume),
+                    owner = gone.of,
+                    path
+                ),
                 None,
             );
         }
@@ -205,7 +226,13 @@ impl ClusterState {
         let before = self.leftovers.len();
         self.leftovers.retain(|_, known| known.volume != volume);
         let gone = before - self.leftovers.len();
-        (gone > 0).then(|| format!("; {} of no machine stay there", counted(gone, "file")))
+        (gone > 0).then(|| {
+            text!(
+                self.level,
+                "; unused files left on the volume: {files}",
+                files = counted(gone, "file")
+            )
+        })
     }
 
     /// Whether a node is to delete a file that is left, and as which of those that reach it: 0 begins. The leader goes
@@ -279,9 +306,11 @@ impl ClusterState {
                 disk.path, disk.volume, known.size_bytes, disk.size_bytes
             )),
             Some(known) => Ok(known),
-            None => bad(format!(
-                "no kept file {} is known on {}; look: clusterctl volume files {}",
-                disk.path, disk.volume, disk.volume
+            None => bad(text!(
+                self.level,
+                "{path} is not a kept file on {volume}; see: clusterctl volume files {volume}",
+                path = disk.path,
+                volume = disk.volume
             )),
         }
     }

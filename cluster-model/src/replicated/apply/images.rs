@@ -16,6 +16,7 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
     ClusterState, Image, ImageChange, ImageKind, LEFTOVERS_MAX, Leftover, Liveness, Pc, Vm, Volume,
 };
+use crate::replicated::text::text;
 
 /// Images of a cluster.
 const IMAGES_MAX: usize = 1_000;
@@ -100,7 +101,7 @@ impl ClusterState {
         }
         if self.images.len() >= IMAGES_MAX {
             return Err(Rejection::TooLarge {
-                what: "images of a cluster".into(),
+                what: text!(self.level, "images in the cluster").into(),
                 max: IMAGES_MAX as u64,
             });
         }
@@ -108,24 +109,31 @@ impl ClusterState {
         let there = self.volumes.get(&volume);
         let there = there.ok_or_else(|| unknown("volume", volume))?;
         if there.is_device() {
-            return bad(format!(
-                "{} is a whole device, which holds no files",
-                there.name
+            return bad(text!(
+                self.level,
+                "{volume} is a block device and cannot hold files",
+                volume = there.name
             ));
         }
         if let Some(node) = through.filter(|node| !there.reaches(*node)) {
             return Err(Rejection::VolumeUnreachable { node, volume });
         }
         if !DISK_BYTES.contains(&size_bytes) || !size_bytes.is_multiple_of(SECTOR_BYTES) {
-            return bad(format!(
-                "{size_bytes} bytes; a disk has {} to {}, in sectors of {SECTOR_BYTES}",
-                DISK_BYTES.start(),
-                DISK_BYTES.end()
+            return bad(text!(
+                self.level,
+                "{size_bytes} bytes; use {min} to {max}, a multiple of {SECTOR_BYTES}",
+                min = DISK_BYTES.start(),
+                max = DISK_BYTES.end(),
+                size_bytes,
+                SECTOR_BYTES
             ));
         }
         if kind == ImageKind::Firmware && size_bytes > FIRMWARE_BYTES_MAX {
-            return bad(format!(
-                "{size_bytes} bytes; a firmware has {FIRMWARE_BYTES_MAX} at most"
+            return bad(text!(
+                self.level,
+                "{size_bytes} bytes; firmware is limited to {FIRMWARE_BYTES_MAX}",
+                size_bytes,
+                FIRMWARE_BYTES_MAX
             ));
         }
         Ok(())
@@ -159,7 +167,7 @@ impl ClusterState {
     fn leave_image(&mut self, entry: &Entry<'_>, name: &Name, keep: bool) -> Applied {
         if self.leftovers.len() >= LEFTOVERS_MAX {
             return Err(Rejection::TooLarge {
-                what: "files that belong to no machine".into(),
+                what: text!(self.level, "files that belong to no VM").into(),
                 max: LEFTOVERS_MAX as u64,
             });
         }
@@ -182,9 +190,11 @@ impl ClusterState {
 
     fn delete_image(&mut self, entry: &mut Entry<'_>, name: &Name) -> Applied {
         if let Some(vm) = self.to_be_filled_from(name) {
-            return bad(format!(
-                "the disks of {} are yet to be made from {name}: start it first, or delete it",
-                vm.name
+            return bad(text!(
+                self.level,
+                "the disks of {vm} have not been created from {name} yet; start or delete that VM first",
+                vm = vm.name,
+                name
             ));
         }
         let reads_it = |vm: &&Vm| {
@@ -192,9 +202,11 @@ impl ClusterState {
             pcs.flat_map(Pc::images).any(|image| image == name)
         };
         if let Some(vm) = self.vms.values().find(reads_it) {
-            return bad(format!(
-                "{0} has {name} as a CD or as its firmware; take it out first: clusterctl vm set {0} --eject",
-                vm.name
+            return bad(text!(
+                self.level,
+                "{vm} uses {name} as a CD or as firmware; eject it first: clusterctl vm set {vm} --eject",
+                vm = vm.name,
+                name
             ));
         }
         let volume = match self.images.get(name) {
@@ -232,12 +244,16 @@ impl ClusterState {
         let known = Name::new(name).ok();
         let known = known.and_then(|name| self.images.get(&name));
         match known {
-            None => Err(format!(
-                "there is no image `{name}` (clusterctl image list); a file on the nodes is named by its whole path"
+            None => Err(text!(
+                self.level,
+                "there is no image `{name}` (see: clusterctl image list); for a file on the nodes, use its absolute path",
+                name
             )),
-            Some(known) if known.content.is_none() => {
-                Err(format!("image {name} is still being brought in"))
-            }
+            Some(known) if known.content.is_none() => Err(text!(
+                self.level,
+                "image {name} is still being imported",
+                name
+            )),
             Some(known) if known.size_bytes > disk_bytes => Err(format!(
                 "image {name} has {} bytes, more than the disk's {disk_bytes}",
                 known.size_bytes
@@ -361,7 +377,7 @@ mod tests {
         };
         assert_eq!(world.state.filled_from(world.vm(vm)).count(), 1);
         let needed = world.refused(change(ImageChange::Delete));
-        assert!(needed.to_string().contains("web are yet"), "{needed}");
+        assert!(needed.to_string().contains("web have not been"), "{needed}");
         world.done(Command::SetDesired {
             vm,
             desired: Desired::Running,

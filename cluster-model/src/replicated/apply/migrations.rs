@@ -11,6 +11,7 @@ use crate::replicated::state::{
     ClusterState, ENDED_MIGRATIONS_MAX, Liveness, Migration, MigrationCause, MigrationOptions,
     MigrationState, NodeRole, OwnershipCause, Remainder,
 };
+use crate::replicated::text::text;
 use crate::safeguards::Safeguard;
 use crate::scheduling::placement;
 use crate::storage::migration::StorageMove;
@@ -70,7 +71,11 @@ impl ClusterState {
             if known.is_device() {
                 return Err(Rejection::BadSpec {
                     field: "to-volume".into(),
-                    problem: format!("{} is a device, and takes no files", known.name),
+                    problem: text!(
+                        self.level,
+                        "{volume} is a block device and cannot receive disk files",
+                        volume = known.name
+                    ),
                 });
             }
         }
@@ -146,7 +151,7 @@ impl ClusterState {
             MigrationState::Queued => {}
             // The same start again, after its answer was lost.
             MigrationState::Active { reserved, .. } => return Ok(Outcome::Token(*reserved)),
-            _ => return Err(wrong_state(migration, "it cannot start")),
+            _ => return Err(wrong_state(self.level, migration, "it cannot start")),
         }
         if !is_ticket(ticket) {
             return Err(Rejection::BadSpec {
@@ -159,7 +164,7 @@ impl ClusterState {
             return Err(Rejection::MigrationState {
                 migration: id,
                 is: "queued".into(),
-                cannot: "it cannot start before its machine runs".into(),
+                cannot: text!(self.level, "it cannot start until its VM is running").into(),
             });
         }
         if self.node(from)?.liveness != Liveness::Up {
@@ -263,7 +268,11 @@ impl ClusterState {
             reserved, renewals, ..
         } = &migration.state
         else {
-            return Err(wrong_state(migration, "its token cannot be renewed"));
+            return Err(wrong_state(
+                self.level,
+                migration,
+                text!(self.level, "its fencing token cannot be renewed"),
+            ));
         };
         if *reserved != burnt {
             // Replaced since: by a re-key of the source, or by this very request.
@@ -294,7 +303,12 @@ impl ClusterState {
             Severity::Warn,
             vec![Object::Migration(id), Object::Vm(vm)],
             "migration.token-renewed",
-            format!("a claim of {burnt} got no good answer; the destination claims {fresh}"),
+            text!(
+                self.level,
+                "the claim with fencing token {burnt} was not acknowledged; the destination retries with {fresh}",
+                burnt,
+                fresh
+            ),
             None,
         );
         Ok(Outcome::Token(fresh))
@@ -307,6 +321,7 @@ impl ClusterState {
         (expects, claimed): (Token, Token),
         post_copy: bool,
     ) -> Applied {
+        let level = self.level;
         let compares = entry.safeguards.hold(Safeguard::CutoverCompares);
         let migration = self.migration(id)?;
         let (vm, from, to) = (migration.vm, migration.from, migration.to);
@@ -329,7 +344,7 @@ impl ClusterState {
                 return Ok(Outcome::Token(claimed));
             }
             MigrationState::Aborted { .. } if !compares => {}
-            _ => return Err(wrong_state(migration, "it cannot cut over")),
+            _ => return Err(wrong_state(self.level, migration, "it cannot cut over")),
         }
         if compares {
             self.check_owner(vm, from, expects)?;
@@ -376,15 +391,18 @@ impl ClusterState {
             with: from,
             lost: None,
         });
-        let detail = format!(
-            "{} passed from {} ({expects}) to {} ({claimed}) with all its leases{}",
-            self.vm_label(vm),
-            self.node_label(from),
-            self.node_label(to),
-            match post_copy {
-                true => "; the rest of its memory follows",
+        let detail = text!(
+            level,
+            "{vm} and all its leases moved from {source} ({expects}) to {destination} ({claimed}){post_copy}",
+            vm = self.vm_label(vm),
+            source = self.node_label(from),
+            destination = self.node_label(to),
+            post_copy = match post_copy {
+                true => text!(level, "; post-copy transfers the remaining memory"),
                 false => "",
-            }
+            },
+            expects,
+            claimed
         );
         self.note(
             entry,
@@ -426,13 +444,24 @@ impl ClusterState {
             None => (
                 Severity::Info,
                 "migration.memory-whole",
-                format!("all memory of {name} is on {to_name}"),
+                text!(
+                    self.level,
+                    "all memory of {name} has arrived on {to_name}",
+                    name,
+                    to_name
+                ),
             ),
             Some(_) if left.lost.is_some() => return Ok(Outcome::Nothing),
             Some(reason) => (
                 Severity::Error,
                 "migration.memory-lost",
-                format!("the memory that {name} has left on {from_name} is lost: {reason}"),
+                text!(
+                    self.level,
+                    "the memory of {name} that remained on {from_name} is lost: {reason}",
+                    name,
+                    from_name,
+                    reason
+                ),
             ),
         };
         known.remainder = lost.map(|reason| Remainder {
@@ -455,7 +484,7 @@ impl ClusterState {
             MigrationState::Queued | MigrationState::Active { .. } => {
                 let reason: String = reason.chars().take(512).collect();
                 if !entry.safeguards.hold(Safeguard::AbortsEnd) {
-                    return Err(wrong_state(migration, "it cannot be aborted"));
+                    return Err(wrong_state(self.level, migration, "it cannot be aborted"));
                 }
                 self.end_migration_aborted(entry, id, &reason);
                 Ok(Outcome::Nothing)
@@ -467,9 +496,11 @@ impl ClusterState {
                 Ok(Outcome::Nothing)
             }
             MigrationState::Aborted { .. } => Ok(Outcome::Nothing),
-            MigrationState::CutOver { .. } => {
-                Err(wrong_state(migration, "it can no longer be cancelled"))
-            }
+            MigrationState::CutOver { .. } => Err(wrong_state(
+                self.level,
+                migration,
+                "it can no longer be cancelled",
+            )),
         }
     }
 
@@ -481,15 +512,23 @@ impl ClusterState {
     ) -> Applied {
         let migration = self.migration(id)?;
         if !migration.is_open() {
-            return Err(wrong_state(migration, "it sends nothing any more"));
+            return Err(wrong_state(
+                self.level,
+                migration,
+                text!(self.level, "its bandwidth cannot be limited"),
+            ));
         }
         let (vm, from) = (migration.vm, migration.from);
         if let Some(migration) = self.migrations.get_mut(&id) {
             migration.options.bandwidth_max_bytes_s = bandwidth_max_bytes_s;
         }
         let detail = match bandwidth_max_bytes_s {
-            0 => "it may send as much as its node".to_owned(),
-            limit => format!("it may send {} KiB a second", limit >> 10),
+            0 => text!(self.level, "bandwidth limit reset to the node's limit").to_owned(),
+            limit => text!(
+                self.level,
+                "bandwidth limited to {kib} KiB/s",
+                kib = limit >> 10
+            ),
         };
         let objects = vec![Object::Migration(id), Object::Vm(vm), Object::Node(from)];
         self.note(
@@ -585,7 +624,7 @@ impl ClusterState {
         }
         let migration = self.migration(id)?;
         if migration.is_open() {
-            return Err(wrong_state(migration, "it has no summary yet"));
+            return Err(wrong_state(self.level, migration, "it has no summary yet"));
         }
         if let Some(migration) = self.migrations.get_mut(&id) {
             migration.summary = Some(summary.clone());
@@ -601,11 +640,13 @@ impl ClusterState {
     }
 }
 
-pub(super) fn wrong_state(migration: &Migration, cannot: &str) -> Rejection {
+pub(super) fn wrong_state(level: u32, migration: &Migration, cannot: &str) -> Rejection {
     let is = match &migration.state {
         MigrationState::Queued => "queued".to_owned(),
-        MigrationState::Active { .. } => "under way".to_owned(),
-        MigrationState::CutOver { at, .. } => format!("through (cutover was entry {at})"),
+        MigrationState::Active { .. } => text!(level, "in progress").to_owned(),
+        MigrationState::CutOver { at, .. } => {
+            text!(level, "complete (cutover at log entry {at})", at)
+        }
         MigrationState::Aborted { reason, .. } => format!("aborted ({reason})"),
     };
     Rejection::MigrationState {

@@ -7,6 +7,7 @@ use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Network, Vm};
+use crate::replicated::text::text;
 
 /// Networks of a cluster: one for each VLAN that there can be.
 const NETWORKS_MAX: usize = 4_096;
@@ -37,7 +38,7 @@ impl ClusterState {
                     vlan.unwrap_or_default()
                 )
             }
-            None if before.is_some() => format!("network {name} is removed"),
+            None if before.is_some() => text!(self.level, "network {name} removed", name),
             None => {
                 return Err(Rejection::Unknown {
                     kind: "network".into(),
@@ -53,9 +54,11 @@ impl ClusterState {
         if meaning(before) != meaning(network)
             && let Some(vm) = self.plugged_into(name).find(minds)
         {
-            let problem = format!(
-                "{} is plugged into {name}, and would be in another network; plug it elsewhere first (clusterctl vm set)",
-                vm.name
+            let problem = text!(
+                self.level,
+                "{vm} is connected to {name}, and this change would move it to another network; disconnect it first (clusterctl vm set)",
+                vm = vm.name,
+                name
             );
             return bad("network", problem);
         }

@@ -14,6 +14,7 @@ use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Desired, PowerAction, Pressed, Vm};
+use crate::replicated::text::text;
 
 /// A guest that shuts down later than this after it was asked to reboot does so for a reason of its own, ms. Updates take long.
 const REBOOT_WITHIN_MS: u64 = 3_600_000;
@@ -42,6 +43,7 @@ impl ClusterState {
     }
 
     pub(super) fn wish(&mut self, entry: &mut Entry<'_>, vm: VmId, wish: PowerAction) -> Applied {
+        let level = self.level;
         let known = self.vm(vm)?;
         let name = known.name.clone();
         if known.exported {
@@ -53,19 +55,18 @@ impl ClusterState {
         self.takes_wishes(known)?;
         let (kind, words) = match wish {
             PowerAction::Shutdown | PowerAction::Reboot if known.pc().is_none() => {
-                let problem = format!(
-                    "{name} has no firmware, and so no power button that its guest could hear; try: clusterctl vm stop {name}, or vm reset {name}"
+                let problem = text!(
+                    level,
+                    "{name} has no firmware and therefore no ACPI power button; try: clusterctl vm stop {name}, or vm reset {name}",
+                    name
                 );
-                return bad("machine", problem);
+                return bad(text!(level, "vm"), problem);
             }
-            PowerAction::Pause => ("vm.paused", "is to stand still"),
-            PowerAction::Resume => ("vm.resumed", "is to go on"),
-            PowerAction::Reset => ("vm.reset-asked", "is to be reset"),
-            PowerAction::Shutdown => ("vm.shutdown-asked", "is asked to shut down"),
-            PowerAction::Reboot => (
-                "vm.reboot-asked",
-                "is asked to shut down, and is started again then",
-            ),
+            PowerAction::Pause => ("vm.paused", text!(level, "was asked to pause")),
+            PowerAction::Resume => ("vm.resumed", text!(level, "was asked to resume")),
+            PowerAction::Reset => ("vm.reset-asked", text!(level, "was asked to reset")),
+            PowerAction::Shutdown => ("vm.shutdown-asked", text!(level, "was asked to shut down")),
+            PowerAction::Reboot => ("vm.reboot-asked", text!(level, "was asked to reboot")),
         };
         let wishes = &mut self.vm_mut(vm)?.wishes;
         wishes.since = entry.index;

@@ -9,6 +9,7 @@ use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::level::{ASKS_FOR_DISKS, LOSSLESS_RECOVERY};
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, NodeRole, OwnershipCause};
+use crate::replicated::text::text;
 use crate::safeguards::Safeguard;
 
 impl ClusterState {
@@ -70,7 +71,11 @@ impl ClusterState {
             .map(|vm| self.void_snapshots(entry.at_ms, vm));
         let void = match void.sum::<usize>() {
             0 => String::new(),
-            count => format!("; {} could not be relied on", counted(count, "snapshot")),
+            count => text!(
+                self.level,
+                "; discarded {snapshots} that may be inconsistent",
+                snapshots = counted(count, "snapshot")
+            ),
         };
         if self.level >= LOSSLESS_RECOVERY {
             self.keep_every_file(entry);
@@ -98,11 +103,13 @@ impl ClusterState {
             Severity::Error,
             vec![Object::Cluster],
             "cluster.recovered",
-            format!(
-                "{}; {} begin anew, tokens go on above t{}{void}",
-                clip(says.to_owned(), 1_024),
-                counted(self.vms.len(), "machine"),
-                last + left_out
+            text!(
+                self.level,
+                "{summary}; resetting the ownership of {vms}, with fencing tokens above t{token}{void}",
+                summary = clip(says.to_owned(), 1_024),
+                vms = counted(self.vms.len(), text!(self.level, "VM")),
+                token = last + left_out,
+                void
             ),
             None,
         );

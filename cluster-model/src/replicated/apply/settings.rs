@@ -9,13 +9,16 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::settings::Settings;
 use crate::replicated::state::{ClusterState, Rule, Volume};
+use crate::replicated::text::text;
 
 /// Placement rules at most.
 const RULES_MAX: usize = 10_000;
 
 impl ClusterState {
     pub(super) fn set_settings(&mut self, entry: &mut Entry<'_>, settings: &Settings) -> Applied {
-        settings.validate().map_err(Rejection::BadSettings)?;
+        settings
+            .validate_at(self.level)
+            .map_err(Rejection::BadSettings)?;
         let backup_volume = &settings.backup_volume;
         let known = |volume: &Volume| volume.name.as_str() == backup_volume;
         if !backup_volume.is_empty() && !self.volumes.values().any(known) {
@@ -25,7 +28,7 @@ impl ClusterState {
             });
         }
         if self.settings != *settings {
-            let why = differences(&self.settings, settings);
+            let why = differences(self.level, &self.settings, settings);
             if self.settings.lost_ms != settings.lost_ms {
                 self.lost_ms_longest = self.lost_ms_longest.max(settings.lost_ms);
                 self.lost_ms_since = entry.index;
@@ -114,13 +117,13 @@ impl ClusterState {
 }
 
 /// Which settings change, old → new.
-fn differences(old: &Settings, new: &Settings) -> Why {
+fn differences(level: u32, old: &Settings, new: &Settings) -> Why {
     let fields = |settings: &Settings| match serde_json::to_value(settings) {
         Ok(serde_json::Value::Object(fields)) => fields,
         _ => serde_json::Map::new(),
     };
     let (old, new) = (fields(old), fields(new));
-    let mut why = Why::rule("as asked");
+    let mut why = Why::rule(text!(level, "requested by an administrator"));
     // One that has its first value may be left out.
     let left_out = serde_json::Value::from("usual");
     let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();

@@ -13,6 +13,7 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
     ClusterState, Disk, Keeps, LEFTOVERS_MAX, Leftover, Snapshot, SnapshotChange, Vm, Volume,
 };
+use crate::replicated::text::text;
 use crate::storage::snapshots::{
     SNAPSHOTS_MAX, TEMPORARY_SNAPSHOTS_MAX, TRACKERS_MAX, USER_SNAPSHOTS_MAX, snapshot_file,
 };
@@ -113,12 +114,15 @@ impl ClusterState {
         keeps: Keeps,
         temporary: bool,
     ) -> Applied {
+        let level = self.level;
         let known = self.vm(vm)?;
         let mut named = known.snapshots.iter().filter(|known| !known.deleted);
         if named.any(|known| known.name == *name) {
-            return bad(format!(
-                "{} has a snapshot {name} already; choose another name",
-                known.name
+            return bad(text!(
+                level,
+                "{vm} already has a snapshot named {name}; choose another name",
+                vm = known.name,
+                name
             ));
         }
         if known.saving().is_some() {
@@ -126,36 +130,42 @@ impl ClusterState {
         }
         self.check_limits(known, keeps, temporary)?;
         if known.disks.is_empty() || !known.disks_made() {
-            return bad(format!(
-                "{} has no disk that ever held anything",
-                known.name
+            return bad(text!(
+                level,
+                "{vm} has no disks, or a disk that has not been created yet; start it once first",
+                vm = known.name
             ));
         }
         let volumes = known.disks.iter().map(|disk| &disk.volume);
         let mut volumes = volumes.filter_map(|volume| self.volumes.get(volume));
         if let Some(device) = volumes.find(|volume| Volume::is_device(volume)) {
-            return bad(format!(
-                "{} has the device {} as a disk, and a device holds no snapshots: take one where it comes from",
-                known.name, device.name
+            return bad(text!(
+                level,
+                "{vm} uses the block device {device}, which does not support snapshots; take one on the storage system instead",
+                vm = known.name,
+                device = device.name
             ));
         }
         let moves = self.open_migration(vm);
         if moves.is_some_and(|migration| migration.options.storage.is_some()) {
-            return bad(format!(
-                "the disks of {} are moving; take it when they have arrived",
-                known.name
+            return bad(text!(
+                level,
+                "the disks of {vm} are being migrated; try again when the migration has finished",
+                vm = known.name
             ));
         }
         if known.reverts_to.is_some() {
-            return bad(format!(
-                "{} is yet to go back to an earlier one; start it first",
-                known.name
+            return bad(text!(
+                level,
+                "{vm} has a pending revert to an earlier snapshot; start it first",
+                vm = known.name
             ));
         }
         if known.disks.iter().any(|disk| disk.grows_to.is_some()) {
-            return bad(format!(
-                "the disks of {} are yet to grow; if it is off, start it first",
-                known.name
+            return bad(text!(
+                level,
+                "{vm} has a pending disk resize; if it is stopped, start it first",
+                vm = known.name
             ));
         }
         let id = SnapshotId::of(entry.index);
@@ -213,12 +223,15 @@ impl ClusterState {
     }
 
     fn delete_snapshot(&mut self, entry: &mut Entry<'_>, vm: VmId, id: SnapshotId) -> Applied {
+        let level = self.level;
         let name = self.wanted_snapshot(vm, id)?.name.clone();
         let known = self.vm_mut(vm)?;
         if known.reverts_to == Some(id) || known.resumes_from == Some(id) {
-            return bad(format!(
-                "{} is yet to go back to {name}; start it first",
-                known.name
+            return bad(text!(
+                level,
+                "{vm} has a pending revert to {name}; start it first",
+                vm = known.name,
+                name
             ));
         }
         let vm_name = known.name.clone();
@@ -243,10 +256,15 @@ impl ClusterState {
     }
 
     fn revert(&mut self, entry: &mut Entry<'_>, vm: VmId, id: SnapshotId) -> Applied {
+        let level = self.level;
         let known = self.wanted_snapshot(vm, id)?;
         let name = known.name.clone();
         if known.keeps == Keeps::Changes {
-            return bad(format!("{name} only notes what was written since"));
+            return bad(text!(
+                level,
+                "{name} only tracks changed blocks and cannot be reverted to",
+                name
+            ));
         }
         let known = self.vm_mut(vm)?;
         if let Some(owner) = known.ownership.owner {
@@ -258,8 +276,8 @@ impl ClusterState {
         known.reverts_to = differs.then_some(id);
         known.resumes_from = None;
         let when = match differs {
-            true => "goes back to it when it starts",
-            false => "is still as it was then",
+            true => text!(level, "will revert to it at the next start"),
+            false => text!(level, "has not changed since it was taken"),
         };
         let detail = format!("snapshot {name}: {} {when}", known.name);
         self.note(
@@ -274,13 +292,18 @@ impl ClusterState {
     }
 
     fn stay(&mut self, entry: &mut Entry<'_>, vm: VmId) -> Applied {
+        let level = self.level;
         let known = self.vm_mut(vm)?;
         if let Some(owner) = known.ownership.owner {
             return Err(Rejection::Owned { vm, owner });
         }
         known.resumes_from = None;
         if known.reverts_to.take().is_some() {
-            let detail = format!("the disks of {} stay as they are", known.name);
+            let detail = text!(
+                level,
+                "the pending revert of {vm} was cancelled",
+                vm = known.name
+            );
             let objects = vec![Object::Vm(vm)];
             self.note(entry, Severity::Info, objects, "vm.stays", detail, None);
         }
@@ -348,6 +371,7 @@ impl ClusterState {
     }
 
     fn reverted(&mut self, entry: &mut Entry<'_>, vm: VmId, token: Token) -> Applied {
+        let level = self.level;
         let known = self.under(vm, token)?;
         let Some(id) = known.reverts_to.take() else {
             return Ok(Outcome::Nothing);
@@ -355,7 +379,12 @@ impl ClusterState {
         let name = known
             .snapshot(id)
             .map_or_else(|| id.to_string(), |known| known.name.to_string());
-        let detail = format!("the disks of {} are as they were at {name}", known.name);
+        let detail = text!(
+            level,
+            "the disks of {vm} were reverted to {name}",
+            vm = known.name,
+            name
+        );
         self.note(
             entry,
             Severity::Info,
@@ -388,10 +417,10 @@ impl ClusterState {
         };
         known.resumes_from = None;
         if known.reverts_to.take().is_some() {
-            known.held = Some(format!(
-                "its disks were to go back to a snapshot when the cluster was recovered, and may have done so in part: \
-                 restore it from a backup, or start it as it is (clusterctl vm start {})",
-                known.name
+            known.held = Some(text!(
+                self.level,
+                "a snapshot revert was pending when the cluster was recovered, so the disks may be partly reverted; restore the VM from a backup, or start it anyway (clusterctl vm start {vm})",
+                vm = known.name
             ));
         }
         for snapshot in &mut known.snapshots {

@@ -10,6 +10,7 @@ use crate::replicated::state::{
     HardwareRevision, ImageKind, Leftover, NicModel, NicSpec, OnIsolation, Pc, Vm, VmSpec, Volume,
     own_file,
 };
+use crate::replicated::text::text;
 use crate::scheduling::{placement, qemu};
 
 impl ClusterState {
@@ -81,7 +82,10 @@ impl ClusterState {
         let Some(volume) = there.map(|volume| &volume.name).or(beside).cloned() else {
             return bad(
                 "disks",
-                "UEFI and a TPM remember things in a file; say on which volume: --disk VOLUME:4MiB,bus=nvram",
+                text!(
+                    self.level,
+                    "UEFI and TPM state need an NVRAM file; choose its volume with --disk VOLUME:4MiB,bus=nvram"
+                ),
             );
         };
         disks.push(DiskSpec {
@@ -141,7 +145,7 @@ impl ClusterState {
 
     /// Whether a machine can be so: its measures, then what it names in this cluster.
     fn check_spec(&self, vm: VmId, spec: &VmSpec, disks: &[DiskSpec]) -> Result<(), Rejection> {
-        limits::check_spec(spec, disks.iter().map(|disk| disk.size_bytes))?;
+        limits::check_spec_at(self.level, spec, disks.iter().map(|disk| disk.size_bytes))?;
         check_policy(spec)?;
         for (number, nic) in spec.nics.iter().enumerate() {
             self.check_nic(number, nic)?;
@@ -154,7 +158,10 @@ impl ClusterState {
             None if is_virtio => Ok(()),
             None => bad(
                 "boot",
-                "a machine without a firmware has virtio devices alone; give it --firmware",
+                text!(
+                    self.level,
+                    "a VM without firmware supports only virtio devices; use --firmware"
+                ),
             ),
         }
     }
@@ -163,22 +170,38 @@ impl ClusterState {
         let (nvram, seen): (Vec<_>, Vec<_>) = disks.iter().partition(|disk| disk.bus == Bus::Nvram);
         let disks_max = pc.hardware_revision.disks_max();
         if seen.len() > disks_max {
-            return bad("disks", format!("{}; use {disks_max} at most", seen.len()));
+            return bad(
+                "disks",
+                text!(
+                    self.level,
+                    "{count}; use at most {disks_max}",
+                    count = seen.len(),
+                    disks_max
+                ),
+            );
         }
         if nvram.len() > 1 || nvram.iter().any(|disk| disk.size_bytes != NVRAM_BYTES) {
             return bad(
                 "disks",
-                format!("a machine has one NVRAM, of {NVRAM_BYTES} bytes"),
+                text!(
+                    self.level,
+                    "a VM can have one NVRAM file, of {NVRAM_BYTES} bytes",
+                    NVRAM_BYTES
+                ),
             );
         }
         let cdroms = pc
             .cdroms
             .iter()
             .map(|name| ("cdroms", name, ImageKind::Iso, "an ISO image"));
-        let firmware = pc
-            .firmware_image
-            .iter()
-            .map(|name| ("firmware_image", name, ImageKind::Firmware, "a firmware"));
+        let firmware = pc.firmware_image.iter().map(|name| {
+            (
+                "firmware_image",
+                name,
+                ImageKind::Firmware,
+                text!(self.level, "a firmware image"),
+            )
+        });
         for (field, name, kind, what) in cdroms.chain(firmware) {
             match self
                 .images
@@ -188,13 +211,22 @@ impl ClusterState {
                 None => {
                     return bad(
                         field,
-                        format!("there is no image `{name}`; bring it in: clusterctl image import"),
+                        text!(
+                            self.level,
+                            "there is no image `{name}`; import it first: clusterctl image import",
+                            name
+                        ),
                     );
                 }
                 Some(image) if image.kind != kind => {
                     return bad(
                         field,
-                        format!("{name} is not {what}; look: clusterctl image list"),
+                        text!(
+                            self.level,
+                            "{name} is not {what}; see: clusterctl image list",
+                            name,
+                            what
+                        ),
                     );
                 }
                 Some(_) => {}
@@ -219,7 +251,11 @@ impl ClusterState {
             Some(network) if network.vlan.is_some() && nic.vlan.is_some() => {
                 return bad(
                     &field,
-                    format!("network {} is a VLAN itself; leave out `vlan`", nic.bridge),
+                    text!(
+                        self.level,
+                        "network {network} already has a VLAN; omit `vlan`",
+                        network = nic.bridge
+                    ),
                 );
             }
             Some(_) => {}
@@ -241,15 +277,20 @@ impl ClusterState {
             |other: &&Vm| other.id != vm && other.specs().flat_map(|spec| &spec.nics).any(same);
         let others = self.vms.values().filter(has_it);
         let taken = match others.map(|vm| vm.name.to_string()).next() {
-            None if spec.nics[..number].iter().any(same) => "this machine itself".to_owned(),
+            None if spec.nics[..number].iter().any(same) => {
+                text!(self.level, "another NIC of this VM").to_owned()
+            }
             None => return Ok(()),
             Some(other) => other,
         };
         bad(
             &format!("nics[{number}]"),
-            format!(
-                "{} on {} is the address of {taken} already; leave it out to have one made",
-                nic.mac, nic.bridge
+            text!(
+                self.level,
+                "{mac} on {bridge} is already used by {taken}; omit the address to generate one",
+                mac = nic.mac,
+                bridge = nic.bridge,
+                taken
             ),
         )
     }
@@ -263,20 +304,31 @@ impl ClusterState {
     ) -> Result<(), Rejection> {
         let (name, size_bytes) = (&device.name, device.size_bytes);
         let problem = if let Some(other) = self.disk_user(device.id, DEVICE_DISK) {
-            format!(
-                "{name} is a whole device, and {} has it already: a device has one machine",
-                other.name
+            text!(
+                self.level,
+                "{name} is a block device that {vm} already uses; a device can belong to only one VM",
+                vm = other.name,
+                name
             )
         } else if disk.image().is_some() {
-            format!(
-                "{name} is a whole device, and nothing is written to it: copy the image there yourself, and leave it out"
+            text!(
+                self.level,
+                "{name} is a block device, which Baton does not fill from an image; copy the image there yourself and omit it",
+                name
             )
         } else if !disk.path.is_empty() && disk.path != DEVICE_DISK {
-            format!("{name} is a whole device and has no files; write `--disk {name}`")
+            text!(
+                self.level,
+                "{name} is a block device and has no files; use `--disk {name}`",
+                name
+            )
         } else if disk.size_bytes > size_bytes {
-            format!(
-                "{} bytes, and the device {name} has {size_bytes}; write `--disk {name}` for all of it",
-                disk.size_bytes
+            text!(
+                self.level,
+                "{requested} bytes requested, but the device {name} has {size_bytes}; use `--disk {name}` for the whole device",
+                requested = disk.size_bytes,
+                name,
+                size_bytes
             )
         } else {
             disk.path = DEVICE_DISK.into();
@@ -308,10 +360,11 @@ impl ClusterState {
         if spec.on_isolation == OnIsolation::RunUntilFenced && !fenced {
             return bad(
                 "on_isolation",
-                format!(
-                    "run-until-fenced needs storage that fences; {} has class {}",
-                    volume.name,
-                    volume.fence.as_str()
+                text!(
+                    self.level,
+                    "run-until-fenced requires storage with fencing; {volume} has fence class {class}",
+                    volume = volume.name,
+                    class = volume.fence.as_str()
                 ),
             );
         }
@@ -330,7 +383,10 @@ impl ClusterState {
         }
         if let Some(own) = own {
             if (own.bus == Bus::Nvram) != (disk.bus == Bus::Nvram) {
-                return bad(&field, "a disk cannot become NVRAM, nor NVRAM a disk");
+                return bad(
+                    &field,
+                    text!(self.level, "a disk cannot be converted to or from NVRAM"),
+                );
             }
             return Ok(Disk {
                 bus: disk.bus,
@@ -340,18 +396,24 @@ impl ClusterState {
         if let Some(other) = self.disk_user(volume.id, &disk.path) {
             return bad(
                 &field,
-                format!(
-                    "{} on {} is a disk of {} already",
-                    disk.path, disk.volume, other.name
+                text!(
+                    self.level,
+                    "{path} on {volume} is already a disk of {vm}",
+                    path = disk.path,
+                    volume = disk.volume,
+                    vm = other.name
                 ),
             );
         }
         if let Some(image) = self.image_at(volume.id, &disk.path) {
             return bad(
                 &field,
-                format!(
-                    "{} on {} is the image {image}; to have a disk made from it: {}:SIZE:{image}",
-                    disk.path, disk.volume, disk.volume
+                text!(
+                    self.level,
+                    "{path} on {volume} is the image {image}; to create a disk from it, use {volume}:SIZE:{image}",
+                    path = disk.path,
+                    volume = disk.volume,
+                    image
                 ),
             );
         }
@@ -364,9 +426,12 @@ impl ClusterState {
                 let of = left.map_or("", |left| &left.of);
                 return bad(
                     &field,
-                    format!(
-                        "{} on {} was left by {of}; take it with `--disk {}:existing:{}`, or choose another name",
-                        disk.path, disk.volume, disk.volume, disk.path
+                    text!(
+                        self.level,
+                        "{path} on {volume} was left by {of}; attach it with `--disk {volume}:existing:{path}`, or choose another name",
+                        path = disk.path,
+                        volume = disk.volume,
+                        of
                     ),
                 );
             }

@@ -10,6 +10,7 @@ use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Disk, LEFTOVERS_MAX, Leftover, MigrationState};
+use crate::replicated::text::text;
 
 impl ClusterState {
     /// The disks that a machine will have after a migration, then its new snapshot files, where some go along; else none.
@@ -25,7 +26,7 @@ impl ClusterState {
         let moved: Vec<&Disk> = files.iter().filter(|disk| !disk.made).collect();
         if self.leftovers.len() + moved.len() > LEFTOVERS_MAX {
             return Err(Rejection::TooLarge {
-                what: "files that wait to be deleted or taken".into(),
+                what: text!(self.level, "files awaiting deletion or reuse").into(),
                 max: LEFTOVERS_MAX as u64,
             });
         }
@@ -36,7 +37,7 @@ impl ClusterState {
             {
                 return Err(Rejection::BadSpec {
                     field: "storage".into(),
-                    problem: format!("there is a file {left} already; ask again"),
+                    problem: text!(self.level, "file {left} already exists; try again", left),
                 });
             }
         }
@@ -116,7 +117,11 @@ impl ClusterState {
     pub(super) fn leave_copies(&mut self, entry: &mut Entry<'_>, id: MigrationId) -> Applied {
         let migration = self.migration(id)?;
         if !matches!(migration.state, MigrationState::Aborted { .. }) {
-            return Err(wrong_state(migration, "its copies are in use"));
+            return Err(wrong_state(
+                self.level,
+                migration,
+                text!(self.level, "its disk copies are in use"),
+            ));
         }
         let (vm, to, token) = (migration.vm, migration.to, self.token_last);
         let of = self.vm_label(vm);
@@ -143,10 +148,12 @@ impl ClusterState {
         }
         if count > 0 {
             let objects = vec![Object::Migration(id), Object::Vm(vm), Object::Node(to)];
-            let detail = format!(
-                "what {} has of {} of {of}, which did not go along, is to be deleted",
-                self.node_label(to),
-                counted(count, "disk")
+            let detail = text!(
+                self.level,
+                "deleting the partial copies of {disks} of {of} on {node}",
+                node = self.node_label(to),
+                disks = counted(count, "disk"),
+                of
             );
             let kind = "migration.copies-left";
             self.note(entry, Severity::Info, objects, kind, detail, None);

@@ -20,6 +20,7 @@ use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Liveness, NodeRole};
+use crate::replicated::text::text;
 
 /// The longest address of a node that joins, bytes: a name of 253 and a port.
 const ADDRESS_BYTES_MAX: usize = 259;
@@ -37,18 +38,26 @@ impl ClusterState {
         authority: &Authority,
         first_node_key: Sha256,
     ) -> Applied {
+        let level = self.level;
         match &self.trust.authority {
             Some(known) if known == authority => return Ok(Outcome::Nothing),
             Some(_) => return Err(TrustRefusal::AlreadyFounded.into()),
             None => {}
         }
         let [root] = authority.roots.as_slice() else {
-            return Err(bad_authority("it begins with one root"));
+            return Err(bad_authority(text!(
+                level,
+                "a new authority must have exactly one root"
+            )));
         };
-        check_roots(&authority.roots)?;
+        check_roots(self.level, &authority.roots)?;
         self.node(authority.issuing.made_by)?;
         self.node_mut(FIRST_NODE)?.key = Some(first_node_key);
-        let detail = format!("certificates lead to the root {}", root.fingerprint);
+        let detail = text!(
+            level,
+            "certificate authority created with the root {fingerprint}",
+            fingerprint = root.fingerprint
+        );
         self.trust.authority = Some(authority.clone());
         self.note_trust(entry, "trust.founded", detail);
         Ok(Outcome::Nothing)
@@ -92,10 +101,12 @@ impl ClusterState {
             self.trust.join_tokens.len(),
             JOIN_TOKENS_MAX,
         )?;
-        let detail = format!(
-            "{} may join as {} by the token {id}",
-            token.node,
-            token.role.as_str()
+        let detail = text!(
+            self.level,
+            "join token {id} created for {node} as {role}",
+            node = token.node,
+            role = token.role.as_str(),
+            id
         );
         self.trust.join_tokens.insert(id.to_owned(), token);
         self.note_trust(entry, "join-token.made", detail);
@@ -120,7 +131,12 @@ impl ClusterState {
         let Some(token) = self.trust.join_tokens.remove(id) else {
             return Err(TrustRefusal::UnknownJoinToken { id: id.to_owned() }.into());
         };
-        let detail = format!("the token {id} for {} lets nobody in any more", token.node);
+        let detail = text!(
+            self.level,
+            "join token {id} for {node} revoked",
+            node = token.node,
+            id
+        );
         self.note_trust(entry, "join-token.revoked", detail);
         Ok(Outcome::Nothing)
     }
@@ -210,7 +226,10 @@ impl ClusterState {
         room_for("nodes", self.nodes.len(), NODES_MAX)?;
         if !membership::list_has_room(self, name.as_str(), address) {
             return Err(too_large(
-                "list of all nodes, whose names and addresses are too long together (nodes)",
+                text!(
+                    self.level,
+                    "nodes, because their names and addresses are too long in total"
+                ),
                 self.nodes.len(),
             ));
         }
@@ -229,9 +248,13 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Node(id_of_node)],
             "node.added",
-            format!(
-                "{name} at {address} as {}, by the token {id}",
-                role.as_str()
+            text!(
+                self.level,
+                "{name} joined at {address} as {role} with join token {id}",
+                role = role.as_str(),
+                name,
+                address,
+                id
             ),
             None,
         );
@@ -269,15 +292,17 @@ impl ClusterState {
             ACCESS_TOKENS_MAX,
         )?;
         let tags: Vec<&str> = token.tags.iter().map(Name::as_str).collect();
-        let detail = format!(
-            "{} is {} by the token {id}, for {}",
-            token.user,
-            token.role.as_str(),
-            if tags.is_empty() {
+        let detail = text!(
+            self.level,
+            "access token {id} created for {user} with role {role}, for {scope}",
+            user = token.user,
+            role = token.role.as_str(),
+            scope = if tags.is_empty() {
                 "everything".to_owned()
             } else {
-                format!("machines tagged {}", tags.join(", "))
-            }
+                text!(self.level, "VMs tagged {tags}", tags = tags.join(", "))
+            },
+            id
         );
         tokens.insert(id.to_owned(), token);
         self.note_trust(entry, "access-token.made", detail);
@@ -288,7 +313,12 @@ impl ClusterState {
         let Some(token) = self.trust.access_tokens.remove(id) else {
             return Err(TrustRefusal::UnknownAccessToken { id: id.to_owned() }.into());
         };
-        let detail = format!("the token {id} of {} is worth nothing any more", token.user);
+        let detail = text!(
+            self.level,
+            "access token {id} of {user} revoked",
+            user = token.user,
+            id
+        );
         self.note_trust(entry, "access-token.revoked", detail);
         Ok(Outcome::Nothing)
     }
@@ -313,38 +343,48 @@ impl ClusterState {
             }
             .into());
         }
-        check_roots(roots)?;
+        check_roots(self.level, roots)?;
         let trusted = |root: &Root| {
             let mut trusted = known.roots.iter();
             trusted.find(|old| old.fingerprint == root.fingerprint)
         };
         if roots.iter().all(|root| trusted(root).is_none()) {
-            return Err(bad_authority(
-                "one of its roots must be trusted already, or no node would follow; add the new root beside the old one first",
-            ));
+            return Err(bad_authority(text!(
+                self.level,
+                "one root must already be trusted, or the nodes would reject the change; add the new root alongside the old one first"
+            )));
         }
         let changed = |root: &Root| {
             trusted(root).is_some_and(|old| old.certificate_pem != root.certificate_pem)
         };
         if roots.iter().any(changed) {
-            return Err(bad_authority("a root that stays keeps its certificate"));
+            return Err(bad_authority(text!(
+                self.level,
+                "the certificate of an existing root cannot change"
+            )));
         }
         let (kind, detail) = if issuing.generation == expects {
             let added = roots.len() == 2 && known.roots.len() == 1 && roots[0] == known.roots[0];
             if !added || *issuing != known.issuing {
-                return Err(bad_authority(
-                    "within one generation a second root can be put behind the only one, and nothing else",
-                ));
+                return Err(bad_authority(text!(
+                    self.level,
+                    "without a new generation, the only allowed change is to add a second root"
+                )));
             }
             ("ca.root-added", "a second root is trusted".to_owned())
         } else if Some(issuing.generation) == expects.checked_add(1) {
             self.node(issuing.made_by)?;
-            let detail = format!("generation {} signs certificates", issuing.generation);
+            let detail = text!(
+                self.level,
+                "issuing CA generation {generation} now signs certificates",
+                generation = issuing.generation
+            );
             ("ca.rotated", detail)
         } else {
-            return Err(bad_authority(
-                "the next issuing CA is of the next generation; look: clusterctl cluster ca show",
-            ));
+            return Err(bad_authority(text!(
+                self.level,
+                "the new issuing CA must have the next generation number; see: clusterctl cluster ca show"
+            )));
         };
         self.trust.authority = Some(Authority {
             roots: roots.to_vec(),
@@ -367,7 +407,11 @@ impl ClusterState {
             return Err(TrustRefusal::OnlyRoot.into());
         }
         roots.retain(|root| root.fingerprint != *fingerprint);
-        let detail = format!("the root {fingerprint} is not trusted any more");
+        let detail = text!(
+            self.level,
+            "the root {fingerprint} is no longer trusted",
+            fingerprint
+        );
         self.note_trust(entry, "ca.root-retired", detail);
         Ok(Outcome::Nothing)
     }
@@ -401,9 +445,11 @@ impl ClusterState {
             TRUSTED_CLUSTERS_MAX,
         )?;
         self.trust.clusters.insert(name.clone(), cluster.clone());
-        let detail = format!(
-            "machines of {name} may come here: its root is {}",
-            cluster.fingerprint
+        let detail = text!(
+            self.level,
+            "cluster {name} is now trusted, with the root {fingerprint}",
+            fingerprint = cluster.fingerprint,
+            name
         );
         self.note_trust(entry, "cluster.trusted", detail);
         Ok(Outcome::Nothing)
@@ -414,7 +460,7 @@ impl ClusterState {
             let name = name.clone();
             return Err(TrustRefusal::UnknownCluster { name }.into());
         }
-        let detail = format!("machines of {name} may not come here any more");
+        let detail = text!(self.level, "cluster {name} is no longer trusted", name);
         self.note_trust(entry, "cluster.distrusted", detail);
         Ok(Outcome::Nothing)
     }
@@ -464,11 +510,16 @@ fn check_token_id(id: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn check_roots(roots: &[Root]) -> Result<(), Rejection> {
+fn check_roots(level: u32, roots: &[Root]) -> Result<(), Rejection> {
     match roots {
         [_] => {}
         [old, new] if old.fingerprint != new.fingerprint => {}
-        _ => return Err(bad_authority("it has one root, or two different ones")),
+        _ => {
+            return Err(bad_authority(text!(
+                level,
+                "it must have one root or two different roots"
+            )));
+        }
     }
     for root in roots {
         if root.certificate_pem.len() > PEM_BYTES_MAX {

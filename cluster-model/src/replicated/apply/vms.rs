@@ -15,6 +15,7 @@ use crate::replicated::state::{
     Boot, ClusterState, Definition, Desired, DiskSpec, LEFTOVERS_MAX, MigrationState, OnEnd,
     Ownership, OwnershipCause, Vm, VmChange, VmSpec,
 };
+use crate::replicated::text::text;
 use crate::safeguards::Safeguard;
 use crate::scheduling::placement;
 use crate::scheduling::qemu;
@@ -51,11 +52,11 @@ impl ClusterState {
         desired: Desired,
     ) -> Applied {
         if self.vm_named(name).is_some() {
-            return Err(name_taken("machine", name));
+            return Err(name_taken(text!(self.level, "VM"), name));
         }
         if self.vms.len() >= VMS_MAX {
             return Err(Rejection::TooLarge {
-                what: "machines".into(),
+                what: text!(self.level, "VMs").into(),
                 max: VMS_MAX as u64,
             });
         }
@@ -144,7 +145,11 @@ impl ClusterState {
             return Err(Rejection::Owned { vm, owner });
         }
         let (name, spec) = (known.name.clone(), change.of(&known.spec));
-        limits::check_spec(&spec, known.disks.iter().map(|disk| disk.size_bytes))?;
+        limits::check_spec_at(
+            self.level,
+            &spec,
+            known.disks.iter().map(|disk| disk.size_bytes),
+        )?;
         check_policy(&spec)?;
         if change.accept_disks {
             let known = self.vm_mut(vm)?;
@@ -186,7 +191,7 @@ impl ClusterState {
         let files = known.disks.len() * (1 + known.snapshots.len());
         if self.leftovers.len() + files > LEFTOVERS_MAX {
             return Err(Rejection::TooLarge {
-                what: "files that wait to be deleted or taken".into(),
+                what: text!(self.level, "files awaiting deletion or reuse").into(),
                 max: LEFTOVERS_MAX as u64,
             });
         }
@@ -215,7 +220,12 @@ impl ClusterState {
             vec![Object::Vm(vm)],
             "vm.deleted",
             match keep_disks {
-                true => format!("{name}; its disks stay for another machine{devices}"),
+                true => text!(
+                    self.level,
+                    "{name}; its disks are kept for another VM{devices}",
+                    name,
+                    devices
+                ),
                 false => format!("{name} and its disks{devices}"),
             },
             None,
@@ -231,6 +241,7 @@ impl ClusterState {
         forced: bool,
         on: Option<NodeId>,
     ) -> Applied {
+        let level = self.level;
         if let Some(node) = on {
             self.node(node)?;
         }
@@ -256,16 +267,19 @@ impl ClusterState {
         if desired == Desired::Stopped
             && let Some(migration) = self.open_migration(vm).map(|migration| migration.id)
         {
-            self.end_migration_aborted(entry, migration, "the machine is to stop");
+            self.end_migration_aborted(entry, migration, text!(level, "the VM is being stopped"));
         }
         if changed {
             let (kind, words) = match desired {
-                Desired::Running => ("vm.start-asked", "should run"),
+                Desired::Running => ("vm.start-asked", text!(level, "was asked to start")),
                 Desired::Stopped if forced => (
                     "vm.stop-forced",
-                    "should stop at once, without waiting for its disks",
+                    text!(
+                        level,
+                        "was asked to stop immediately, without flushing its disks"
+                    ),
                 ),
-                Desired::Stopped => ("vm.stop-asked", "should stop"),
+                Desired::Stopped => ("vm.stop-asked", text!(level, "was asked to stop")),
             };
             self.note(
                 entry,
@@ -295,6 +309,7 @@ impl ClusterState {
         expects: Token,
         why: &Why,
     ) -> Applied {
+        let level = self.level;
         let known = self.vm(vm)?;
         if known.ownership.token != expects {
             return Err(stale(known, format!("token {expects}")));
@@ -338,10 +353,12 @@ impl ClusterState {
         if has_generations && known.reverts_to.or(known.resumes_from).is_some() {
             known.generation = Some(token);
         }
-        let detail = format!(
-            "{} is started on {} under {token}",
-            self.vm_label(vm),
-            self.node_label(node)
+        let detail = text!(
+            level,
+            "starting {vm} on {node} with fencing token {token}",
+            vm = self.vm_label(vm),
+            node = self.node_label(node),
+            token
         );
         self.note(
             entry,
@@ -442,6 +459,7 @@ impl ClusterState {
         node: NodeId,
         token: Token,
     ) -> Applied {
+        let level = self.level;
         self.check_owner(vm, node, token)?;
         let node_name = self.node_label(node);
         let known = self.vm_mut(vm)?;
@@ -454,7 +472,7 @@ impl ClusterState {
         known.unheard = None;
         let cause = known.ownership.cause;
         let runs = match known.exported {
-            true => format!("the disks of {} are served on", known.name),
+            true => text!(level, "the disks of {vm} are exported on", vm = known.name),
             false => format!("{} runs on", known.name),
         };
         self.leave_old_disks(vm);
@@ -509,6 +527,7 @@ impl ClusterState {
         expects: Token,
         why: &Why,
     ) -> Applied {
+        let level = self.level;
         let known = self.vm(vm)?;
         let (Some(owner), true) = (known.ownership.owner, known.ownership.token == expects) else {
             return Err(stale(known, format!("token {expects}")));
@@ -519,14 +538,15 @@ impl ClusterState {
         if !self.may_leave(known) {
             return Err(Rejection::NoFence { vm });
         }
-        let detail = format!(
-            "{} is to leave {}, which does not reach its storage",
-            known.name,
-            self.node_label(owner)
+        let detail = text!(
+            level,
+            "restarting {vm} on another node, because {node} cannot reach its storage",
+            vm = known.name,
+            node = self.node_label(owner)
         );
         // Whatever way it was on: it cannot bring its disks to rest there.
         if let Some(migration) = self.open_migration(vm).map(|migration| migration.id) {
-            let reason = "the source does not reach the machine's storage";
+            let reason = text!(level, "the source cannot reach the VM's storage");
             self.end_migration_aborted(entry, migration, reason);
         }
         self.vm_mut(vm)?.leaves = true;
@@ -564,10 +584,15 @@ impl ClusterState {
         expects: Token,
         reason: &ReleaseReason,
     ) -> Applied {
+        let level = self.level;
         self.check_owner(vm, node, expects)?;
         self.tokens_left(1)?;
         if let Some(migration) = self.open_migration(vm).map(|migration| migration.id) {
-            self.end_migration_aborted(entry, migration, "the machine stopped on its source");
+            self.end_migration_aborted(
+                entry,
+                migration,
+                text!(level, "the VM stopped on the source"),
+            );
         }
         let crashes_max = usize::from(self.settings.crashes_max);
         let at_ms = entry.at_ms;
@@ -604,7 +629,12 @@ impl ClusterState {
                 (
                     Severity::Info,
                     "vm.stopped",
-                    format!("{name} stopped on {node_name} without waiting for its disks"),
+                    text!(
+                        level,
+                        "{name} stopped on {node_name} without flushing its disks",
+                        name,
+                        node_name
+                    ),
                 )
             }
             ReleaseReason::GuestShutDown if known.is_rebooting(at_ms) => {
@@ -613,7 +643,12 @@ impl ClusterState {
                 (
                     Severity::Info,
                     "vm.rebooted",
-                    format!("{name} has shut down on {node_name} in order to reboot"),
+                    text!(
+                        level,
+                        "{name} shut down on {node_name} for a reboot",
+                        name,
+                        node_name
+                    ),
                 )
             }
             ReleaseReason::GuestShutDown => {
@@ -622,7 +657,12 @@ impl ClusterState {
                 (
                     Severity::Info,
                     "vm.shut-down",
-                    format!("{name} shut itself down on {node_name}"),
+                    text!(
+                        level,
+                        "{name} was shut down by its guest on {node_name}",
+                        name,
+                        node_name
+                    ),
                 )
             }
             ReleaseReason::GuestReset => {
@@ -630,7 +670,12 @@ impl ClusterState {
                 (
                     Severity::Info,
                     "vm.rebooted",
-                    format!("{name} reboots; {node_name} has not what it boots any more"),
+                    text!(
+                        level,
+                        "{name} restarts for a reboot, because its boot files are no longer available on {node_name}",
+                        name,
+                        node_name
+                    ),
                 )
             }
             ReleaseReason::MonitorEnded(how) => {
@@ -641,7 +686,13 @@ impl ClusterState {
                 (
                     Severity::Error,
                     "vm.crashed",
-                    format!("the monitor of {name} on {node_name} ended: {how}"),
+                    text!(
+                        level,
+                        "the monitor of {name} on {node_name} exited: {how}",
+                        name,
+                        node_name,
+                        how
+                    ),
                 )
             }
             ReleaseReason::PathLost => {
@@ -649,7 +700,12 @@ impl ClusterState {
                 (
                     Severity::Warn,
                     "vm.path-lost",
-                    format!("{node_name} let go of {name}: it does not reach its storage"),
+                    text!(
+                        level,
+                        "{node_name} released {name}, because it cannot reach the VM's storage",
+                        node_name,
+                        name
+                    ),
                 )
             }
             ReleaseReason::MemoryLost(how) => {
@@ -657,8 +713,12 @@ impl ClusterState {
                 (
                     Severity::Error,
                     "vm.memory-lost",
-                    format!(
-                        "{name} begins anew, since its memory had not all come to {node_name}: {how}"
+                    text!(
+                        level,
+                        "{name} restarts, because not all of its memory arrived on {node_name}: {how}",
+                        name,
+                        node_name,
+                        how
                     ),
                 )
             }
@@ -668,7 +728,7 @@ impl ClusterState {
                 (
                     Severity::Error,
                     "vm.held",
-                    format!("{name} is not started: {how}"),
+                    text!(level, "{name} was not started: {how}", name, how),
                 )
             }
             ReleaseReason::StartFailed(how) => {
@@ -696,7 +756,12 @@ impl ClusterState {
                 .filter(|&&crash| at_ms.saturating_sub(crash) < CRASH_WINDOW_MS)
                 .count();
             if recent >= crashes_max {
-                let reason = format!("it ended {recent} times within ten minutes; last: {detail}");
+                let reason = text!(
+                    level,
+                    "it failed {recent} times within ten minutes; last failure: {detail}",
+                    recent,
+                    detail
+                );
                 let reason = super::clip(reason, super::DETAIL_BYTES_MAX);
                 known.held = Some(reason.clone());
                 held = Some(reason);
@@ -727,7 +792,12 @@ impl ClusterState {
                 Severity::Error,
                 vec![Object::Vm(vm)],
                 "vm.held",
-                format!("{name} is not started again: {reason}; try: clusterctl vm start {name}"),
+                text!(
+                    level,
+                    "{name} is not restarted: {reason}; try: clusterctl vm start {name}",
+                    name,
+                    reason
+                ),
                 None,
             );
         }
@@ -768,10 +838,13 @@ impl ClusterState {
                 *reserved_at = entry.index;
             }
         }
-        let detail = format!(
-            "{} takes {token} on {}: {reason}",
-            self.vm_label(vm),
-            self.node_label(node)
+        let detail = text!(
+            self.level,
+            "{vm} has the new fencing token {token} on {node}: {reason}",
+            vm = self.vm_label(vm),
+            node = self.node_label(node),
+            token,
+            reason
         );
         self.note(
             entry,

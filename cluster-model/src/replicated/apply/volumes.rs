@@ -8,6 +8,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::settings::SETTLE_MS_MAX;
 use crate::replicated::state::{ClusterState, Liveness, Redirect, Volume};
+use crate::replicated::text::text;
 
 /// The longest address or identity of a volume, bytes.
 const URL_BYTES_MAX: usize = 2_048;
@@ -31,7 +32,11 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Volume(id)],
             "volume.attached",
-            format!("{} is reached again, with its disks", found.name),
+            text!(
+                self.level,
+                "{volume} was reattached with its disks",
+                volume = found.name
+            ),
             None,
         );
         Ok(Outcome::Volume(id))
@@ -55,7 +60,12 @@ impl ClusterState {
             if let Some(known) = volumes.find(same) {
                 return Err(Rejection::BadSpec {
                     field: "url".into(),
-                    problem: format!("this is volume `{}` already ({})", known.name, known.url),
+                    problem: text!(
+                        self.level,
+                        "volume `{name}` already uses this storage ({url})",
+                        name = known.name,
+                        url = known.url
+                    ),
                 });
             }
         }
@@ -122,7 +132,9 @@ impl ClusterState {
         };
         let relay = match through {
             None => None,
-            Some(through) if through == node => return Err(bad("through", "is the node itself")),
+            Some(through) if through == node => {
+                return Err(bad("through", text!(self.level, "must be another node")));
+            }
             Some(through) => Some(self.node(through)?.clone()),
         };
         let Some(volume) = self.volumes.get_mut(&id) else {
@@ -133,13 +145,19 @@ impl ClusterState {
         };
         let (severity, kind, told) = if let Some(relay) = relay {
             if !volume.can_be_redirected() {
-                return Err(bad("volume", "has no server that another node could reach"));
+                return Err(bad(
+                    "volume",
+                    text!(self.level, "has no server that another node could relay to"),
+                ));
             }
             if !is_ticket(ticket) {
                 return Err(bad("ticket", "is not 32 bytes in hexadecimal"));
             }
             if relay.liveness != Liveness::Up || volume.redirected.contains_key(&relay.id) {
-                return Err(bad("through", "has no way to the volume itself"));
+                return Err(bad(
+                    "through",
+                    text!(self.level, "has no direct path to the volume"),
+                ));
             }
             let way = Redirect {
                 through: relay.id,
@@ -192,7 +210,10 @@ impl ClusterState {
         let mut left = self.forget_files_on(volume).unwrap_or_default();
         if self.settings.backup_volume == name.as_str() {
             self.settings.backup_volume.clear();
-            left.push_str("; no backups go there any more");
+            left.push_str(text!(
+                self.level,
+                "; cluster backups are no longer written to it"
+            ));
         }
         self.note(
             entry,
@@ -266,7 +287,7 @@ mod tests {
         assert_eq!(world.vm(db).disks[0].size_bytes, BYTES);
         assert!(world.vm(db).disks_made(), "nothing is ever made on it");
         let second = world.refused(on("web", "lun-7", |_| ())).to_string();
-        assert!(second.contains("db has it already"), "{second}");
+        assert!(second.contains("db already uses"), "{second}");
         let keep_disks = false;
         world.done(Command::DeleteVm { vm: db, keep_disks });
         assert!(
@@ -332,7 +353,7 @@ mod tests {
         let told = refusals(3)[0].in_words(state);
         assert_eq!(
             told,
-            "`lun-7` is the device /dev/disk/by-id/lun-7 of n1, n2, which n3 does not reach: a pass-through disk moves only between nodes that both reach it"
+            "`lun-7` is the device /dev/disk/by-id/lun-7 of n1, n2, which n3 cannot reach; a pass-through disk can migrate only between nodes that both reach it"
         );
     }
 
@@ -350,7 +371,7 @@ mod tests {
             panic!("{plan:?}");
         };
         assert!(
-            reason.contains("a pass-through disk moves only"),
+            reason.contains("a pass-through disk can migrate only"),
             "{reason}"
         );
     }

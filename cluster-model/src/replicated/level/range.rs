@@ -41,6 +41,9 @@ pub const SNAPSHOT_MERGES: u32 = 3;
 /// A VM keeps its latest events when the event history overflows.
 pub const RETAINED_EVENTS: u32 = 3;
 
+/// Events, hold reasons and rejections are stored in their revised wording.
+pub const REVISED_WORDING: u32 = 3;
+
 /// Nodes report which optional migration features they support.
 pub const MIGRATION_SUPPORT: u32 = 3;
 

@@ -1,14 +1,29 @@
 //! Formats a rejection for users, replacing IDs with the names from the state.
 
-use super::Rejection;
+use super::{Rejection, frozen};
 use crate::ids::{NodeId, VmId};
+use crate::replicated::level::{LEVELS, REVISED_WORDING};
 use crate::replicated::state::{ClusterState, Volume};
+use crate::replicated::text::text;
 
 impl Rejection {
     /// The text with people's names where `Display`, which knows no state, has numbers.
     pub fn in_words(&self, state: &ClusterState) -> String {
+        self.in_words_at(LEVELS.newest, state)
+    }
+
+    /// The message with IDs, as `level` stores it.
+    pub(crate) fn message_at(&self, level: u32) -> String {
+        match level >= REVISED_WORDING {
+            true => self.to_string(),
+            false => frozen::message(self),
+        }
+    }
+
+    /// The message with names, as `level` stores it in the audit log.
+    pub(crate) fn in_words_at(&self, level: u32, state: &ClusterState) -> String {
         let (vm, nodes) = self.objects();
-        let mut text = self.to_string();
+        let mut text = self.message_at(level);
         for node in nodes.into_iter().flatten() {
             text = renamed(&text, &node.to_string(), &state.node_label(node));
         }
@@ -19,7 +34,7 @@ impl Rejection {
             && let Some(known) = state.volumes.get(volume)
         {
             if known.is_device() {
-                return no_such_device(state, *node, known);
+                return no_such_device(level, state, *node, known);
             }
             text = renamed(&text, &volume.to_string(), known.name.as_str());
         }
@@ -86,7 +101,7 @@ impl Rejection {
 }
 
 /// Why a machine with a pass-through disk cannot be on a node.
-fn no_such_device(state: &ClusterState, node: NodeId, device: &Volume) -> String {
+fn no_such_device(level: u32, state: &ClusterState, node: NodeId, device: &Volume) -> String {
     let of: Vec<String> = device
         .nodes
         .iter()
@@ -96,11 +111,13 @@ fn no_such_device(state: &ClusterState, node: NodeId, device: &Volume) -> String
         true => String::new(),
         false => format!(" of {}", of.join(", ")),
     };
-    format!(
-        "`{}` is the device {}{of}, which {} does not reach: a pass-through disk moves only between nodes that both reach it",
-        device.name,
-        device.device_path().unwrap_or_default(),
-        state.node_label(node)
+    text!(
+        level,
+        "`{volume}` is the device {path}{of}, which {node} cannot reach; a pass-through disk can migrate only between nodes that both reach it",
+        volume = device.name,
+        path = device.device_path().unwrap_or_default(),
+        node = state.node_label(node),
+        of
     )
 }
 
@@ -137,7 +154,7 @@ mod tests {
         };
         assert_eq!(
             here.in_words(&world.state),
-            "a is on n1 already; choose another node with --to"
+            "a is already on n1; choose another node with --to"
         );
         let unknown = Rejection::NotRunning { vm: VmId(99) };
         assert!(unknown.in_words(&world.state).starts_with("vm-99 "));

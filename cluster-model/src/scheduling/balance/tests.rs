@@ -101,11 +101,11 @@ fn a_machine_that_moved_rests_and_rules_and_room_are_kept() {
     left_alone(&pinned, LATER_MS, "rule");
     let mut full = world.clone();
     full.running("filler", 780, NodeId(2));
-    left_alone(&full, LATER_MS, "too full itself");
+    left_alone(&full, LATER_MS, "would be overloaded");
     for vm in world.state.vms.values_mut() {
         vm.moved_at_ms = world.now_ms;
     }
-    left_alone(&world, world.now_ms + 1_000, "rests");
+    left_alone(&world, world.now_ms + 1_000, "cooldown");
 }
 
 #[test]

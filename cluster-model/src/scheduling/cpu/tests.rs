@@ -108,7 +108,10 @@ fn a_machine_that_was_told_of_more_stays_where_it_has_it_and_the_refusal_names_w
         panic!("{refused:?}");
     };
     let words = refused.in_words(&world.state);
-    assert!(words.contains("avx") && words.contains("of n2 "), "{words}");
+    assert!(
+        words.contains("avx") && words.contains("to n2: "),
+        "{words}"
+    );
     assert_eq!(
         world.state.may_migrate(vm, NodeId(1), NodeId(3), None),
         Ok(())

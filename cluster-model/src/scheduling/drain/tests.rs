@@ -115,7 +115,7 @@ fn a_plan_says_what_cannot_move_and_why() {
         (fits, stays)
     );
     match &planned.machines[1].step {
-        Step::Stays { reason } => assert!(reason.contains("no room"), "{reason}"),
+        Step::Stays { reason } => assert!(reason.contains("insufficient memory"), "{reason}"),
         other => panic!("{other:?}"),
     }
 }
@@ -186,7 +186,10 @@ fn a_machine_with_no_place_is_stuck_at_once_when_nothing_else_moves() {
     drain(&mut world);
     run(&mut world, |_, _| true);
     let record = &world.state.drains[&NODE];
-    assert!(record.stuck[&vm].contains("no room"), "{record:?}");
+    assert!(
+        record.stuck[&vm].contains("insufficient memory"),
+        "{record:?}"
+    );
     assert!(record.ended_at_ms > 0);
 }
 

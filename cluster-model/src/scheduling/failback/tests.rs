@@ -115,10 +115,7 @@ fn fail_back_brings_the_drained_machines_home_and_no_others() {
         matches!(&planned[..], [PlannedMachine { vm, step: Step::Move { to: NODE, .. }, .. }] if *vm == home),
         "{planned:?}"
     );
-    assert_eq!(
-        said(&world, "failback.started"),
-        ["1 machine returns to n1"]
-    );
+    assert_eq!(said(&world, "failback.started"), ["1 VM will return to n1"]);
     run(&mut world, &Observed::default(), |_, _| true);
     assert_eq!(world.vm(home).ownership.owner, Some(NODE));
     assert_eq!(world.vm(home).home, None);
@@ -128,7 +125,7 @@ fn fail_back_brings_the_drained_machines_home_and_no_others() {
     assert!(world.state.failbacks.is_empty());
     assert_eq!(
         said(&world, "failback.done"),
-        ["what a drain took from n1 is back"]
+        ["failback to n1 is complete"]
     );
     assert_eq!(plan(&world.state, NODE, &Observed::default(), RATE), vec![]);
 }
@@ -200,7 +197,7 @@ fn a_return_that_fails_too_often_stays_away_and_the_rest_returns() {
     assert_eq!(world.vm(easy).ownership.owner, Some(NODE));
     assert_eq!(world.vm(stubborn).ownership.owner, Some(NodeId(2)));
     assert_eq!(said(&world, "failback.stays").len(), 1);
-    assert!(said(&world, "failback.done")[0].contains("but for 1 machine"));
+    assert!(said(&world, "failback.done")[0].contains("except for 1 VM"));
     // A person may ask once more: the tries begin anew.
     uncordon(&mut world, true);
     run(&mut world, &Observed::default(), |_, _| true);
@@ -221,7 +218,8 @@ fn what_does_not_fit_at_home_stays_away_with_the_reason() {
     assert_eq!(world.vm(large).ownership.owner, Some(NodeId(2)));
     let stays = said(&world, "failback.stays");
     assert!(
-        stays[0].starts_with("large does not return to n1:") && stays[0].contains("no room"),
+        stays[0].starts_with("large cannot return to n1:")
+            && stays[0].contains("insufficient memory"),
         "{stays:?}"
     );
 }

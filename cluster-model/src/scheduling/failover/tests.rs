@@ -64,7 +64,8 @@ fn what_does_not_fit_waits_with_one_note_and_starts_when_there_is_room() {
     );
     let words = why_not_running(&world.state, world.vm(low)).expect("it waits");
     assert!(
-        words.contains("low waits: no node can take it") && words.contains("no room"),
+        words.contains("low is waiting: no node can run it")
+            && words.contains("insufficient memory"),
         "{words:?}"
     );
     world.desire(waits, Desired::Stopped);

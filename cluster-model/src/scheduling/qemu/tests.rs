@@ -23,11 +23,11 @@ fn a_machine_is_pinned_to_what_every_node_has_and_moves_to_newer_qemus_only() {
     let other = world.running_with("b", pc(|_| ()), NodeId(2));
     assert_eq!(world.vm(other).qemu_cpu.as_deref(), Some("Nehalem-v1"));
 
-    assert!(why_not(&mut world, vm, 3).contains("has no QEMU: apt-get install"));
+    assert!(why_not(&mut world, vm, 3).contains("has no QEMU; run `apt-get install"));
     let (migration, _) = world.migrate(vm, NodeId(2));
     world.cutover(migration);
     world.activate(vm);
-    assert!(why_not(&mut world, vm, 1).contains("the one there is older, 7.0"));
+    assert!(why_not(&mut world, vm, 1).contains("the older version 7.0"));
 }
 
 #[test]
@@ -39,9 +39,9 @@ fn no_machine_leaves_an_old_emulator_nor_passes_between_kvm_and_an_emulator() {
     };
     let mut world = World::with_qemus(&[emulates(7), emulates(10), Some(qemu(10))]);
     let old = world.running_with("a", pc(|_| ()), NodeId(1));
-    assert!(why_not(&mut world, old, 2).contains("would lose memory"));
+    assert!(why_not(&mut world, old, 2).contains("can lose memory"));
     let new = world.running_with("b", pc(|_| ()), NodeId(2));
-    assert!(why_not(&mut world, new, 3).contains("would run by KVM"));
+    assert!(why_not(&mut world, new, 3).contains("would run with KVM"));
 }
 
 #[test]
@@ -57,10 +57,13 @@ fn what_a_node_lacks_is_one_sentence_that_says_how_it_gets_it() {
             pc(|pc| pc.firmware = Firmware::UefiSecure),
             "apt-get install ovmf",
         ),
-        (pc(|pc| pc.cpu = Some("Z80".into())), "at best: EPYC-v3"),
+        (
+            pc(|pc| pc.cpu = Some("Z80".into())),
+            "best available: EPYC-v3",
+        ),
         (
             pc(|pc| pc.machine_type = Some("pc-q35-9.0".into())),
-            "at best: pc-q35-7.0",
+            "best available: pc-q35-7.0",
         ),
     ] {
         let lacks = offers(&world.state.nodes[&NodeId(1)], spec.boot.pc().unwrap()).unwrap_err();

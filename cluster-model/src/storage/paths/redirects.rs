@@ -137,7 +137,7 @@ impl Redirects {
         if !is_up || !needs(state, node, volume.id) {
             self.open_ms.remove(&way);
             self.cut_ms.remove(&way);
-            let why = Why::rule("no machine there needs the volume any more");
+            let why = Why::rule("no VM on that node uses the volume any more");
             return present.map(|_| to(None, why));
         }
         // Who has said nothing yet has lost nothing and found nothing.
@@ -152,7 +152,7 @@ impl Redirects {
             }
             self.open_ms.remove(&way);
             self.back_ms.insert(way, (steady_ms, lost));
-            let why = Why::rule("its own way has been open for a while")
+            let why = Why::rule("the node's direct path is stable again")
                 .with("for at least", format_args!("{} s", due_ms / 1_000));
             return Some(to(None, why));
         }
@@ -173,7 +173,7 @@ impl Redirects {
             *lost = if held { 0 } else { lost.saturating_add(1) };
         }
         let why = Why::rule(
-            "its node does not reach the volume's server, and others do: it goes through the one that serves as coordinator",
+            "the node cannot reach the volume's server, so its I/O is redirected through the volume's coordinator",
         );
         let why = match present {
             None => why,
@@ -233,7 +233,7 @@ impl Redirects {
                 options: MigrationOptions::default(),
                 cause: MigrationCause::Balance,
                 why: choice.why(
-                    "its node has reached its storage through another for long: it moves to one that reaches it itself",
+                    "its I/O has been redirected for a long time, so it migrates to a node with a direct path",
                     &fleet,
                 ),
             });

@@ -1,6 +1,6 @@
 //! A monitor that the log lets run is not ended: only what the log has given elsewhere, has told to leave, or stopped, is.
 
-use cluster_model::phase::Phase;
+use cluster_model::node::phase::Phase;
 use cluster_model::{ClusterState, Desired, Liveness, Vm};
 
 use crate::world::{World, node_id};

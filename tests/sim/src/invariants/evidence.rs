@@ -1,7 +1,7 @@
 //! No machine is taken from a node while something there may still run it: every monitor's own deadline has passed, and
 //! so has the node's lease, by a book that is kept apart from what the code makes of grants.
 
-use cluster_model::phase::Phase;
+use cluster_model::node::phase::Phase;
 use cluster_model::{ClusterState, Command, Liveness, Reply};
 
 use crate::world::{MS, World, node_of};

@@ -1,6 +1,6 @@
 //! A source that still has memory of a machine that runs elsewhere is not ended before that has come.
 
-use cluster_model::phase::Phase;
+use cluster_model::node::phase::Phase;
 use cluster_model::{Arrival, Side};
 
 use crate::world::World;

@@ -88,7 +88,7 @@ async fn qemu_is_confined_its_death_is_a_crash_and_a_node_without_it_says_so() -
     cluster
         .refuses(
             &format!("vm migrate pc --to {other}"),
-            "has no QEMU: apt-get install",
+            "has no QEMU; run `apt-get install",
         )
         .await?;
     cluster
@@ -151,7 +151,7 @@ async fn under_kvm_a_machine_moves_from_an_old_qemu_to_a_new_one_and_not_back() 
     cluster.does("vm migrate pc --to n2").await?;
     counts_on(&cluster, 2).await?;
     cluster
-        .refuses("vm migrate pc --to n1", "the one there is older")
+        .refuses("vm migrate pc --to n1", "has the older version")
         .await?;
 
     give(&mut cluster, "n1", (&old, "tcg"), "7.2 (tcg)").await?;
@@ -159,6 +159,6 @@ async fn under_kvm_a_machine_moves_from_an_old_qemu_to_a_new_one_and_not_back() 
     cluster.does("vm start pc --on n1").await?;
     counts_on(&cluster, 3).await?;
     cluster
-        .refuses("vm migrate pc --to n3", "would lose memory")
+        .refuses("vm migrate pc --to n3", "can lose memory")
         .await
 }

@@ -34,7 +34,7 @@ impl Owned<'_> {
             (false, true) => self.catch_up(monitor, aborted_at),
             _ => self.rekey(
                 monitor.writes_unanswered,
-                "its migration was aborted after it said quiet",
+                "its migration was aborted after the guest was paused for the cutover",
             ),
         }
     }
@@ -57,8 +57,7 @@ impl Owned<'_> {
             .then(|| Act::ProposeAbort {
                 vm: self.vm.id,
                 migration: part.id,
-                reason: "the cutover was not decided in time, and the guest stands still"
-                    .to_owned(),
+                reason: "the cutover timed out while the guest was paused".to_owned(),
             })
     }
 

@@ -108,7 +108,7 @@ fn nobody_undoes_a_change_that_they_never_saw() {
     let (mut world, vm) = running();
     let late = define(&world, vm, &["a"], |spec| spec.vcpus = 2);
     world.done(define(&world, vm, &["a"], |spec| spec.priority = 7));
-    assert!(world.refused(late).to_string().contains("somebody else"));
+    assert!(world.refused(late).to_string().contains("another request"));
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn a_disk_that_is_taken_away_is_kept_and_the_others_and_the_nvram_stay_where_the
         world
             .refused(other)
             .to_string()
-            .contains("a disk of a already")
+            .contains("already a disk of a")
     );
     world.done(define(&world, vm, &["b"], |spec| *spec = pc(|_| ())));
     assert!(world.state.leftovers.is_empty(), "its guest has it still");
@@ -265,7 +265,10 @@ fn memory_is_gone_on_with_once_for_each_time_that_the_disks_were_put_back() {
 
 #[test]
 fn memory_that_was_not_saved_or_ran_on_other_hardware_is_not_gone_on_with() {
-    for (is_saved, words) in [(false, "keeps no memory"), (true, "other hardware")] {
+    for (is_saved, words) in [
+        (false, "does not include memory"),
+        (true, "has changed since"),
+    ] {
         let (mut world, vm, id) = remembered(is_saved);
         world.done(define(&world, vm, &["a"], |spec| spec.vcpus = 2));
         let refused = world.refused(snapshot(vm, SnapshotChange::Resume { snapshot: id }));

@@ -218,7 +218,7 @@ impl ClusterState {
     fn check_target(&self, index: LogIndex, target: &NewVm) -> Result<(), Rejection> {
         let name = &target.name;
         if self.vm_named(name).is_some() {
-            return Err(name_taken("machine", name));
+            return Err(name_taken("VM", name));
         }
         let creates_it = |it: &&Operation| it.task.target().is_some_and(|it| it.name == *name);
         if let Some(other) = self.open_operations().find(creates_it) {

@@ -16,6 +16,7 @@ use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Disk, Keeps, Pc, SavedMemory, Vm};
+use crate::replicated::text::text;
 
 /// Beside a machine's memory, bytes: its screen, its firmware, and the state of its devices.
 const BESIDE_BYTES: u64 = 64 << 20;
@@ -58,21 +59,26 @@ impl ClusterState {
         vm: VmId,
         name: &Name,
     ) -> Applied {
+        let level = self.level;
         let known = self.vm(vm)?;
         let owner = known.ownership.owner.filter(|_| known.ownership.activated);
         let owner = self.node(owner.ok_or(Rejection::NotRunning { vm })?)?;
         let (Some(_), Some(facts)) = (known.pc(), &owner.facts.qemu) else {
             return bad(
                 "snapshot",
-                "only machines with a firmware keep their memory in snapshots; leave out --memory",
+                text!(
+                    level,
+                    "only VMs with firmware support memory snapshots; omit --memory"
+                ),
             );
         };
         if self.open_migration(vm).is_some() || known.snapshots.iter().any(|other| !other.taken) {
             return bad(
                 "snapshot",
-                format!(
-                    "{} moves, or another snapshot of it is being taken; ask again afterwards",
-                    known.name
+                text!(
+                    level,
+                    "{vm} is migrating, or another snapshot is in progress; try again later",
+                    vm = known.name
                 ),
             );
         }
@@ -114,9 +120,11 @@ impl ClusterState {
         let missed = saving.filter(|id| kept.contains(id) && saved != saving);
         if let Some(snapshot) = known.snapshots.iter_mut().find(|it| Some(it.id) == missed) {
             snapshot.memory = None;
-            let detail = format!(
-                "snapshot {} of {} has its disks alone: its memory was not saved",
-                snapshot.name, known.name
+            let detail = text!(
+                self.level,
+                "snapshot {snapshot} of {vm} contains only the disks: the memory was not saved",
+                snapshot = snapshot.name,
+                vm = known.name
             );
             self.note(
                 entry,
@@ -130,17 +138,28 @@ impl ClusterState {
     }
 
     pub(super) fn resume(&mut self, entry: &mut Entry<'_>, vm: VmId, id: SnapshotId) -> Applied {
+        let level = self.level;
         let (known, snapshot) = (self.vm(vm)?, self.wanted_snapshot(vm, id)?);
         let Some(saved) = &snapshot.memory else {
-            return bad("snapshot", format!("{} keeps no memory", snapshot.name));
+            return bad(
+                "snapshot",
+                text!(
+                    level,
+                    "{snapshot} does not include memory",
+                    snapshot = snapshot.name
+                ),
+            );
         };
         if known.exported {
             return Err(Rejection::Exported { vm });
         }
         if saved.hardware != known.hardware() {
-            let problem = format!(
-                "{} has other hardware than the memory of {} ran on; revert with --disks-only, or set it back to {}",
-                known.name, snapshot.name, saved.hardware
+            let problem = text!(
+                level,
+                "the hardware of {vm} has changed since {snapshot} saved its memory; revert with --disks-only, or restore this hardware: {hardware}",
+                vm = known.name,
+                snapshot = snapshot.name,
+                hardware = saved.hardware
             );
             return bad("snapshot", problem);
         }

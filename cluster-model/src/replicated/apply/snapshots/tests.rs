@@ -286,7 +286,7 @@ fn what_cannot_have_a_snapshot_is_told_why() {
     let never_ran = world.create("new", 64);
     let refused = world.refused(take(never_ran, "a", Keeps::Contents));
     assert!(
-        refused.to_string().contains("ever held anything"),
+        refused.to_string().contains("not been created yet"),
         "{refused}"
     );
     let vm = running(&mut world);

@@ -174,8 +174,8 @@ fn the_log_takes_no_way_that_leads_nowhere() {
     let ticket = "ab".repeat(32);
     world.done(way(1, 2, &ticket));
     for (command, word) in [
-        (way(1, 1, &ticket), "the node itself"),
-        (way(3, 1, &ticket), "no way to the volume itself"),
+        (way(1, 1, &ticket), "must be another node"),
+        (way(3, 1, &ticket), "no direct path to the volume"),
         (way(3, 2, "ab"), "not 32 bytes"),
     ] {
         let refused = world.refused(command).to_string();
