@@ -236,7 +236,10 @@ async fn nothing_moves_past_the_room_there_is_nor_before_it_has_rested() -> anyh
         "{plan:?}"
     );
     for left in &plan.left_alone {
-        ensure!(left.from == HOT && left.why.contains("room"), "{left:?}");
+        ensure!(
+            left.from == HOT && left.why.contains("insufficient"),
+            "{left:?}"
+        );
     }
     let printed = done(&cluster, &["balance", "status"]).await?;
     ensure!(

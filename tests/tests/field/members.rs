@@ -25,7 +25,7 @@ async fn a_vote_that_the_majority_needs_is_not_taken_and_a_leader_hands_over_bef
     wait_state(&cluster, dead, NodeState::Lost).await?;
     let refused = cluster.ctl(&["-y", "node", "remove", live]).await?;
     ensure!(
-        refused.refuses_with(&["E-NODE", dead, "majority"]),
+        refused.refuses_with(&["E-NODE", dead, "quorum"]),
         "{refused:?}"
     );
     let voters = status(&cluster).await?["voters"].clone();
