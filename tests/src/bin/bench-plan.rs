@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Parser;
-use cluster_model::fleet::NodeLoad;
+use cluster_model::scheduling::fleet::NodeLoad;
 use cluster_model::*;
 use tests::figures;
 use vmm::clock::process_cpu_ns;

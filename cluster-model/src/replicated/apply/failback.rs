@@ -1,0 +1,178 @@
+//! Applies the commands that return VMs to a node after a drain.
+
+use std::collections::BTreeMap;
+
+use super::{Applied, Entry, REASON_BYTES_MAX, clip};
+use crate::ids::{NodeId, VmId};
+use crate::replicated::event::{Object, Severity, counted};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{ClusterState, Failback};
+use crate::replicated::text::text;
+use crate::scheduling::failback::away;
+
+impl ClusterState {
+    pub(super) fn begin_failback(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        with_storage: bool,
+    ) {
+        let failback = Failback {
+            node,
+            actor: entry.actor.to_owned(),
+            since: entry.index,
+            failures: BTreeMap::new(),
+            stays: BTreeMap::new(),
+            with_storage,
+        };
+        let count = away(self, &failback).len();
+        self.failbacks.insert(node, failback);
+        let detail = format!(
+            "{} to {}",
+            returns(self.level, count),
+            self.node_label(node)
+        );
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Node(node)],
+            "failback.started",
+            detail,
+            None,
+        );
+    }
+
+    /// Nothing returns to that node any more.
+    pub(super) fn forget_home(&mut self, node: NodeId) {
+        self.failbacks.remove(&node);
+        for vm in self.vms.values_mut().filter(|vm| vm.home == Some(node)) {
+            vm.home = None;
+        }
+    }
+
+    /// Counts a return that failed; one that failed too often is not tried again.
+    pub(super) fn failback_failed(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        vm: VmId,
+        reason: &str,
+    ) {
+        let tries_max = self.settings.drain_tries_max;
+        let Some(failback) = self.failbacks.get_mut(&node) else {
+            return;
+        };
+        let failures = failback.failures.entry(vm).or_default();
+        *failures = failures.saturating_add(1);
+        if *failures >= tries_max {
+            self.stays_away(entry, node, vm, reason);
+        }
+    }
+
+    pub(super) fn stay_away(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        vm: VmId,
+        reason: &str,
+    ) -> Applied {
+        let failback = self.failback(node)?;
+        if !away(self, failback).iter().any(|known| known.id == vm) {
+            return Err(Rejection::DrainState {
+                node,
+                is: format!("not waiting for {} to return", self.vm_label(vm)),
+                hint: text!(self.level, "see: clusterctl vm show").into(),
+            });
+        }
+        self.stays_away(entry, node, vm, reason);
+        Ok(Outcome::Nothing)
+    }
+
+    fn stays_away(&mut self, entry: &mut Entry<'_>, node: NodeId, vm: VmId, reason: &str) {
+        let reason = clip(reason.to_owned(), REASON_BYTES_MAX);
+        let detail = text!(
+            self.level,
+            "{vm} cannot return to {node}: {reason}",
+            vm = self.vm_label(vm),
+            node = self.node_label(node),
+            reason
+        );
+        if let Some(failback) = self.failbacks.get_mut(&node) {
+            failback.stays.insert(vm, reason);
+        }
+        self.note(
+            entry,
+            Severity::Warn,
+            vec![Object::Vm(vm), Object::Node(node)],
+            "failback.stays",
+            detail,
+            None,
+        );
+    }
+
+    pub(super) fn end_failback(&mut self, entry: &mut Entry<'_>, node: NodeId) -> Applied {
+        let failback = self.failback(node)?;
+        if let Some(vm) = away(self, failback).first() {
+            return Err(Rejection::NodeInUse {
+                node,
+                reason: text!(
+                    self.level,
+                    "is still waiting for {vm} to return",
+                    vm = vm.name
+                ),
+            });
+        }
+        let stays = failback.stays.len();
+        self.failbacks.remove(&node);
+        // Who came back by another way than a move is at home, too.
+        for vm in self.vms.values_mut() {
+            if vm.home == Some(node) && vm.ownership.owner == Some(node) {
+                vm.home = None;
+            }
+        }
+        let name = self.node_label(node);
+        let (severity, detail) = match stays {
+            0 => (
+                Severity::Info,
+                text!(self.level, "failback to {name} is complete", name),
+            ),
+            stays => (
+                Severity::Warn,
+                text!(
+                    self.level,
+                    "failback to {name} is complete except for {vms}; to try again: clusterctl uncordon {name} --failback",
+                    vms = counted(stays, text!(self.level, "VM")),
+                    name
+                ),
+            ),
+        };
+        self.note(
+            entry,
+            severity,
+            vec![Object::Node(node)],
+            "failback.done",
+            detail,
+            None,
+        );
+        Ok(Outcome::Nothing)
+    }
+
+    fn failback(&self, node: NodeId) -> Result<&Failback, Rejection> {
+        self.failbacks
+            .get(&node)
+            .ok_or_else(|| Rejection::DrainState {
+                node,
+                is: text!(self.level, "not the target of a failback").into(),
+                hint: text!(self.level, "to start one: clusterctl uncordon --failback").into(),
+            })
+    }
+}
+
+fn returns(level: u32, count: usize) -> String {
+    match count {
+        0 => text!(level, "no VMs will return").into(),
+        1 => text!(level, "1 VM will return").into(),
+        more => text!(level, "{more} VMs will return", more),
+    }
+}
