@@ -8,7 +8,7 @@
 //!        └─────────────────────────────────────┘
 //! ```
 //! One task owns the [`Memory`] and starts flows. A flow is bounded, works on one VM and returns an [`Ended`].
-//! `cluster_model::flow` chooses its steps, both here and in the simulation, and `executor.rs` performs them. After a
+//! `cluster_model::node::flow` chooses its steps, both here and in the simulation, and `executor.rs` performs them. After a
 //! failed flow, the agent logs the error, pauses and decides again. Safety does not depend on this module: the memory
 //! is empty after a restart, and `decide` expects that.
 
@@ -29,8 +29,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::ClusterState;
-use cluster_model::agent::{Ended, Memory, Work};
-use cluster_model::flow::Flow;
+use cluster_model::node::agent::{Ended, Memory, Work};
+use cluster_model::node::flow::Flow;
 use cluster_model::safeguards::Safeguards;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

@@ -143,7 +143,7 @@ fn memory(total_mib: Option<u64>, offered_mib: u64, committed_mib: Option<u64>) 
     let taken =
         committed_mib.map_or_else(String::new, |mib| format!(", {mib} MiB assigned to VMs"));
     let told = format!("{offered_mib} MiB of {total_mib} MiB are offered{taken}");
-    let fits = cluster_model::memory::default_offer_mib(total_mib);
+    let fits = cluster_model::scheduling::memory::default_offer_mib(total_mib);
     if offered_mib > total_mib {
         Finding::failed(
             name,

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use cluster_model::{CpuFeatures, LEVELS, Name, NodeFacts, Transport, memory};
+use cluster_model::{CpuFeatures, LEVELS, Name, NodeFacts, Transport, scheduling::memory};
 use serde::Deserialize;
 
 use crate::fencing::FenceAgent;

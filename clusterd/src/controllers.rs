@@ -13,7 +13,7 @@ pub use fencing::run as fencing;
 pub use membership::run as membership;
 pub use planners::run as planners;
 
-use cluster_model::{ClusterState, Command, decision};
+use cluster_model::{ClusterState, Command, scheduling::decision};
 
 use crate::log::Log;
 

@@ -209,7 +209,7 @@ fn ends(member: &Member, state: &ClusterState) {
 /// What an operator should look at, by kind; a kind that is over stands at 0.
 fn alerts(state: &ClusterState) {
     static SHOWN: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
-    let now = cluster_model::alert::of_state(state);
+    let now = cluster_model::cluster::alert::of_state(state);
     let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
     shown.extend(now.iter().map(|alert| alert.kind));
     for kind in shown.iter() {

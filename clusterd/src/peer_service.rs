@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_model::trust::Sha256;
+use cluster_model::access::Sha256;
 use cluster_model::{ClusterState, Envelope, MigrationId, NodeId};
 use proto::peer::peer_server::{Peer, PeerServer};
 use proto::peer::{

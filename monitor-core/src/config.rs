@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use cluster_model::ids::{MigrationId, Token, VmId};
-use cluster_model::state::{OnEnd, Wishes};
+use cluster_model::replicated::state::{OnEnd, Wishes};
 use migration_core::Ticket;
 
 // Former name, kept for compatibility.

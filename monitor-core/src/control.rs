@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cluster_model::Keeps;
 use cluster_model::ids::{LogIndex, MigrationId, SnapshotId, Token, VmId};
-use cluster_model::snapshots::SNAPSHOTS_MAX;
+use cluster_model::storage::snapshots::SNAPSHOTS_MAX;
 use futures::{Stream, StreamExt};
 use migration_core::tls::Fingerprint;
 use migration_core::{BandwidthCap, Capabilities, PostCopy, SendOptions, Ticket};

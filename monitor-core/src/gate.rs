@@ -21,9 +21,9 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use cluster_model::fuse::Fuse;
-pub use cluster_model::fuse::{EarlierLife, GateRefused, TooLate};
-use cluster_model::settings::MARGIN_MS_MIN;
+use cluster_model::ownership::lease_deadline::LeaseDeadline;
+pub use cluster_model::ownership::lease_deadline::{GateRefused, StaleIncarnation, TooLate};
+use cluster_model::replicated::settings::MARGIN_MS_MIN;
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 
@@ -68,7 +68,7 @@ pub struct Gate {
     guest: Arc<dyn Guest>,
     disks: Vec<Arc<dyn Disk>>,
     on_lapse: OnLapse,
-    fuse: Mutex<Fuse>,
+    fuse: Mutex<LeaseDeadline>,
     /// A bit for each [`PauseReason`]; changed with the fuse locked.
     standstills: AtomicU8,
     timer: Arc<TimerFd>,
@@ -126,7 +126,7 @@ impl Gate {
         Ok(gate)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Fuse> {
+    fn lock(&self) -> MutexGuard<'_, LeaseDeadline> {
         self.fuse
             .lock()
             .unwrap_or_else(|poisoned| poisoned.into_inner())
@@ -192,7 +192,7 @@ impl Gate {
     }
 
     /// Shows the deadline to the timer and to the vCPUs.
-    fn show_deadline(&self, fuse: &Fuse) {
+    fn show_deadline(&self, fuse: &LeaseDeadline) {
         let deadline_ns = fuse.deadline_ns();
         self.guest.set_deadline(match self.on_lapse {
             OnLapse::Freeze => deadline_ns,
@@ -205,7 +205,7 @@ impl Gate {
     ///
     /// # Errors
     /// When a later life of `clusterd` than `session` has moved the deadline back.
-    pub fn extend(&self, deadline_ns: u64, session: u64) -> Result<(), EarlierLife> {
+    pub fn extend(&self, deadline_ns: u64, session: u64) -> Result<(), StaleIncarnation> {
         let mut fuse = self.lock();
         let outlasts = self.on_lapse == OnLapse::RunUntilFenced;
         let now_ns = clock::boottime_ns();
@@ -219,7 +219,7 @@ impl Gate {
     ///
     /// # Errors
     /// When it obeys a later one already.
-    pub fn shorten(&self, deadline_ns: u64, session: u64) -> Result<(), EarlierLife> {
+    pub fn shorten(&self, deadline_ns: u64, session: u64) -> Result<(), StaleIncarnation> {
         let mut fuse = self.lock();
         fuse.shorten(deadline_ns, session, clock::boottime_ns())?;
         self.show_deadline(&fuse);
@@ -280,7 +280,7 @@ impl Gate {
         self.close_locked(&mut self.lock())
     }
 
-    fn close_locked(&self, fuse: &mut Fuse) -> Result<u64, PauseTimedOut> {
+    fn close_locked(&self, fuse: &mut LeaseDeadline) -> Result<u64, PauseTimedOut> {
         fuse.close();
         // The disks first: a vCPU that is slow to stop writes no more.
         self.hold_disks();

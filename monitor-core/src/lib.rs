@@ -16,8 +16,8 @@
 
 #![forbid(unsafe_code)]
 
-pub use cluster_model::fuse::permit;
-pub use cluster_model::phase;
+pub use cluster_model::node::phase;
+pub use cluster_model::ownership::lease_deadline::permit;
 
 pub mod clock;
 pub mod config;

@@ -35,7 +35,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use cluster_model::ids::{LogIndex, MigrationId, SnapshotId, Token};
-use cluster_model::state::Quiesce;
+use cluster_model::replicated::state::Quiesce;
 use migration_core::Serving;
 use migration_core::tls::{Identity, IdentityError};
 use storage_disk::disk::StorageRoutes;
@@ -50,7 +50,7 @@ use crate::console::Console;
 use crate::gate::PauseReason;
 use crate::hypervisor::{Disk, DiskState, Hypervisor};
 use crate::permit::RunPermit;
-use crate::phase::{Event, NotNow, Phase};
+use crate::phase::{Event, InvalidTransition, Phase};
 
 // Former names, kept for compatibility.
 #[doc(hidden)]
@@ -242,7 +242,7 @@ impl Monitor {
     }
 
     /// Applies an event to the phase, and tells of it.
-    pub(crate) fn step(&self, event: Event) -> Result<Phase, NotNow> {
+    pub(crate) fn step(&self, event: Event) -> Result<Phase, InvalidTransition> {
         let mut state = self.lock();
         let before = state.phase;
         state.phase = before.after(event)?;

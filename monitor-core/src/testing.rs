@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cluster_model::ids::{MigrationId, Token, VmId};
-use cluster_model::state::OnEnd;
+use cluster_model::replicated::state::OnEnd;
 use migration_core::{
     HostError, MemorySink, MemorySource, PAGE_SIZE, Region, Ticket, TransferTimes,
 };

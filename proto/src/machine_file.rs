@@ -12,11 +12,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use cluster_model::cpu::CpuFeatures;
 use cluster_model::ids::{MigrationId, NodeId, SnapshotId, Token, VmId};
-use cluster_model::state::{
+use cluster_model::replicated::state::{
     Boot, Bus, CpuExtras, Keeps, NicModel, OnEnd, OnIsolation, VmUuid, Wishes,
 };
+use cluster_model::scheduling::cpu::CpuFeatures;
 use serde::{Deserialize, Serialize};
 
 /// The version that is written of most machines, and the newest that is read.

@@ -126,7 +126,7 @@ fn parse<T: DeserializeOwned>(
 }
 
 fn hash(what: &'static str, prefix: &'static str, hex: &str) -> Result<[u8; 32], TokenError> {
-    cluster_model::trust::Sha256::try_from(hex.to_owned())
+    cluster_model::access::Sha256::try_from(hex.to_owned())
         .map(|hash| hash.0)
         .map_err(|error| TokenError {
             what,

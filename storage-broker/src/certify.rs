@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cluster_model::ids::Token;
-use cluster_model::settings::{SETTLE_MS_MAX, SETTLE_MS_MIN};
-use cluster_model::settle::certified_ms;
+use cluster_model::ownership::settle::certified_ms;
+use cluster_model::replicated::settings::{SETTLE_MS_MAX, SETTLE_MS_MIN};
 use futures::stream::{FuturesUnordered, StreamExt};
 
 use storage_disk::fence::{DISK_MODE, claimant, create_file, data_credential};

@@ -14,8 +14,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_model::file_names::is_snapshot_file_of;
 use cluster_model::ids::Token;
+use cluster_model::storage::file_names::is_snapshot_file_of;
 use nbd::Export;
 use nfs_server::ServerTlsError;
 use storage_disk::dialer::Dialer;

@@ -18,7 +18,7 @@ use proto::admin::{
     VmState, VmStopRequest, VmView,
 };
 use serde_json::json;
-use vmm::devices::selfcheck::witness;
+use vmm::builtin::devices::selfcheck::witness;
 
 /// How long anything may take before a test says that it does not happen.
 pub const PATIENCE: Duration = Duration::from_secs(90);

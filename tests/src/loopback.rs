@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use migration_core::tls::{ExpectedSource, Identity, TlsAcceptor, TlsConnector};
 use migration_core::{
     Acceptor, Connector, Credentials, HostError, MachineSink, MachineSource, MemorySink,
-    MemorySource, PAGE_SIZE, Passage, ReceiveOptions, ReceiveStatus, Region, SendOptions,
-    SendStatus, TcpAcceptor, TcpConnector, Ticket, monotonic_ns, receive, send,
+    MemorySource, PAGE_SIZE, ReceiveOptions, ReceiveStatus, Region, SendOptions, SendStatus,
+    TcpAcceptor, TcpConnector, Ticket, TransferTimes, monotonic_ns, receive, send,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -140,7 +140,7 @@ impl MemorySink for Memory {
 
 #[async_trait]
 impl MachineSink for Memory {
-    async fn load_device_state(&self, _: Vec<u8>, _: Passage) -> Result<(), HostError> {
+    async fn load_device_state(&self, _: Vec<u8>, _: TransferTimes) -> Result<(), HostError> {
         Ok(())
     }
 }

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
-use cluster_model::state::Boot;
+use cluster_model::replicated::state::Boot;
 use migration_core::tls::rdma::Devices;
 use storage_disk::disk::{LocalDisk, LocalFile};
 

@@ -80,7 +80,7 @@ fn main() -> ExitCode {
         (Some(arguments), _) => arguments,
         (None, _) if cli.migration_support => {
             return print(serde_json::to_string(
-                &cluster_model::state::MigrationSupport {
+                &cluster_model::replicated::state::MigrationSupport {
                     post_copy: vmm::builtin::userfault::UserFaults::open().is_ok(),
                     rdma: migration_core::tls::rdma::look().is_ok(),
                 },

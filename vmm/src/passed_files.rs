@@ -22,7 +22,7 @@ use tokio_stream::StreamExt;
 pub use self::PassedFiles as Handed;
 
 /// Files that nobody has spoken of yet: a storage move hands over every snapshot file of every disk.
-const WAITING_MAX: usize = 32 * cluster_model::snapshots::SNAPSHOTS_MAX;
+const WAITING_MAX: usize = 32 * cluster_model::storage::snapshots::SNAPSHOTS_MAX;
 
 /// The longest name, bytes.
 const NAME_BYTES_MAX: usize = 256;

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use cluster_model::Keeps;
 use cluster_model::ids::{SnapshotId, Token};
-use cluster_model::limits::{self, Measures};
-use cluster_model::snapshots::SNAPSHOTS_MAX;
-use cluster_model::state::OnIsolation;
+use cluster_model::replicated::limits::{self, Measures};
+use cluster_model::replicated::state::OnIsolation;
+use cluster_model::storage::snapshots::SNAPSHOTS_MAX;
 use migration_core::Ticket;
 use monitor_core::config::{self, MonitorConfig};
 use proto::machine_file::ReadMachineFileError;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_model::ids::{MigrationId, NodeId, Token, VmId};
-use cluster_model::limits;
-use cluster_model::state::{Boot, OnEnd, OnIsolation};
+use cluster_model::replicated::limits;
+use cluster_model::replicated::state::{Boot, OnEnd, OnIsolation};
 use common::{kvm, permit};
 use tokio::sync::mpsc;
 use vm_memory::{Bytes, GuestAddress};

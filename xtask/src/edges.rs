@@ -104,7 +104,7 @@ const CONFINED: [Confined; 5] = [
         marks: &["RunPermit::new("],
         places: &[
             "cluster-model/src/node/flow/proofs.rs", // a node's, out of claim, confirm and the applied entry
-            "monitor-core/src/monitor/run.rs",           // a monitor's, out of what its node sent
+            "monitor-core/src/monitor/run.rs",       // a monitor's, out of what its node sent
         ],
     },
     Confined {

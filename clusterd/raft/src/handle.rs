@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cluster_model::recovery::LogEnd;
+use cluster_model::cluster::recovery::LogEnd;
 use cluster_model::{ClusterState, NodeId};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardToLeader};

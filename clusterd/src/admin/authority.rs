@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_model::trust::{Sha256, TrustedCluster};
+use cluster_model::access::{Sha256, TrustedCluster};
 use cluster_model::{Command, Node, NodeId};
 use proto::admin::{
     CaRotateReply, CaRotateRequest, CaShowReply, CaShowRequest, Done, RootView, TrustAddRequest,

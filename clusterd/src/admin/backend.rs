@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use cluster_model::trust::Authority;
+use cluster_model::access::Authority;
 use cluster_model::{ClusterState, Envelope, NodeId, Observed, Reply, VmId};
 use proto::admin::{NodeCheckReply, VmBackupPart, VmBackupRequest, VmConsoleOutput, VmDisksOutput};
 use tokio::sync::{mpsc, watch};

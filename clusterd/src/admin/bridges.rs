@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_model::migration_support::ignored_options;
+use cluster_model::migration::support::ignored_options;
 use cluster_model::{ClusterState, Liveness, Network, NodeId, NodeRole, Vm};
 use proto::admin::DrainMove;
 use proto::peer::peer_client::PeerClient;

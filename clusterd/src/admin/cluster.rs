@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_model::{ClusterState, Liveness, MigrationState, NodeId, NodeRole, alert, counted};
+use cluster_model::{
+    ClusterState, Liveness, MigrationState, NodeId, NodeRole, cluster::alert, counted,
+};
 use proto::admin::{
     Alert, ClusterInitReply, ClusterInitRequest, ClusterStatusReply, ClusterStatusRequest,
     VersionReply, VersionRequest,
@@ -128,7 +130,7 @@ impl AdminService {
             )
         };
         let tolerates = votes_tolerate_one_loss(&members(true), &state)
-            .and_then(|()| cluster_model::admission::tolerates_one_loss(&state));
+            .and_then(|()| cluster_model::scheduling::admission::tolerates_one_loss(&state));
         let soft = self.backend.soft().await;
         let suspect = |node: &NodeId| soft.nodes.get(node).is_some_and(|known| known.suspect);
         let mut alerts: Vec<Alert> = Vec::new();

@@ -1,6 +1,6 @@
 //! API calls that change a VM's definition or request a power action.
 
-use cluster_model::level::DAILY_VERBS;
+use cluster_model::replicated::level::DAILY_VERBS;
 use cluster_model::{Boot, ClusterState, Command, DiskSpec, LogIndex, Vm, VmChange, VmSpec, Wish};
 use proto::admin::{self as wire, VmReply, VmSetRequest, VmWishRequest};
 use tonic::Status;

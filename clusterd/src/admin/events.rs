@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_model::state::EVENTS_MAX;
+use cluster_model::replicated::state::EVENTS_MAX;
 use cluster_model::{
-    ClusterState, Event, Failback, Name, Object, Severity, counted, failback, failover,
+    ClusterState, Event, Failback, Name, Object, Severity, counted, scheduling::failback,
+    scheduling::failover,
 };
 use proto::admin::{
     Check, EventView, EventsRequest, MigrationState, MigrationView, WhyReply, WhyRequest,
@@ -205,7 +206,7 @@ impl AdminService {
                     let verdict = match vm.ownership.owner {
                         Some(owner) if owner == node.id => Ok(()),
                         Some(owner) => state.may_migrate(vm.id, owner, node.id, None),
-                        None => cluster_model::placement::may_run(&state, vm, node),
+                        None => cluster_model::scheduling::placement::may_run(&state, vm, node),
                     };
                     let here = vm.ownership.owner == Some(node.id);
                     reply.considered.push(Check {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cluster_model::trust::Authority;
+use cluster_model::access::Authority;
 use cluster_model::{ClusterState, Envelope, Name, NodeId, Observed, Reply, Settings, VmId};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_model::fleet::{Count, Fleet, Observed};
-use cluster_model::storage_move::StorageMove;
+use cluster_model::scheduling::fleet::{Count, Fleet, Observed};
+use cluster_model::storage::migration::StorageMove;
 use cluster_model::{
     ClusterState, Command, Duty, Liveness, MigrationCause, MigrationState, NodeId, Rejection, Vm,
-    Why, failback, placement,
+    Why, scheduling::failback, scheduling::placement,
 };
 use proto::admin::{
     DrainMove, DrainState, DrainStatus, NodeCheckReply, NodeCheckRequest, NodeConfirmOffRequest,
@@ -136,7 +136,7 @@ impl AdminService {
             return Ok(status);
         };
         let soft = self.backend.soft().await;
-        status.power_off = cluster_model::votes::may_power_off(&state, node.id)
+        status.power_off = cluster_model::cluster::quorum::may_power_off(&state, node.id)
             .err()
             .unwrap_or_default();
         status.stranded = state

@@ -1,9 +1,10 @@
 //! API calls that plan a drain or a rebalancing.
 
-use cluster_model::drain::{self, Step};
-use cluster_model::storage_move::StorageMove;
+use cluster_model::scheduling::drain::{self, Step};
+use cluster_model::storage::migration::StorageMove;
 use cluster_model::{
-    BalanceLevel, ClusterState, Command, MigrationOptions, NodeId, Vm, VmId, balance, counted,
+    BalanceLevel, ClusterState, Command, MigrationOptions, NodeId, Vm, VmId, counted,
+    scheduling::balance,
 };
 use proto::admin::{
     BalanceMove, BalancePlan, BalanceRunRequest, BalanceStatusRequest, DrainMove, DrainPlan,
@@ -53,7 +54,7 @@ impl AdminService {
             predicted_ms: plan.predicted_ms,
             started: false,
             predicted_from: basis.words(),
-            power_off: cluster_model::votes::may_power_off(&state, node.id)
+            power_off: cluster_model::cluster::quorum::may_power_off(&state, node.id)
                 .err()
                 .unwrap_or_default(),
         };

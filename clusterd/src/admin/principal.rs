@@ -230,7 +230,8 @@ fn who(
         let who = bearer(header, state, now_ms)?;
         return Ok((who, Some(header.to_owned())));
     }
-    let may_lead = |node| state.peer_standing(node) == trust::Standing::Member { may_lead: true };
+    let may_lead =
+        |node| state.peer_standing(node) == trust::MemberStatus::Member { may_lead: true };
     let who = match &caller.shown {
         Credential::Local { uid } => Who::Local { uid: *uid },
         Credential::Node(identity) => match text(FOR_LOCAL).map(str::parse) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_model::level::TEMPORARY_SNAPSHOTS;
+use cluster_model::replicated::level::TEMPORARY_SNAPSHOTS;
 use cluster_model::{ClusterState, Command, Keeps, NodeId, Snapshot, SnapshotChange, Vm};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use cluster_model::level::{HARDWARE_REVISIONS, IDENTITY};
-use cluster_model::state::HardwareRevision;
+use cluster_model::replicated::level::{HARDWARE_REVISIONS, IDENTITY};
+use cluster_model::replicated::state::HardwareRevision;
 use cluster_model::{
     Boot, Bus, CloudInit, ClusterState, CpuModel, Disk, DiskSource, DiskSpec, HotGuest, Name,
     NicSpec, OnEnd, OnIsolation, Pc, Transport, Vm, VmChange, VmId, VmSpec, VmUuid,
@@ -427,7 +427,7 @@ pub(super) fn describe(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> w
 /// the cluster names a new VM's disks `NAME-NUMBER-DISK.raw`, and the UUID was derived from that number.
 pub(super) fn infer_uuid(spec: &mut wire::VmSpec) {
     let number = |disk: &wire::DiskSpec| {
-        let path = cluster_model::state::first_path(&disk.path);
+        let path = cluster_model::replicated::state::first_path(&disk.path);
         let (rest, position) = path.strip_suffix(".raw")?.rsplit_once('-')?;
         position.parse::<u8>().ok()?;
         rest.rsplit_once('-')?.1.parse().ok().map(VmId)

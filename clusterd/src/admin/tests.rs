@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use cluster_model::fleet::{NodeLoad, Observed};
-use cluster_model::trust::{Authority, Bearer, Role, Who};
+use cluster_model::access::{Authority, Bearer, Role, Who};
+use cluster_model::scheduling::fleet::{NodeLoad, Observed};
 use cluster_model::{
     Boot, ClusterState, Command, Desired, DiskSource, DiskSpec, Envelope, FIRST_NODE, FenceClass,
     Incarnation, LogIndex, MigrationCause, Name, Node, NodeFacts, NodeId, OnEnd, OnIsolation,

@@ -1,6 +1,6 @@
 //! API calls for join tokens, access tokens and the audit log.
 
-use cluster_model::trust::{Role, Sha256};
+use cluster_model::access::{Role, Sha256};
 use cluster_model::{ClusterState, Command, Liveness, NodeRole};
 use proto::admin::{
     AuditListReply, AuditListRequest, AuditView, Done, JoinTokenListReply, JoinTokenListRequest,

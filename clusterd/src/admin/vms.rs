@@ -1,9 +1,9 @@
 //! API calls that create, start, stop, delete and migrate VMs, and attach to their consoles.
 
-use cluster_model::level::{GUEST_TIMEOUTS, IDENTITY};
-use cluster_model::migration_support::ignored_options;
-use cluster_model::placement::on_networks;
-use cluster_model::storage_move::{StorageMove, bytes_moved};
+use cluster_model::migration::support::ignored_options;
+use cluster_model::replicated::level::{GUEST_TIMEOUTS, IDENTITY};
+use cluster_model::scheduling::placement::on_networks;
+use cluster_model::storage::migration::{StorageMove, bytes_moved};
 use cluster_model::{
     Boot, ClusterState, Command, Desired, DiskSource, DiskSpec, Leftover, Liveness, MigrationCause,
     MigrationId, MigrationOptions, NicSpec, Node, NodeId, NodeRole, Outcome, VmId, VmSpec, VmUuid,
@@ -163,7 +163,8 @@ impl AdminService {
             }
             return Ok(());
         };
-        let offers = hosts(&state).map(|node| (node, cluster_model::qemu::offers(node, pc)));
+        let offers =
+            hosts(&state).map(|node| (node, cluster_model::scheduling::qemu::offers(node, pc)));
         match offers.min_by_key(|(node, offer)| (offer.is_err(), node.facts.qemu.is_none())) {
             Some((node, Err(why))) => Err(status(
                 Code::FailedPrecondition,
@@ -594,7 +595,8 @@ fn checks(
         })
     });
     let vm = state.along(vm, destination, storage, MigrationId(0));
-    let preflight = cluster_model::placement::preflight(state, &vm, source, destination);
+    let preflight =
+        cluster_model::scheduling::placement::preflight(state, &vm, source, destination);
     std::iter::once(("not migrating", open))
         .chain(preflight)
         .chain(sends.map(|sends| ("not blocked", sends)))

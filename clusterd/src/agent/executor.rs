@@ -1,14 +1,14 @@
-//! Performs the steps of the agent's flows. Each step is one call; `cluster_model::flow` decides which comes next.
+//! Performs the steps of the agent's flows. Each step is one call; `cluster_model::node::flow` decides which comes next.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_model::agent::{Act, Ended};
-use cluster_model::flow::{
+use cluster_model::node::agent::{Act, Ended};
+use cluster_model::node::flow::{
     Answer, DiskPosition, Failure, FailureKind, Flow, Next, Remark, Seen, Step, Waits,
 };
-use cluster_model::level::POST_COPY;
+use cluster_model::replicated::level::POST_COPY;
 use cluster_model::{
     ClusterState, Command, MigrationId, ReleaseReason, Snapshot, SnapshotId, Token, Vm, VmId,
 };
@@ -518,7 +518,7 @@ impl Executor {
     async fn hand_over(
         &self,
         act: Option<&Act>,
-        permit: cluster_model::permit::RunPermit,
+        permit: cluster_model::ownership::permit::RunPermit,
     ) -> Result<(), StepError> {
         let (context, vm) = (&self.context, permit.vm());
         let permit_ns = context.host.clock.monotonic_ns();

@@ -5,7 +5,7 @@
 use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant, SystemTime};
 
-use cluster_model::flow::{Answer, Next, Ready, Step, Waits};
+use cluster_model::node::flow::{Answer, Next, Ready, Step, Waits};
 use cluster_model::{
     HotGuest, Migration, MigrationId, MigrationOptions, MigrationState, NodeId, Transport, Vm,
 };
@@ -215,7 +215,7 @@ impl Executor {
             return Err(StepError::NoWay { networks });
         }
         if let Some(disk) =
-            known.and_then(|known| cluster_model::file_names::shared_file(&known.disks))
+            known.and_then(|known| cluster_model::storage::file_names::shared_file(&known.disks))
         {
             return Err(StepError::SharedFile {
                 path: disk.path.clone(),

@@ -1,7 +1,7 @@
-//! Delivers a run permit to its monitor, which consumes it. Only `cluster_model::flow` creates permits, from a claim, a
+//! Delivers a run permit to its monitor, which consumes it. Only `cluster_model::node::flow` creates permits, from a claim, a
 //! confirmation and the applied entry (rule R7).
 
-use cluster_model::permit::RunPermit;
+use cluster_model::ownership::permit::RunPermit;
 use proto::monitor as wire;
 
 use crate::host::monitors::{Monitor, MonitorError};

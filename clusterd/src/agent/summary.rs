@@ -1,7 +1,7 @@
 //! Combines the source's and the destination's measurements into a migration summary.
 
 use cluster_model::MigrationId;
-use cluster_model::summary::{MigrationSummary, Part, Round};
+use cluster_model::migration::summary::{MigrationSummary, Part, Round};
 use proto::monitor as wire;
 
 use super::measurements::{Handover, Measurements};

@@ -1,9 +1,9 @@
 //! Collects the agent's view of this host, as the input of its decisions.
 
-use cluster_model::agent::{
-    Arrival, Attends, MonitorMigration, MonitorPhase, MonitorView, Side, Sight,
+use cluster_model::node::agent::{
+    Arrival, MonitorActivity, MonitorMigration, MonitorPhase, MonitorView, Side, Sight,
 };
-use cluster_model::state::Quiesce;
+use cluster_model::replicated::state::Quiesce;
 use cluster_model::{ClusterState, LogIndex, MigrationId, NodeId, SnapshotId};
 use proto::monitor as wire;
 
@@ -48,7 +48,7 @@ pub(super) fn monitor_view(
         undrained: status.undrained,
         reboots: status.reboots,
         to_restart: status.to_restart,
-        attends: Attends {
+        attends: MonitorActivity {
             wishes: status.wishes.map(LogIndex),
             saving: status.saving,
             saved: status.saved.map(SnapshotId),

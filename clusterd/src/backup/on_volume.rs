@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cluster_model::{ClusterState, Volume, alert};
+use cluster_model::{ClusterState, Volume, cluster::alert};
 
 use super::{Backups, LOOK, Listed, SUFFIX, due, spare, written_at};
 use crate::clock::Clock;

@@ -1,6 +1,6 @@
 //! A member's reply to a host that checks a join token before it joins.
 
-use cluster_model::trust::Sha256;
+use cluster_model::access::Sha256;
 use cluster_model::{ClusterState, Name, NodeId, Rejection, TrustRefusal};
 use proto::peer::{JoinCheckReply, JoinCheckRequest, JoinVolume, NodeCpu};
 use proto::token::Secret;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_model::level::DISK_BOOTS;
+use cluster_model::replicated::level::DISK_BOOTS;
 use cluster_model::{ClusterState, Liveness, NodeId, NodeRole, VmId};
 use proto::admin::FindingState;
 use proto::broker::ProbeVolumeRequest;

@@ -1,6 +1,6 @@
 //! Checks this host's QEMU, and compares it with what the node registered.
 
-use cluster_model::state::HardwareFacts;
+use cluster_model::replicated::state::HardwareFacts;
 use cluster_model::{Firmware, QemuFacts};
 
 use super::Finding;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use cluster_model::{Name, Transport, memory};
+use cluster_model::{Name, Transport, scheduling::memory};
 use proto::address::host_port;
 use serde::Deserialize;
 

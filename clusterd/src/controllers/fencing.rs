@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_model::fencing::Unfenced;
+use cluster_model::ownership::fencing::Unfenced;
 use cluster_model::{Command, Object, Severity, Why};
 
 use super::{leads, propose};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_model::membership::{MemberChange, RaftView, VoteStep, members, plan, record};
+use cluster_model::cluster::membership::{MemberChange, RaftView, VoteStep, members, plan, record};
 use cluster_model::{ClusterState, Command, NodeId};
 
 use super::{leads, propose};

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use cluster_model::migration::queue::Next;
+use cluster_model::migration::supervisor::Supervisor;
 use cluster_model::operations::control::Controller;
-use cluster_model::paths::Paths;
-use cluster_model::paths::redirects::Redirects;
-use cluster_model::queue::Next;
-use cluster_model::supervise::Supervisor;
+use cluster_model::storage::paths::Paths;
+use cluster_model::storage::paths::redirects::Redirects;
 use cluster_model::{
-    ClusterState, Command, Desired, MigrationState, Observed, alert, balance, drain, failback,
-    failover, queue,
+    ClusterState, Command, Desired, MigrationState, Observed, cluster::alert, migration::queue,
+    scheduling::balance, scheduling::drain, scheduling::failback, scheduling::failover,
 };
 
 use super::{leads, propose};

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_model::level::{DISCARDS, FREE_PAGES, GUEST_ANNOUNCES};
+use cluster_model::replicated::level::{DISCARDS, FREE_PAGES, GUEST_ANNOUNCES};
 use cluster_model::{Bus, ClusterState, Name, NodeId, Snapshot, Token, Vm, VmId, VmUuid, VolumeId};
 pub use proto::machine_file::Incoming;
 use proto::machine_file::{

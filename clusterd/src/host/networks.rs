@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use cluster_model::networks::Networks;
+use cluster_model::migration::networks::Networks;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 

@@ -1,5 +1,5 @@
 //! Sets up redirected storage I/O through other nodes, as recorded in the cluster state
-//! ([`cluster_model::paths::redirects`]).
+//! ([`cluster_model::storage::paths::redirects`]).
 //!
 //! ```text
 //!  state: node 1 reaches volume v through node 3
@@ -36,7 +36,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The volumes that a node is sent to through another.
 fn redirected(
     state: &ClusterState,
-) -> impl Iterator<Item = (NodeId, &Volume, &cluster_model::state::Redirect)> {
+) -> impl Iterator<Item = (NodeId, &Volume, &cluster_model::replicated::state::Redirect)> {
     state.volumes.values().flat_map(|volume| {
         let ways = volume.redirected.iter();
         ways.map(move |(node, way)| (*node, volume, way))

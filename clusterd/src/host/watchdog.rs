@@ -1,7 +1,7 @@
 //! The host's hardware watchdog, which fences VMs with disks in shared directories.
 //!
 //! Every second the daemon checks that no VM can write without a lease, and reports a successful check to the [`holder`]
-//! process, which feeds the device. `cluster_model::watchdog` has the rules and the timing.
+//! process, which feeds the device. `cluster_model::ownership::watchdog` has the rules and the timing.
 
 mod broker_writes;
 mod device;
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cluster_model::watchdog::{Dog, dog};
+use cluster_model::ownership::watchdog::{WatchdogState, dog};
 use cluster_model::{ClusterState, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -198,17 +198,17 @@ impl Watchdog {
     }
 
     /// Applies the result of the safety check that began at `checked_at_ns`.
-    async fn set(&self, wanted: Dog, checked_at_ns: u64) {
+    async fn set(&self, wanted: WatchdogState, checked_at_ns: u64) {
         let Some(path) = &self.path else { return };
         let was_armed = self.is_armed();
         let done = match wanted {
-            Dog::Left => return,
-            Dog::Disarmed if !was_armed => return,
-            Dog::Disarmed => self
+            WatchdogState::Left => return,
+            WatchdogState::Disarmed if !was_armed => return,
+            WatchdogState::Disarmed => self
                 .disarm(path)
                 .await
                 .map(|()| Some("no VM needs it".into())),
-            Dog::Fed => self.feed(path, checked_at_ns).await.map(|()| None),
+            WatchdogState::Fed => self.feed(path, checked_at_ns).await.map(|()| None),
         };
         if matches!(done, Ok(None)) {
             self.broker_writes.mark_guarded();
@@ -219,7 +219,7 @@ impl Watchdog {
         }
         self.idle.send_if_modified(|known| {
             let differs = *known != idle;
-            if let (true, Some(why)) = (differs && wanted == Dog::Fed, &idle) {
+            if let (true, Some(why)) = (differs && wanted == WatchdogState::Fed, &idle) {
                 tracing::error!(why, "cannot use the watchdog");
             }
             *known = idle;
@@ -250,7 +250,8 @@ impl Watchdog {
                 ..Synced::default()
             };
             if synced.is_all_out().await {
-                self.set(Dog::Disarmed, proto::clock::boottime_ns()).await;
+                self.set(WatchdogState::Disarmed, proto::clock::boottime_ns())
+                    .await;
             }
         }
         if self.is_armed()
@@ -353,7 +354,7 @@ impl Look {
         (true, !self.broker_outlived_lease)
     }
 
-    async fn now(&mut self) -> Dog {
+    async fn now(&mut self) -> WatchdogState {
         let state = self.log.state();
         let table = self.host.monitors.table().borrow().clone();
         // Until this daemon has registered, its state may be out of date.
@@ -439,7 +440,7 @@ pub async fn keep(me: NodeId, log: Log, host: Host, lease: Lease) {
     loop {
         let checked_at_ns = proto::clock::boottime_ns();
         let wanted = look.now().await;
-        if wanted == Dog::Left && was != Some(Dog::Left) {
+        if wanted == WatchdogState::Left && was != Some(WatchdogState::Left) {
             tracing::error!(
                 "a VM could write to a shared directory without a lease; the watchdog is no longer fed, and resets this host within a minute unless the condition clears"
             );

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_model::lease::is_renewed;
+use cluster_model::ownership::lease::is_renewed;
 use cluster_model::{ClusterState, Command, Grant, Node, NodeId, VmId};
 use tokio::task::JoinSet;
 

@@ -12,8 +12,8 @@
 
 use std::time::Duration;
 
-use cluster_model::lease::registration_due;
-use cluster_model::trust::Standing;
+use cluster_model::access::MemberStatus;
+use cluster_model::ownership::lease::registration_due;
 use cluster_model::{ClusterState, Command, Grant, Liveness, NodeFacts};
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{HeartbeatReply, HeartbeatRequest};
@@ -179,7 +179,7 @@ pub async fn renew(renewal: Renewal, mut report: impl FnMut() -> Vec<u8>) {
             }
             Some(_) = returning.join_next() => continue,
         }
-        if log.state().peer_standing(me.node) == Standing::Removed {
+        if log.state().peer_standing(me.node) == MemberStatus::Removed {
             say_removed(&me, &removed);
         }
         next = tokio::time::Instant::now() + interval(&log.state(), lease.view());

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_model::lease::ANSWER_NS;
+use cluster_model::ownership::lease::ANSWER_NS;
 use cluster_model::{
     ClusterState, Command, Envelope, Heartbeat, Incarnation, LogIndex, Loss, LossOutcome, NodeId,
-    Reply, Term, decision,
+    Reply, Term, scheduling::decision,
 };
 use proto::peer::{HeartbeatReply, HeartbeatRequest};
 use tokio::sync::watch;

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_model::fleet::Reported;
-use cluster_model::trust::Sha256;
+use cluster_model::access::Sha256;
+use cluster_model::scheduling::fleet::Reported;
 use cluster_model::{ClusterState, NodeId, Observed, VmId, VolumeId};
 use proto::monitor::{MonitorStatus, Phase};
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster_model::trust::{Authority, Role, Sha256};
+use cluster_model::access::{Authority, Role, Sha256};
 use cluster_model::{ClusterInfo, Command, FIRST_NODE, Name, NodeRole, RequestId, Settings};
 use proto::token::{AccessToken, Secret};
 

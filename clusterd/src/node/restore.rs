@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use cluster_model::recovery::Heir;
+use cluster_model::cluster::recovery::RecoveryNode;
 use cluster_model::{ClusterState, Command, NodeId, NodeRole};
 
 use super::handle::to_its_end;
@@ -71,14 +71,14 @@ impl NodeHandle {
         let key = keeper.public_key().map_err(NodeError::from)?;
         let identity = authority::identity(&cluster.id, node, NodeRole::Voter);
         let certified = issuing.certify(&identity, &key, now_ms)?;
-        let heir = Heir {
+        let heir = RecoveryNode {
             name: config.name.clone(),
             address: config.advertise.clone(),
             key: key.hash(),
             issuing: issuing.issuing.clone(),
         };
         keeper.keep_issuing(issuing).map_err(NodeError::from)?;
-        let pem = |root: &cluster_model::trust::Root| root.certificate_pem.clone();
+        let pem = |root: &cluster_model::access::Root| root.certificate_pem.clone();
         let papers = NodeCertificates {
             cluster: cluster.id,
             chain_pem: certified.chain_pem,

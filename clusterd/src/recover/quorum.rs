@@ -1,14 +1,14 @@
 //! `clusterd recover-from-quorum-loss`: makes one surviving node the only voter.
 //!
 //! It modifies the files of a node whose daemon is stopped. The node's guests are paused by then, because their lease
-//! is not renewed. [`cluster_model::recovery`] decides whether the recovery is allowed.
+//! is not renewed. [`cluster_model::cluster::recovery`] decides whether the recovery is allowed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_model::recovery::{self, NotAlone, Survivor, TOKENS_LEFT_OUT};
-use cluster_model::trust::Asked;
+use cluster_model::access::Asked;
+use cluster_model::cluster::recovery::{self, RecoveryRefusal, Survivor, TOKENS_LEFT_OUT};
 use cluster_model::{ClusterState, Command, Envelope, Name, NodeId, RequestId};
 use proto::peer::LogEndRequest;
 use proto::peer::peer_client::PeerClient;
@@ -42,7 +42,7 @@ pub enum QuorumError {
     Name(String),
     /// It may not.
     #[error(transparent)]
-    NotAlone(#[from] NotAlone),
+    NotAlone(#[from] RecoveryRefusal),
     /// Nobody said that it is so.
     #[error(
         "nothing has been changed yet. This node would become the only voter{knows}:\n  - changes that only {gone} had stored are lost\n  - every VM restarts, including those that are paused on this host\n  - {gone} must never be started again with the current data directories\n  to proceed, repeat the command with --confirm '{words}'"

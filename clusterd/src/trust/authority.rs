@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use cluster_model::trust::{Issuing, Root, Sha256};
+use cluster_model::access::{Issuing, Root, Sha256};
 use cluster_model::{NodeId, NodeRole};
 use proto::tls::Identity;
 use rcgen::{

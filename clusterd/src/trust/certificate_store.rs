@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cluster_model::trust::{Issuing, Trust};
+use cluster_model::access::{Issuing, Trust};
 use cluster_model::{ClusterState, Name, NodeId};
 use proto::tls::{self, Anchors, Credentials, Expect, Identity};
 use rcgen::KeyPair;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_model::trust::Sha256;
+use cluster_model::access::Sha256;
 use cluster_model::{ClusterState, Command, Name, NodeId, Outcome, RequestId};
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{

@@ -1,7 +1,7 @@
 //! Decides which calls a peer may make, before any service sees the request.
 
 use cluster_model::ClusterState;
-use cluster_model::trust::Standing;
+use cluster_model::access::MemberStatus;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
@@ -45,13 +45,13 @@ pub fn authorize_peer(state: &ClusterState, caller: &Caller, path: &str) -> Resu
         }
     };
     match state.peer_standing(node) {
-        Standing::Member { may_lead } if may_lead || !raft => Ok(()),
-        Standing::Member { .. } => Err(Status::permission_denied(format!(
+        MemberStatus::Member { may_lead } if may_lead || !raft => Ok(()),
+        MemberStatus::Member { .. } => Err(Status::permission_denied(format!(
             "{node} is not a voter, and may not make this Raft call"
         ))),
         // This replica lags behind the entry that let it in; the certificate says that there is one.
-        Standing::NotYetKnown => Ok(()),
-        Standing::Removed => {
+        MemberStatus::NotYetKnown => Ok(()),
+        MemberStatus::Removed => {
             let mut status =
                 Status::permission_denied(format!("{node} was removed from the cluster"));
             let removed = MetadataValue::from_static(REMOVED);

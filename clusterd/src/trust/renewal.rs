@@ -8,7 +8,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cluster_model::trust::{Authority, Standing};
+use cluster_model::access::{Authority, MemberStatus};
 use cluster_model::{ClusterState, NodeId};
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{IssuingKeyRequest, RenewRequest};
@@ -78,7 +78,7 @@ pub async fn keep_current<R: Future<Output = Option<Reports>>>(
         }
         let addresses = now.nodes.values().map(|node| node.address.parse());
         tls_listener.expect(addresses.flatten().map(|address: SocketAddr| address.ip()));
-        tls_listener.break_removed(|node| now.peer_standing(node) == Standing::Removed);
+        tls_listener.break_removed(|node| now.peer_standing(node) == MemberStatus::Removed);
         let wait = match look(&context).await {
             Ok(()) => {
                 pause = PAUSE;

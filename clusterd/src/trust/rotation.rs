@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use cluster_model::trust::{Authority, Issuing, Root, Sha256};
+use cluster_model::access::{Authority, Issuing, Root, Sha256};
 use cluster_model::{ClusterState, Command, Liveness, NodeId};
 
 use super::authority::{ISSUING_LIFE, IssuingKey, RootKey};

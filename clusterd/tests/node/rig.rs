@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use clap::Parser;
-use cluster_model::trust::Sha256;
+use cluster_model::access::Sha256;
 use cluster_model::{ClusterState, Command, Name, NodeId, NodeRole, RequestId, Settings};
 use clusterd::config::{Cli, Config};
 use clusterd::node::{Node, NodeHandle};

@@ -4,7 +4,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use cluster_model::trust::{Role, Sha256};
+use cluster_model::access::{Role, Sha256};
 use cluster_model::{Command, Envelope, Name, NodeId, NodeRole, RequestId, Settings};
 use clusterd::net::Dialer;
 use clusterd::trust::authority::{PublicKey, identity, new_key};

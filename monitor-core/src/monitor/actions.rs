@@ -2,7 +2,7 @@
 //! repeated or delayed.
 
 use cluster_model::ids::Token;
-use cluster_model::state::Wish;
+use cluster_model::replicated::state::Wish;
 use migration_core::HostError;
 use proto::machine_file::MachineWishes;
 use tokio::io::DuplexStream;

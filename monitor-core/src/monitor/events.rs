@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_model::state::OnEnd;
+use cluster_model::replicated::state::OnEnd;
 use tokio::sync::mpsc;
 
 use super::{Monitor, State, blocking};

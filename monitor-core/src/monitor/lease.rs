@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use super::{Monitor, blocking, wants_rekey};
 use crate::gate::EarlierLife;
 use crate::hypervisor::{Disk, PauseTimedOut, RekeyError};
-use crate::phase::{Event, NotNow, Phase};
+use crate::phase::{Event, InvalidTransition, Phase};
 
 /// For how long a server may take nothing of what is sent again when the disks are re-keyed.
 const REKEY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,7 +48,7 @@ pub enum CallRejected {
     },
     /// A life of `clusterd` that has ended.
     #[error(transparent)]
-    EarlierLife(#[from] EarlierLife),
+    EarlierLife(#[from] StaleIncarnation),
 }
 
 /// Why a re-key did not complete.
@@ -59,7 +59,7 @@ pub enum MonitorRekeyError {
     NotForUs(#[from] CallRejected),
     /// The phase does not allow it.
     #[error(transparent)]
-    NotNow(#[from] NotNow),
+    NotNow(#[from] InvalidTransition),
     /// The machine ran, and its vCPUs did not stop.
     #[error(transparent)]
     Pause(#[from] PauseTimedOut),

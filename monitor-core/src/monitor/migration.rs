@@ -40,7 +40,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a destination waits to be called: as long as a source asks whether it is ready, which comes before. Where the
 /// source's monitor dies in between, its machine stands still for as long.
-const SOURCE_TIMEOUT: Duration = Duration::from_nanos(cluster_model::flow::READY_PATIENCE_NS);
+const SOURCE_TIMEOUT: Duration = Duration::from_nanos(cluster_model::node::flow::READY_PATIENCE_NS);
 
 /// What the source is asked to do.
 #[derive(Clone, Debug)]

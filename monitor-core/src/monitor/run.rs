@@ -9,7 +9,7 @@ use crate::clock;
 use crate::gate::GateRefused;
 use crate::hypervisor::Disk;
 use crate::permit::{Expected, Offered, PermitRefused, RunPermit};
-use crate::phase::{Event, NotNow, Phase};
+use crate::phase::{Event, InvalidTransition, Phase};
 
 /// The pauses between announcements where a guest begins to run: a port whose link has just come up forwards nothing for a
 /// moment, and a frame may be lost.
@@ -30,7 +30,7 @@ pub enum RunError {
     Permit(#[from] PermitRefused),
     /// The phase does not allow it.
     #[error(transparent)]
-    NotNow(#[from] NotNow),
+    NotNow(#[from] InvalidTransition),
     /// The permit's lease ended on its way, or its life of `clusterd` has.
     #[error(transparent)]
     Gate(#[from] GateRefused),

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::ids::Token;
-use cluster_model::state::Pc;
+use cluster_model::replicated::state::Pc;
 use tokio::time::Instant;
 
 use super::{CallRejected, Monitor, blocking};
 use crate::gate::PauseReason;
 use crate::hypervisor::{DrainError, PauseTimedOut};
-use crate::phase::{Event, NotNow, Phase};
+use crate::phase::{Event, InvalidTransition, Phase};
 
 /// How long a stop waits for the disks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -29,7 +29,7 @@ pub enum StopError {
     NotForUs(#[from] CallRejected),
     /// The phase does not allow it.
     #[error(transparent)]
-    NotNow(#[from] NotNow),
+    NotNow(#[from] InvalidTransition),
     /// A vCPU does not stop.
     #[error(transparent)]
     Pause(#[from] PauseTimedOut),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster_model::Keeps;
 use cluster_model::ids::{SnapshotId, Token};
-use cluster_model::state::Quiesce;
+use cluster_model::replicated::state::Quiesce;
 use futures::future::try_join_all;
 use migration_core::HostError;
 use storage_disk::snapshot::SnapshotWriter;

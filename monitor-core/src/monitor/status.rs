@@ -1,7 +1,7 @@
 //! Builds the status that the control service reports.
 
 use cluster_model::MonitorPhase;
-use cluster_model::phase::Phase;
+use cluster_model::node::phase::Phase;
 use migration_core::{
     CopyStage, CopyStatus, PostCopyStatus, ReceiveStage, ReceiveStatus, SendStage, SendStatus,
 };

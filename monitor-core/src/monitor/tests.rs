@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use cluster_model::ids::{LogIndex, VmId};
-use cluster_model::state::{OnEnd, Pressed, Wish};
+use cluster_model::replicated::state::{OnEnd, Pressed, Wish};
 use proto::machine_file::MachineWishes;
 
 use crate::gate::GateRefused;

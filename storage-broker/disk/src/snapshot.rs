@@ -11,7 +11,7 @@
 //!  read:  entry? ── yes ─► the block in this file          no ─► the next newer snapshot's file … ─► the disk itself;
 //!                                                          start again if an entry has appeared meanwhile
 //! ```
-//! The caller supplies the list of files ([`cluster_model::snapshots`]).
+//! The caller supplies the list of files ([`cluster_model::storage::snapshots`]).
 
 mod cow_disk;
 mod merge;
@@ -21,7 +21,7 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
-pub use cluster_model::snapshots::{BLOCK_BYTES, ENTRY_BYTES};
+pub use cluster_model::storage::snapshots::{BLOCK_BYTES, ENTRY_BYTES};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::cow_disk::{CowDisk, WritePause};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::ids::Token;
-use cluster_model::settings::SETTLE_MS_MIN;
+use cluster_model::replicated::settings::SETTLE_MS_MIN;
 use futures::future::join_all;
 use storage_disk::fence::{
     Claimed, DISK_MODE, claim, claimant, commit_whole, data_credential, verify_group,

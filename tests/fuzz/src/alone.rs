@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use cluster_model::trust::Authority;
+use cluster_model::access::Authority;
 use cluster_model::{ClusterState, Envelope, LogIndex, Name, NodeId, Observed, Reply, VmId};
 use clusterd::admin::soft_state::SoftState;
 use clusterd::admin::{

@@ -13,16 +13,16 @@ use storage_disk::disk::{
 };
 use tokio::sync::{mpsc, watch};
 use vm_memory::GuestAddress;
-use vmm::console::Console;
-use vmm::devices::i8042::I8042;
-use vmm::devices::selfcheck::SelfCheck;
-use vmm::devices::serial::Serial;
-use vmm::devices::virtio::block::{Block, BlockConfig};
-use vmm::devices::{
+use vmm::builtin::devices::i8042::I8042;
+use vmm::builtin::devices::selfcheck::SelfCheck;
+use vmm::builtin::devices::serial::Serial;
+use vmm::builtin::devices::virtio::block::{Block, BlockConfig};
+use vmm::builtin::devices::{
     Bus, DeviceContext, ExitContext, GuestMemory, InterruptController, MachineEvent, MachineEvents,
     Migratable, NotifyRegistry, WakeHub,
 };
-use vmm::layout::{virtio_irq, virtio_mmio_address};
+use vmm::builtin::layout::{virtio_irq, virtio_mmio_address};
+use vmm::console::Console;
 use vmm_sys_util::eventfd::EventFd;
 
 /// Memory of the machine, MiB.
@@ -66,7 +66,8 @@ impl NotifyRegistry for NoNotifications {
 impl Bench {
     /// The devices of a machine, quiesced, within a runtime; `None` when the host gives no memory.
     pub fn new() -> Option<Bench> {
-        let memory = vmm::memory::allocate(MEMORY_MIB, vmm::memory::Backing::Own).ok()?;
+        let memory =
+            vmm::builtin::memory::allocate(MEMORY_MIB, vmm::builtin::memory::Backing::Own).ok()?;
         let (sender, events) = mpsc::channel(4);
         let wake = Arc::new(WakeHub::default());
         let context = DeviceContext {

@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_model::fleet::{Count, Fleet};
-use cluster_model::membership::RaftView;
-use cluster_model::placement::best_node_in;
+use cluster_model::cluster::membership::RaftView;
+use cluster_model::scheduling::fleet::{Count, Fleet};
+use cluster_model::scheduling::placement::best_node_in;
 use cluster_model::{
     Boot, ClusterState, Command, Desired, DiskSource, DiskSpec, Envelope, FIRST_NODE, FenceClass,
     Heartbeat, HeldLease, Incarnation, LogIndex, LossOutcome, MigrationCause, MigrationOptions,
     Name, NicSpec, NodeFacts, NodeId, NodeLoad, NodeRole, NodeView, Observed, OnEnd, OnIsolation,
-    RequestId, Sha256, Term, Token, VmId, VmSpec, Why, balance, decide, drain, failback, failover,
-    membership, queue,
+    RequestId, Sha256, Term, Token, VmId, VmSpec, Why, cluster::membership, decide,
+    migration::queue, scheduling::balance, scheduling::drain, scheduling::failback,
+    scheduling::failover,
 };
 
 /// A name that is known to be one.

@@ -55,7 +55,7 @@ pub fn port(port: u16, data: &[u8]) -> Vec<u8> {
 
 /// The steps by which a driver brings the disk up with one queue of 16 at 1 MiB.
 pub fn driver() -> Vec<u8> {
-    use vmm::devices::virtio::mmio::register as r;
+    use vmm::builtin::devices::virtio::mmio::register as r;
     let steps = [
         (r::STATUS, 0),
         (r::STATUS, 1),
@@ -79,7 +79,7 @@ pub fn driver() -> Vec<u8> {
 
 /// The steps of one request: its head, its piece of data, its status, the ring, the notification.
 pub fn request(kind: u32, sector: u64, bytes: u32) -> Vec<u8> {
-    use vmm::devices::virtio::mmio::register as r;
+    use vmm::builtin::devices::virtio::mmio::register as r;
     const NEXT: u16 = 1;
     const WRITE: u16 = 2;
     let descriptor = |address: u64, length: u32, flags: u16, next: u16| {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use async_trait::async_trait;
-use migration_core::{HostError, MachineSink, MemorySink, PAGE_SIZE, Passage, Region};
+use migration_core::{HostError, MachineSink, MemorySink, PAGE_SIZE, Region, TransferTimes};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::input::{Input, field};
@@ -90,7 +90,7 @@ impl MemorySink for Memory {
 
 #[async_trait]
 impl MachineSink for Memory {
-    async fn load_device_state(&self, _: Vec<u8>, _: Passage) -> Result<(), HostError> {
+    async fn load_device_state(&self, _: Vec<u8>, _: TransferTimes) -> Result<(), HostError> {
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
 use clap::Parser;
-use migration_core::{Cap, Capabilities, SendOptions};
+use migration_core::{BandwidthCap, Capabilities, SendOptions};
 use tests::figures::{self, percentile};
 use tests::loopback::{self, Contents, Memory};
 use vmm::clock::process_cpu_ns;
@@ -62,7 +62,7 @@ async fn main() -> anyhow::Result<()> {
                 ] {
                     let options = SendOptions {
                         channels: args.channels,
-                        cap: Cap::new(bandwidth_max_bytes_s),
+                        cap: BandwidthCap::new(bandwidth_max_bytes_s),
                         capabilities,
                         ..SendOptions::default()
                     };

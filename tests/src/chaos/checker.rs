@@ -7,22 +7,22 @@ use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use cluster_model::Token;
-use cluster_model::settings::Settings;
+use cluster_model::replicated::settings::Settings;
 use nfs3_client::Nfs3ConnectionBuilder;
 use nfs3_client::tokio::TokioConnector;
 use nfs3_types::nfs3::{GETATTR3args, LOOKUP3args, Nfs3Result, diropargs3, filename3};
 use nfs3_types::rpc::{auth_unix, opaque_auth};
 use nfs3_types::xdr_codec::Opaque;
 use proto::admin::{EventView, EventsRequest, LeaseView, VmView};
-use vmm::devices::selfcheck::witness::{self, WitnessEvent};
-use vmm::guest::abi::{BlockContents, PAGE_WORDS, block_slot, read_block};
+use vmm::builtin::devices::selfcheck::witness::{self, WitnessEvent};
+use vmm::builtin::guest::abi::{BlockContents, PAGE_WORDS, block_slot, read_block};
 
 use super::World;
 use super::copies::Copies;
 use super::logs::Logs;
 
 /// Blocks of a disk that the guest writes, if the disk has as many.
-const BLOCKS_MAX: u64 = vmm::guest::DISK_BLOCKS;
+const BLOCKS_MAX: u64 = vmm::builtin::guest::DISK_BLOCKS;
 const BLOCK_BYTES: usize = PAGE_WORDS * 8;
 
 /// What is known so far.

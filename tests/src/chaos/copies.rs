@@ -17,7 +17,7 @@ use anyhow::{Context, bail, ensure};
 use clusterctl::local::{Member, processes_of};
 use nix::unistd::Pid;
 use vmm::clock;
-use vmm::run_log::{self, Spell};
+use vmm::run_log::{self, RunInterval};
 
 /// What the harness did, by the run log of the monitor that it was done to; times are CLOCK_MONOTONIC.
 #[derive(Debug, Default)]
@@ -120,7 +120,7 @@ impl fmt::Display for Overlap {
 
 impl Monitor {
     /// The stretches in which a spell's guest executed, as seen at `now_ns`.
-    fn executed(&self, spell: &Spell, now_ns: u64) -> Vec<(u64, u64)> {
+    fn executed(&self, spell: &RunInterval, now_ns: u64) -> Vec<(u64, u64)> {
         let end_ns = if !spell.is_inside() {
             let stopped = |(from_ns, _): &&(u64, u64)| {
                 spell.interrupted && *from_ns >= spell.entered_ns && *from_ns < spell.left_ns
@@ -167,7 +167,7 @@ impl Monitor {
     }
 
     /// How long a spell went on after its deadline; `None` if it did not end for it.
-    fn late_ns(&self, spell: &Spell, now_ns: u64, apart_ns: u64) -> Option<u64> {
+    fn late_ns(&self, spell: &RunInterval, now_ns: u64, apart_ns: u64) -> Option<u64> {
         if spell.deadline_ns == u64::MAX {
             return None;
         }
@@ -279,7 +279,7 @@ impl Copies {
         &mut self,
         key: &(PathBuf, usize),
         monitor: &Monitor,
-        spells: &[Spell],
+        spells: &[RunInterval],
         apart_ns: u64,
         stretches: &mut Vec<Stretch>,
     ) -> anyhow::Result<()> {
@@ -355,8 +355,8 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    fn spell(began_ms: u64, entered_ms: u64, left_ms: u64, deadline_ms: u64) -> Spell {
-        Spell {
+    fn spell(began_ms: u64, entered_ms: u64, left_ms: u64, deadline_ms: u64) -> RunInterval {
+        RunInterval {
             number: 0,
             began_ns: began_ms * MS,
             entered_ns: entered_ms * MS,
@@ -442,7 +442,7 @@ mod tests {
             [(10 * MS, 20 * MS), (60 * MS, 90 * MS)]
         );
         // The stop was what ended the last entry, which returned only after it.
-        let over = Spell {
+        let over = RunInterval {
             interrupted: true,
             ..spell(10, 15, 65, 30)
         };
@@ -475,17 +475,17 @@ mod tests {
 
     #[test]
     fn a_freeze_is_as_late_as_the_guest_executed_past_its_deadline() {
-        let late = |monitor: &Monitor, spell: &Spell| monitor.late_ns(spell, 0, 0);
+        let late = |monitor: &Monitor, spell: &RunInterval| monitor.late_ns(spell, 0, 0);
         let monitor = Monitor::default();
         assert_eq!(late(&monitor, &spell(10, 20, 30, 40)), None);
         assert_eq!(late(&monitor, &spell(10, 20, 47, 40)), Some(7 * MS));
-        let stood = Spell {
+        let stood = RunInterval {
             at_deadline: true,
             ..spell(10, 20, 30, 40)
         };
         assert_eq!(late(&monitor, &stood), Some(0), "a freeze in time");
         // Stopped across its deadline, it was late by nothing if the stop ended its last entry.
-        let interrupted = Spell {
+        let interrupted = RunInterval {
             interrupted: true,
             ..spell(10, 20, 95, 40)
         };
@@ -496,7 +496,7 @@ mod tests {
             Some(5 * MS)
         );
         // No lease, no deadline.
-        let unleased = Spell {
+        let unleased = RunInterval {
             deadline_ns: u64::MAX,
             ..spell(10, 20, 47, 0)
         };

@@ -13,7 +13,7 @@ use proto::admin::{
 };
 use proto::monitor as wire;
 use proto::monitor::monitor_client::MonitorClient;
-use vmm::devices::selfcheck::witness::{self, WitnessEvent};
+use vmm::builtin::devices::selfcheck::witness::{self, WitnessEvent};
 
 use super::{Deed, Outcome, Party, Point, Row};
 use crate::cluster::{Machine, Setup, TestCluster};

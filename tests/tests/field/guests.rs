@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use cluster_model::cpu::{CpuFeatures, Register};
+use cluster_model::scheduling::cpu::{CpuFeatures, Register};
 use tests::cluster::{Machine, Setup, TestCluster};
 use tests::tiny::{self, End};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

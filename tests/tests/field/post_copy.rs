@@ -21,7 +21,7 @@ fn hot() -> Machine {
 
 /// Whether pages can be waited for here: it takes a right that not everybody has.
 fn can_wait_for_pages(test: &str) -> bool {
-    let can = vmm::userfault::UserFaults::open().is_ok();
+    let can = vmm::builtin::userfault::UserFaults::open().is_ok();
     if !can {
         proto::skip!(test, "this user may not wait for pages (userfaultfd)");
     }

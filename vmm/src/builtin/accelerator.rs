@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use cluster_model::cpu::CpuFeatures;
+use cluster_model::scheduling::cpu::CpuFeatures;
 use kvm_ioctls::{Kvm, VcpuFd};
 
 use crate::builtin::boot::BootError;

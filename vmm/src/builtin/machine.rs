@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_model::cpu::CpuFeatures;
+use cluster_model::scheduling::cpu::CpuFeatures;
 use futures::future::{join_all, try_join_all};
 use monitor_core::hypervisor::{Guest, PauseTimedOut};
 use storage_disk::disk::watched::WatchedDisk;

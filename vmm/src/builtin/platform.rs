@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::sync::{Arc, Mutex};
 
-use cluster_model::state::{Boot, OnIsolation};
+use cluster_model::replicated::state::{Boot, OnIsolation};
 use monitor_core::dedicated_runtime;
 use proto::machine_file::MachineFile;
 use storage_disk::disk::Disk;

@@ -11,8 +11,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_model::limits::FIRMWARE_BYTES_MAX;
-use cluster_model::state::{Bus, OnIsolation};
+use cluster_model::replicated::limits::FIRMWARE_BYTES_MAX;
+use cluster_model::replicated::state::{Bus, OnIsolation};
 use migration_core::{HostError, PAGE_SIZE, Region};
 use monitor_core::hypervisor::{Disk, Hypervisor};
 use monitor_core::monitor::{EventChannels, Monitor};

@@ -23,7 +23,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use cluster_model::state::{Bus, Firmware, Pc};
+use cluster_model::replicated::state::{Bus, Firmware, Pc};
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use proto::machine_file::MachineQemu;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use cluster_model::state::Qemu;
+use cluster_model::replicated::state::Qemu;
 use migration_core::HostError;
 use proto::machine_file::MachineQemu;
 use serde::{Deserialize, Serialize};
@@ -74,7 +74,7 @@ fn only_in(these: &[String], others: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cluster_model::state::QemuVersion;
+    use cluster_model::replicated::state::QemuVersion;
 
     use super::*;
 

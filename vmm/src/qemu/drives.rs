@@ -4,7 +4,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cluster_model::limits::CDROMS;
+use cluster_model::replicated::limits::CDROMS;
 use migration_core::HostError;
 use nbd::Export;
 use serde_json::json;

@@ -12,7 +12,7 @@ mod flash;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use cluster_model::limits::{NVRAM_BYTES, SECTOR_BYTES};
+use cluster_model::replicated::limits::{NVRAM_BYTES, SECTOR_BYTES};
 use storage_disk::disk::{Disk, DiskError};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64;

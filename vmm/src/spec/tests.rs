@@ -1,7 +1,7 @@
 //! What a machine file must be.
 
 use super::*;
-use cluster_model::state::Boot;
+use cluster_model::replicated::state::Boot;
 use serde_json::{Value, json};
 
 fn good() -> Value {
@@ -138,7 +138,7 @@ fn let_in(memory_mib: u64, vcpus: u32, disks: &[u64], nics: usize, boot: &Value)
 #[test]
 fn what_the_door_lets_in_at_its_limits_the_monitor_can_be_and_beyond_both_refuse() {
     use crate::builtin::guest::boot_params;
-    use cluster_model::limits;
+    use cluster_model::replicated::limits;
     let linux = |cmdline: usize| json!({"linux": {"kernel": "/k", "initrd": null, "cmdline": "x".repeat(cmdline)}});
     let guest = |mib: u64| json!({"self-check": {"working_set_mib": mib, "dirty_mib_s": 0}});
     let (memory, vcpus) = (limits::MEMORY_MIB, limits::VCPUS);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use cluster_model::ids::{LogIndex, Token, VmId};
-use cluster_model::settings::Settings;
+use cluster_model::replicated::settings::Settings;
 use tokio::sync::mpsc;
 use vm_memory::{Bytes, GuestAddress};
 use vmm::builtin::accelerator::Accelerator;

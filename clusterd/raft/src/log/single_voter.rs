@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
-use cluster_model::recovery::LogEnd;
+use cluster_model::cluster::recovery::LogEnd;
 use cluster_model::{ClusterState, Envelope, NodeId};
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, Membership};

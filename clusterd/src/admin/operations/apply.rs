@@ -1,7 +1,7 @@
 //! Creates or updates a VM from a complete specification.
 
-use cluster_model::level::OPERATIONS;
 use cluster_model::operations::{NewVm, Task};
+use cluster_model::replicated::level::OPERATIONS;
 use cluster_model::{ClusterState, Command, Leftover, LogIndex, Name, Vm, VmChange, VolumeId};
 use proto::admin::{Bus, DiskGrowth, VmApplyReply, VmApplyRequest, VmSpec, VmView};
 use tonic::{Code, Status};

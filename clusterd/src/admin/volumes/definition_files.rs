@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use cluster_model::level::IDENTITY;
+use cluster_model::replicated::level::IDENTITY;
 use cluster_model::{ClusterState, Leftover, Name, Vm, Volume};
 use proto::admin::vm_spec::Boot;
 use proto::admin::{VmDefinition, VmSpec};

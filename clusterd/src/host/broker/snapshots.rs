@@ -1,6 +1,6 @@
 //! Reads, reverts, merges and measures snapshots.
 
-use cluster_model::flow::DiskPosition;
+use cluster_model::node::flow::DiskPosition;
 use cluster_model::{ClusterState, Keeps, Snapshot, SnapshotId, Token, Vm, VmId};
 use proto::broker as wire;
 

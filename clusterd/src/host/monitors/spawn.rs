@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::QemuFacts;
-use cluster_model::cpu::{CpuFeatures, NoFeatures};
+use cluster_model::scheduling::cpu::{CpuFeatures, NoFeatures};
 use proto::monitor as wire;
 use proto::monitor::monitor_client::MonitorClient;
 use tonic::transport::Channel;
@@ -45,7 +45,9 @@ pub async fn cpu_features(program: &Path) -> CpuFeatures {
 }
 
 /// Asks the monitor program which optional migration features work on this host.
-pub async fn migration_support(program: &Path) -> Option<cluster_model::state::MigrationSupport> {
+pub async fn migration_support(
+    program: &Path,
+) -> Option<cluster_model::replicated::state::MigrationSupport> {
     let answer = ask(program, &["--migration-support".as_ref()]).await;
     serde_json::from_str(&answer.ok()?).ok()
 }

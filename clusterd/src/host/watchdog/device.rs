@@ -11,7 +11,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use cluster_model::watchdog::{DEVICE_TIMEOUT_MS, WATCHDOG_MS_MAX, WATCHDOG_MS_MIN};
+use cluster_model::ownership::watchdog::{DEVICE_TIMEOUT_MS, WATCHDOG_MS_MAX, WATCHDOG_MS_MIN};
 use nix::sys::stat::{major, minor};
 
 /// The device number of /dev/watchdog.

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use cluster_model::watchdog::{FRESH_MS, WATCHDOG_MS_MAX, WATCHDOG_MS_MIN, grace_ms};
+use cluster_model::ownership::watchdog::{FRESH_MS, WATCHDOG_MS_MAX, WATCHDOG_MS_MIN, grace_ms};
 use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::signal::{SigSet, Signal};
 use serde::de::DeserializeOwned;

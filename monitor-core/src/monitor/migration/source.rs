@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::super::{Monitor, blocking, wants_rekey};
 use super::storage::StorageCopy;
 use crate::hypervisor::{Disk, DiskState, WatchedDisk};
-use crate::phase::{Event, NotNow, Phase};
+use crate::phase::{Event, InvalidTransition, Phase};
 
 /// How long the disks may take to complete and commit: beyond it the blackout is worth less than the migration.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
@@ -79,13 +79,13 @@ impl Source {
     }
 
     /// Waits until something else than the attempt has moved the machine on since it was stopped.
-    async fn left_stopping(&self) -> NotNow {
+    async fn left_stopping(&self) -> InvalidTransition {
         let mut changes = self.monitor.watch();
         loop {
             let phase = self.monitor.lock().phase;
             if phase != Phase::Stopping {
                 let event = Event::SaidQuiet;
-                return NotNow { phase, event };
+                return InvalidTransition { phase, event };
             }
             // The monitor, and with it the sender, outlives this attempt.
             if changes.changed().await.is_err() {

@@ -1,7 +1,7 @@
 //! Copies the blocks of a deleted snapshot's file into its predecessor's.
 //!
 //! The copy runs backwards from the end of the disk, because truncation is the only way to free space on NFSv3.
-//! [`cluster_model::snapshots::merge`] explains why it is safe beside readers and a monitor.
+//! [`cluster_model::storage::snapshots::merge`] explains why it is safe beside readers and a monitor.
 
 use std::ops::Range;
 

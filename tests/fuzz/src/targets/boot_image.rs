@@ -1,8 +1,8 @@
 //! Kernels and initramfs that a machine boots: ELF with a PVH note or without, bzImage, or neither.
 
-use vmm::boot::BootError;
-use vmm::boot::linux::{ImageFile, LinuxImage, load};
-use vmm::boot::start::Start;
+use vmm::builtin::boot::BootError;
+use vmm::builtin::boot::linux::{ImageFile, LinuxImage, load};
+use vmm::builtin::boot::start::Start;
 
 use crate::file;
 use crate::input::{Input, field};
@@ -41,7 +41,8 @@ fn boot(data: &[u8]) -> Option<Result<Start, BootError>> {
         Ok((kernel, initrd))
     });
     let (kernel_file, initrd_file) = files.ok()?;
-    let memory = vmm::memory::allocate(MEMORY_MIB, vmm::memory::Backing::Own).ok()?;
+    let memory =
+        vmm::builtin::memory::allocate(MEMORY_MIB, vmm::builtin::memory::Backing::Own).ok()?;
     let kernel = ImageFile::open("kernel", &file::path(&kernel_file)).ok()?;
     let initrd = ImageFile::open("initrd", &file::path(&initrd_file)).ok()?;
     let image = LinuxImage {

@@ -5,7 +5,7 @@
 //!               else    one device's state (its place is this byte, less one), then what the guest does
 //! ```
 
-use vmm::state::{DeviceState, Hex, MachineState, STATE_VERSION};
+use vmm::builtin::state::{DeviceState, Hex, MachineState, STATE_VERSION};
 
 use crate::bench::{Bench, MEMORY_MIB};
 use crate::guest::{act, driver, register, request};
@@ -73,7 +73,7 @@ fn saved() -> Vec<DeviceState> {
             return Vec::new();
         };
         act(&bench, Input(&driver())).await;
-        let state = |device: &std::sync::Arc<dyn vmm::devices::Migratable>| DeviceState {
+        let state = |device: &std::sync::Arc<dyn vmm::builtin::devices::Migratable>| DeviceState {
             kind: device.kind(),
             version: device.version(),
             state: Hex(device.save().unwrap_or_default()),

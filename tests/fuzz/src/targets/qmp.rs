@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use serde_json::Value;
-use vmm::child::qmp::{Qmp, QmpError, Said};
+use vmm::qemu::child::qmp::{Qmp, QmpError, QmpMessage};
 
 use crate::target::{MemoryBound, Target};
 
@@ -62,7 +62,7 @@ fn as_answers(input: &[u8]) {
     assert_eq!(give().err(), Some(QmpError::Ended));
 }
 
-fn start(socket: UnixStream) -> (Result<Qmp, QmpError>, Receiver<Said>) {
+fn start(socket: UnixStream) -> (Result<Qmp, QmpError>, Receiver<QmpMessage>) {
     let (tell, told) = channel();
     let started = Qmp::start(socket, PATIENCE, move |said| drop(tell.send(said)));
     (started, told)
@@ -81,10 +81,10 @@ fn say_last(mut far: &UnixStream, input: &[u8]) {
     far.shutdown(Shutdown::Write).expect("a socket");
 }
 
-fn ends_once(told: &Receiver<Said>) {
+fn ends_once(told: &Receiver<QmpMessage>) {
     let from_the_end = told
         .iter()
-        .skip_while(|said| matches!(said, Said::Event(..)));
+        .skip_while(|said| matches!(said, QmpMessage::Event(..)));
     assert_eq!(from_the_end.count(), 1);
 }
 

@@ -5,10 +5,10 @@
 use std::os::fd::AsRawFd;
 
 use clap::Parser;
-use cluster_model::settings::Settings;
+use cluster_model::replicated::settings::Settings;
 use cluster_model::{Command, Desired, LogIndex, Name, Rule, VmSpec, parse_mac};
 use storage_disk::volume::{DiskPath, VolumeUrl};
-use vmm::devices::virtio::net::MacAddress;
+use vmm::builtin::devices::virtio::net::MacAddress;
 use vmm::spec::{MachineFile, ValidatedSpec};
 
 use crate::cluster;

@@ -1,6 +1,6 @@
 //! Builds the guest's CPUID leaves: what KVM supports, minus the features whose state cannot be saved.
 
-use cluster_model::cpu::CpuFeatures;
+use cluster_model::scheduling::cpu::CpuFeatures;
 use kvm_bindings::{
     CpuId, KVM_CPUID_FLAG_SIGNIFCANT_INDEX, KVM_MAX_CPUID_ENTRIES, kvm_cpuid_entry2,
 };

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use cluster_model::cpu::{CpuFeatures, VMX};
+use cluster_model::scheduling::cpu::{CpuFeatures, VMX};
 use kvm_bindings::{Msrs, kvm_cpuid_entry2, kvm_msr_entry};
 use kvm_ioctls::{Kvm, VcpuFd};
 

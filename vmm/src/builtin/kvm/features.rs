@@ -1,9 +1,9 @@
 //! Masks the guest's CPU features, and compares them with this host's.
 //!
 //! KVM_SET_CPUID2 accepts any value, so a guest from a newer CPU would run here until it used a missing feature and crashed. The
-//! features are therefore compared first. [`cluster_model::cpu`] defines the feature bits and their names.
+//! features are therefore compared first. [`cluster_model::scheduling::cpu`] defines the feature bits and their names.
 
-use cluster_model::cpu::{CpuFeatures, Register, STATES, Word};
+use cluster_model::scheduling::cpu::{CpuFeatures, Register, STATES, Word};
 use kvm_bindings::kvm_cpuid_entry2;
 
 /// The legacy region and the header of an XSAVE area, which every one has, bytes.

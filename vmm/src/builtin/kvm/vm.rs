@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use cluster_model::cpu::CpuFeatures;
+use cluster_model::scheduling::cpu::CpuFeatures;
 use kvm_bindings::{
     KVM_CAP_MANUAL_DIRTY_LOG_PROTECT2, KVM_CLOCK_REALTIME, KVM_DIRTY_LOG_INITIALLY_SET,
     KVM_DIRTY_LOG_MANUAL_PROTECT_ENABLE, KVM_IRQCHIP_IOAPIC, KVM_IRQCHIP_PIC_MASTER,

@@ -12,8 +12,8 @@
 use std::collections::BTreeSet;
 use std::os::fd::RawFd;
 
-use cluster_model::limits::{CDROMS, XAPIC_VCPUS_MAX};
-use cluster_model::state::{Bus, Firmware, HardwareRevision, NicModel, Os, Pc, VmUuid};
+use cluster_model::replicated::limits::{CDROMS, XAPIC_VCPUS_MAX};
+use cluster_model::replicated::state::{Bus, Firmware, HardwareRevision, NicModel, Os, Pc, VmUuid};
 use proto::machine_file::{MachineFile, MachineQemu};
 
 use super::slots;

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use cluster_model::state::CpuExtras;
+use cluster_model::replicated::state::CpuExtras;
 
 /// Mitigation controls and immunities that depend on microcode or stepping, so that named models omit them.
 const INTEL_FLAGS: &str = "spec-ctrl stibp ssbd md-clear flush-l1d bhi-ctrl arch-capabilities rdctl-no ibrs-all ssb-no mds-no \

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cluster_model::state::{Firmware, Pc};
+use cluster_model::replicated::state::{Firmware, Pc};
 use migration_core::HostError;
 use serde_json::Value;
 

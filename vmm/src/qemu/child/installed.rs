@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cluster_model::state::{CpuExtras, Firmware, HardwareFacts, Qemu, QemuFacts, QemuVersion};
+use cluster_model::replicated::state::{
+    CpuExtras, Firmware, HardwareFacts, Qemu, QemuFacts, QemuVersion,
+};
 use migration_core::HostError;
 use serde_json::{Value, json};
 

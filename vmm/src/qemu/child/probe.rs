@@ -7,8 +7,8 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use cluster_model::limits::QEMU_DISKS_MAX;
-use cluster_model::state::HardwareRevision;
+use cluster_model::replicated::limits::QEMU_DISKS_MAX;
+use cluster_model::replicated::state::HardwareRevision;
 use migration_core::HostError;
 use proto::machine_file::{MachineFile, VERSION_OF_PCS};
 use serde_json::{Value, json};

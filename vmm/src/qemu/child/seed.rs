@@ -2,7 +2,7 @@
 
 use std::io::{self, Cursor, Write};
 
-use cluster_model::state::CloudInit;
+use cluster_model::replicated::state::CloudInit;
 use fatfs::{FileSystem, FormatVolumeOptions, FsOptions, format_volume};
 use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! Where a disk appears to the guest. The address depends only on its bus and slot, so adding or removing a disk moves no other.
 
-use cluster_model::limits::{CDROMS, DISKS_MAX};
-use cluster_model::state::Bus;
+use cluster_model::replicated::limits::{CDROMS, DISKS_MAX};
+use cluster_model::replicated::state::Bus;
 
 const FIRST_VIRTIO: usize = 0x10;
 /// Disks on the chipset's own AHCI, whose last two ports belong to the CD drives.

@@ -76,7 +76,7 @@ fn an_initrd_has_no_room_behind_a_kernel_that_ends_beyond_memory() {
 
 #[test]
 fn the_longest_command_line_has_room_beside_every_device() {
-    use cluster_model::limits::{CMDLINE_BYTES_MAX, SLOTS_MAX};
+    use cluster_model::replicated::limits::{CMDLINE_BYTES_MAX, SLOTS_MAX};
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("kernel");
     std::fs::write(&path, b"").unwrap();
