@@ -22,6 +22,8 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use cluster_model::ownership::lease_deadline::LeaseDeadline;
+#[doc(hidden)]
+pub use cluster_model::ownership::lease_deadline::EarlierLife;
 pub use cluster_model::ownership::lease_deadline::{GateRefused, StaleIncarnation, TooLate};
 use cluster_model::replicated::settings::MARGIN_MS_MIN;
 use nix::sys::time::TimeSpec;

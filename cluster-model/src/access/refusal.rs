@@ -64,7 +64,7 @@ pub enum TrustRefusal {
     ExpiredAtOnce,
     /// Another join token for that name stands.
     #[error(
-        "a join token for `{node}` already exists; use it, or revoke it first: clusterctl join-tokens revoke {id}"
+        "a join token for `{node}` already exists; use it, or revoke it first: clusterctl node join-tokens revoke {id}"
     )]
     JoinTokenStands {
         /// The node's name.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::ids::{MigrationId, SnapshotId, Token};
+use crate::ids::{MigrationId, Name, OperationId, SnapshotId, Token};
 use crate::replicated::command::Command;
 use crate::replicated::level::UNIQUE_FILE_NAMES;
 use crate::replicated::state::{
@@ -41,6 +41,25 @@ pub fn is_snapshot_file_of(file: &str, disk: &str) -> bool {
         id.parse::<u64>().is_ok() && name == shortened(&first_path(disk), room)
     };
     stem == shortened(disk, STEM_BYTES_MAX) || stem.rsplit_once(".d").is_some_and(with_id)
+}
+
+/// The file of a disk that a clone or a restore creates.
+pub(crate) fn copy_file(vm: &Name, operation: OperationId, number: usize, token: Token) -> String {
+    format!("{vm}-op{}-{number}-{token}.raw", operation.0)
+}
+
+/// Whether the cluster named this disk's file, so that no other file can have had the name. Applies from level 3.
+pub(crate) fn has_generated_name(disk: &Disk) -> bool {
+    let first = first_path(&disk.path);
+    let Some(stem) = first.strip_suffix(".raw") else {
+        return false;
+    };
+    let mut parts = stem.rsplit('-');
+    let is_copy = ["t", "", "op"].iter().all(|prefix| {
+        let number = parts.next().and_then(|part| part.strip_prefix(prefix));
+        number.is_some_and(|number| number.parse::<u64>().is_ok())
+    });
+    is_copy || first.ends_with(&own_ending(disk.id)) || stem.ends_with(&format!(".d{}", disk.id.0))
 }
 
 impl ClusterState {

@@ -6,7 +6,7 @@ use cluster_model::ids::Token;
 use futures::future::try_join_all;
 
 use super::{Monitor, blocking, wants_rekey};
-use crate::gate::EarlierLife;
+use crate::gate::StaleIncarnation;
 use crate::hypervisor::{Disk, PauseTimedOut, RekeyError};
 use crate::phase::{Event, InvalidTransition, Phase};
 

@@ -352,9 +352,6 @@ impl World {
         // The restored nodes are new ones, so a volume that was limited to an old node must be added again.
         self.cluster.add_directory(LOCAL_VOLUME, Some(NODES[0]))?;
         self.cluster.wait_until_healthy()?;
-        // Its disks changed owners after the backup. Those of a clone or a restored VM need this confirmation.
-        let accept = format!("vm set {vm} --accept-disks");
-        self.cluster.client.run(&accept)?;
         if was_running {
             self.vm(&vm).started();
         }

@@ -19,6 +19,7 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
     ClusterState, Desired, FenceClass, Leftover, SnapshotChange, moved_file,
 };
+use crate::storage::file_names::copy_file;
 use crate::storage::snapshots::snapshot_file;
 
 fn refuse<T>(problem: impl Into<String>) -> Result<T, Rejection> {
@@ -220,7 +221,7 @@ impl ClusterState {
                 for (number, disk) in target.disks.iter().enumerate() {
                     let volume = self.volume_named(&disk.volume);
                     let volume = volume.ok_or_else(|| unknown("volume", &disk.volume))?;
-                    let path = format!("{}-op{}-{number}-{token}.raw", target.name, operation.id.0);
+                    let path = copy_file(&target.name, operation.id, number, token);
                     files.push(file(volume.id, path, disk.size_bytes));
                 }
             }

@@ -11,6 +11,7 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, NodeRole, OwnershipCause};
 use crate::replicated::text::text;
 use crate::safeguards::Safeguard;
+use crate::storage::file_names::has_generated_name;
 
 impl ClusterState {
     /// Whoever is gone may have given tokens, moved machines and written to their disks without this log's knowledge. So
@@ -34,7 +35,11 @@ impl ClusterState {
         self.token_last = Token(last + left_out);
         if self.level >= ASKS_FOR_DISKS {
             for vm in self.vms.values_mut() {
-                if !vm.has_names_of_its_own() {
+                let has_unique_names = match self.level >= LOSSLESS_RECOVERY {
+                    true => vm.disks.iter().all(has_generated_name),
+                    false => vm.has_names_of_its_own(),
+                };
+                if !has_unique_names {
                     // One that has not run since the last recovery has not heard of that one's either.
                     let above = vm.unheard.map_or(Token(last), |unheard| unheard.above);
                     let up_to = self.token_last;

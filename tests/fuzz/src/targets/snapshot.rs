@@ -260,7 +260,7 @@ fn more() -> Vec<cluster_model::Command> {
         },
         C::RemoveNode { node: NodeId(3) },
         C::SetRule {
-            name: cluster::name("apart"),
+            name: crate::cluster::name("apart"),
             rule: Some(Rule::AntiAffinity {
                 vms: [vm, other].into(),
             }),

@@ -225,6 +225,25 @@ fn a_clone_resumes_on_another_node_only_where_the_storage_fences_the_old_one() {
 }
 
 #[test]
+fn a_clone_needs_no_confirmation_after_a_recovery() {
+    let mut scene = Scene::new(FenceClass::GidToken);
+    let id = scene.start(scene.clone_task("copy"));
+    scene.complete(id);
+    scene.world.done(Command::Recover {
+        gone: BTreeSet::new(),
+        heir: None,
+        leaves_out: 0,
+        says: String::new(),
+    });
+    let must_confirm = |label| {
+        let vm = scene.world.state.vm_named(&name(label)).unwrap();
+        vm.unheard.is_some()
+    };
+    assert!(must_confirm("db"), "a user named its file");
+    assert!(!must_confirm("copy"));
+}
+
+#[test]
 fn however_a_clone_ends_early_it_leaves_no_snapshot_and_no_file() {
     let endings: [fn(&mut Scene, OperationId); 5] = [
         |scene, id| {
