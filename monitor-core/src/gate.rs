@@ -21,9 +21,9 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use cluster_model::ownership::lease_deadline::LeaseDeadline;
 #[doc(hidden)]
 pub use cluster_model::ownership::lease_deadline::EarlierLife;
+use cluster_model::ownership::lease_deadline::LeaseDeadline;
 pub use cluster_model::ownership::lease_deadline::{GateRefused, StaleIncarnation, TooLate};
 use cluster_model::replicated::settings::MARGIN_MS_MIN;
 use nix::sys::time::TimeSpec;

@@ -141,3 +141,22 @@ async fn a_node_that_is_gone_again_after_a_planned_restart_never_runs_a_second_c
     cluster.wait_progress("vm-a").await?;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopped_leader_is_not_shown_as_up() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::default()).await?;
+    let leader = cluster.leader().await?;
+    let other = if leader == "n1" { "n2" } else { "n1" };
+    let pid = cluster.local.nodes[cluster.local.index_of(&leader)?].pid;
+    kill(Pid::from_raw(pid), Signal::SIGTERM)?;
+    wait_for_end(pid).await?;
+    // A node that is wrongly shown as up goes straight to `lost` when its absence ends.
+    let node = cluster
+        .wait("the stopped leader to be suspect", async || {
+            let node = node_by(&cluster, other, &leader).await?;
+            Ok((!node.leader && node.state() != NodeState::Up).then_some(node))
+        })
+        .await?;
+    ensure!(node.state() == NodeState::Suspect, "{node:?}");
+    Ok(())
+}

@@ -308,7 +308,7 @@ async fn moves_that_cannot_be(
     let cases: [(&[&str], &[&str]); 6] = [
         (
             &["vm-a", "--to", &vm.node],
-            &["E-SAMENODE", "vm-a is on", "--to"],
+            &["E-SAMENODE", "vm-a is already on", "--to"],
         ),
         (
             &["vm-a", "--to", "n9"],

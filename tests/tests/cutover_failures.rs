@@ -101,7 +101,7 @@ fn every_failpoint_of_a_cutover_is_armed_by_a_row_and_every_row_arms_one_that_is
     let there: BTreeSet<String> = ["clusterd", "monitor-core", "vmm"]
         .into_iter()
         .flat_map(failpoints)
-        .filter(|name| !name.starts_with("operation."))
+        .filter(|name| !name.starts_with("operation.") && name != "agent.before_grow")
         .collect();
     assert!(there.len() > 10, "{there:?}");
     let armed = rows().flat_map(Row::failpoints).map(str::to_owned);

@@ -164,10 +164,10 @@ fn row(node: &NodeView) -> Vec<String> {
     vec![
         node.name.clone(),
         node.state().to_string(),
-        if node.leader {
-            "leader".into()
-        } else {
-            node.role.clone()
+        match node.role.as_str() {
+            "witness" if node.leader => "witness, leader".into(),
+            _ if node.leader => "leader".into(),
+            role => role.into(),
         },
         node.vms.to_string(),
         format!("{}/{}", node.vcpus_committed, node.cpus),

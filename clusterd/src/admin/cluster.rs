@@ -147,11 +147,11 @@ impl AdminService {
         let is_up = |node: &&cluster_model::Node| node.liveness == Liveness::Up;
         for node in state.nodes.values().filter(is_up) {
             if suspect(&node.id) {
-                let text = format!(
-                    "node {} is suspect: it is missing heartbeats; its {} will restart elsewhere if it stays silent",
-                    node.name,
-                    counted(state.owned_by(node.id).count(), "VM"),
-                );
+                let mut text = format!("node {} is suspect: it is missing heartbeats", node.name);
+                if let count @ 1.. = state.owned_by(node.id).count() {
+                    let vms = counted(count, "VM");
+                    text += &format!("; its {vms} will restart elsewhere if it stays silent");
+                }
                 alerts.push(say("node-suspect", text));
             }
         }

@@ -129,6 +129,14 @@ impl Backend for NodeBackend {
                     .iter()
                     .map(|(&id, report)| (id, soft_node(report, heartbeat_ms)))
                     .collect();
+                // A leader that was elected after a node stopped has no report that could grow old.
+                let state = self.node.state();
+                for absent in state.nodes.values().filter(|node| node.absence.is_some()) {
+                    soft.nodes.entry(absent.id).or_insert(NodeSoftState {
+                        suspect: true,
+                        ..NodeSoftState::default()
+                    });
+                }
             }
             Err(why) => {
                 soft.unknown = Some(why);

@@ -1,6 +1,6 @@
 //! API calls that report the nodes' format levels and finalize an upgrade.
 
-use cluster_model::{ClusterState, Command};
+use cluster_model::Command;
 use proto::admin::{NodeLevels, UpgradeFinalizeRequest, UpgradeStatusReply, UpgradeStatusRequest};
 use tonic::{Code, Status};
 
@@ -10,19 +10,21 @@ use super::service::{AdminService, asked};
 use super::views;
 
 impl AdminService {
-    fn levels(&self, state: &ClusterState) -> UpgradeStatusReply {
+    async fn levels(&self) -> Result<UpgradeStatusReply, Status> {
+        let (state, soft) = (self.cluster_state()?, self.backend.soft().await);
+        let is_suspect = |node| soft.nodes.get(&node).is_some_and(|known| known.suspect);
         let nodes = state.nodes.values().map(|node| NodeLevels {
             node: node.name.to_string(),
             version: node.facts.version.clone(),
             oldest: node.facts.levels.oldest,
             newest: node.facts.levels.newest,
-            state: views::node_state(node, false).into(),
+            state: views::node_state(node, is_suspect(node.id)).into(),
         });
-        UpgradeStatusReply {
+        Ok(UpgradeStatusReply {
             level: state.level,
             common: state.common_level(),
             nodes: nodes.collect(),
-        }
+        })
     }
 
     pub(super) async fn upgrade_status(
@@ -30,7 +32,7 @@ impl AdminService {
         _: &Principal,
         _: UpgradeStatusRequest,
     ) -> Result<UpgradeStatusReply, Status> {
-        Ok(self.levels(&*self.cluster_state()?))
+        self.levels().await
     }
 
     pub(super) async fn upgrade_finalize(
@@ -40,7 +42,7 @@ impl AdminService {
     ) -> Result<UpgradeStatusReply, Status> {
         let change = asked(principal, request.change)?;
         if self.answered(&change)?.is_some() {
-            return Ok(self.levels(&*self.cluster_state()?));
+            return self.levels().await;
         }
         let state = self.cluster_state()?;
         let common = state.common_level();
@@ -67,6 +69,6 @@ impl AdminService {
                 false => self.propose_part(&change, &to.to_string(), raise).await?,
             };
         }
-        Ok(self.levels(&*self.cluster_state()?))
+        self.levels().await
     }
 }

@@ -80,9 +80,12 @@ pub fn node(
 
 /// What is to be said of a node besides: an absence, and that nothing is known of it beyond the log.
 fn note(soft: &SoftState, known: Option<&NodeSoftState>, node: &Node) -> String {
-    let absent = node
-        .absence
-        .map(|absence| format!("planned absence of up to {} ms", absence.duration_ms));
+    let absent = node.absence.map(|absence| {
+        format!(
+            "planned absence of up to {} s",
+            absence.duration_ms.div_ceil(1_000)
+        )
+    });
     let unknown = match (known, &soft.unknown) {
         (None, Some(why)) => Some(format!("its report is unavailable: {why}")),
         _ => None,

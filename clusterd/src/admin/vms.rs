@@ -220,9 +220,12 @@ impl AdminService {
         nics: impl Iterator<Item = &'n NicSpec>,
     ) -> Result<(), Status> {
         let (state, here) = (self.cluster_state()?, self.backend.name());
-        let me = node_named(&state, &here)
-            .map(|node| node.id)
-            .unwrap_or_default();
+        let me = node_named(&state, &here).ok();
+        // A witness runs no VMs, so its bridges say nothing about the hosts'.
+        if me.is_some_and(|node| node.role == NodeRole::Witness) {
+            return Ok(());
+        }
+        let me = me.map(|node| node.id).unwrap_or_default();
         for nic in nics {
             let (bridge, _) = state.port_of(nic, me);
             if !self.backend.has_bridge(bridge) {

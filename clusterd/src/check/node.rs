@@ -76,7 +76,7 @@ pub async fn check(
         Some(state.memory_committed_mib(me.node)),
     );
     findings.push(super::cpu(&facts.cpu, &cpus(&state, me.node)));
-    if state.level >= DISK_BOOTS {
+    if state.level >= DISK_BOOTS && !is_witness(&state, me.node) {
         let told = own.and_then(|node| node.facts.qemu.as_deref());
         findings.push(super::qemu::judge(facts.qemu.as_deref(), told));
         findings.extend(facts.qemu.is_ok().then(|| super::qemu::judge_probe(probe)));
@@ -110,6 +110,11 @@ pub async fn check(
     let of_each = monitors.iter().map(|monitor| monitor.measures.as_slice());
     findings.push(confinement::monitors(of_each));
     NodeChecked { findings, monitors }
+}
+
+fn is_witness(state: &ClusterState, node: NodeId) -> bool {
+    let node = state.nodes.get(&node);
+    node.is_some_and(|node| node.role == NodeRole::Witness)
 }
 
 /// The processors of the nodes that run machines beside `own`.
@@ -212,6 +217,9 @@ fn reference(peers: &[Peer], leader: Option<NodeId>) -> (Option<i64>, String) {
 }
 
 async fn volumes(me: NodeId, cluster_id: &str, host: &Host, state: &ClusterState) -> Vec<Finding> {
+    if is_witness(state, me) {
+        return vec![Finding::ok("volumes", "a witness needs none")];
+    }
     let here: Vec<_> = state
         .volumes
         .values()

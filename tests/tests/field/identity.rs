@@ -147,7 +147,10 @@ async fn open_streams_end_when_their_token_loses_access() -> anyhow::Result<()> 
     ];
     let remove = ["vm", "set", "db", "--remove-tag", "blue"];
     let said = tests::ctl::run_with("clusterctl", &remove, &variables).await?;
-    ensure!(said.refuses_with(&["tagged red only"]), "{said:?}");
+    ensure!(
+        said.refuses_with(&["limited to VMs tagged red"]),
+        "{said:?}"
+    );
 
     let socket = cluster.local.nodes[0].folder.join("clusterd.sock");
     let bearer = proto::token::AccessToken::parse(&token.token)?.bearer();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressStyle};
 use proto::admin::{
     DrainMove, DrainPlan, DrainState, DrainStatus, NodeDrainRequest, NodeDrainStatusRequest,
-    NodeUncordonRequest,
+    NodeState, NodeUncordonRequest,
 };
 
 use crate::Context;
@@ -348,17 +348,22 @@ pub async fn uncordon(c: &Context, mut args: UncordonArgs) -> Result<ExitCode, C
         node: args.node.clone(),
         failback: args.failback,
     };
-    let reply = c
-        .connect()
-        .await?
-        .api
-        .node_uncordon(request)
-        .await?
-        .into_inner();
+    let mut connection = c.connect().await?;
+    let reply = connection.api.node_uncordon(request).await?.into_inner();
     match c.output {
         Format::Json => output::json(&reply)?,
         Format::Table => {
             output::text(format!("✔ {} accepts VMs again", args.node))?;
+            // The change is made, so a failed lookup must not fail the command.
+            let nodes = super::list(&mut connection).await.unwrap_or_default();
+            if let Some(node) = nodes.iter().find(|node| node.name == args.node)
+                && matches!(node.state(), NodeState::Suspect | NodeState::Lost)
+            {
+                eprintln!(
+                    "warning: {} does not answer; no VM can run on it until it is back",
+                    node.name
+                );
+            }
             if !reply.failback.is_empty() {
                 output::text(moves_table(&reply.failback))?;
                 output::text(format!(
