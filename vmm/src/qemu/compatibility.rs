@@ -103,7 +103,10 @@ mod tests {
         let refusals: [(Change, &str); 4] = [
             (|source| source.qemu.version = QemuVersion(10, 1), "older"),
             (|source| source.qemu.kvm = false, "runs emulated"),
-            (|source| source.features.push("amx".into()), "told of amx"),
+            (
+                |source| source.features.push("amx".into()),
+                "started with amx",
+            ),
             (|source| source.hardware.clear(), "would have `-m 512M`"),
         ];
         for (change, word) in refusals {

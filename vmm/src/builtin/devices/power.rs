@@ -95,7 +95,7 @@ mod tests {
         bench.write(panic.as_ref(), 0, &[PANICKED]);
         assert!(matches!(
             bench.events.try_recv(),
-            Ok(MachineEvent::Failed(why)) if why.contains("crashed")
+            Ok(MachineEvent::Failed(why)) if why.contains("reported a crash")
         ));
     }
 }
