@@ -342,7 +342,7 @@ impl Owned<'_> {
         if waiting.is_some() && waiting == self.vm.shutdown_timeout_s() && !self.vm.stop_forced {
             return Vec::new();
         }
-        // A stop that has begun is finished, whatever was asked since: its vCPUs may stand still already.
+        // A stop in progress is completed despite later requests, because the vCPUs may already be paused.
         if self.vm.desired == Desired::Stopped || monitor.stop_asked {
             return vec![Act::StopGuest {
                 vm,
@@ -376,7 +376,7 @@ impl Owned<'_> {
             }];
         }
         let Some(part) = part else {
-            // Begun anew since, it misses nothing of its image before.
+            // The guest has restarted since, so it needs none of its earlier memory.
             return self.has_all_memory().into_iter().collect();
         };
         if part.side == Side::Destination && part.memory != Arrival::Whole {

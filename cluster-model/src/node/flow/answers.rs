@@ -9,9 +9,9 @@ use crate::replicated::command::ReleaseReason;
 use crate::replicated::state::{MergeChange, Migration};
 use crate::safeguards::Safeguard;
 
-/// A flow that failed pauses this long before its machine is decided anew, ns, doubling...
+/// The delay after a failed flow before the next decision for its VM, in ns. It doubles with each failure.
 const PAUSE_FIRST_NS: u64 = 50_000_000;
-/// ...up to this...
+/// The longest such delay, in ns.
 const PAUSE_MAX_NS: u64 = 2_000_000_000;
 /// ...and up to this where each try costs a token: a server that answers and refuses does so for long.
 const BURNT_PAUSE_MAX_NS: u64 = 30_000_000_000;
@@ -123,7 +123,7 @@ impl Flow {
                 self.ops = [program::abort(*migration, &failure.why)].into();
                 self.failure = Some(failure);
             }
-            // Not tried for ever: whoever wants the move queues it again.
+            // Retries are bounded. The requester can queue the migration again.
             (Some(Act::Send { migration, .. }), _)
                 if matches!(op, Op::AskReady(_) | Op::Send(_)) =>
             {

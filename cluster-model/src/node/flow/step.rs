@@ -163,7 +163,7 @@ pub enum Step {
         /// Leave behind what is not on disk yet.
         forced: bool,
     },
-    /// Have a monitor describe itself anew, if it answers. Answer: [`Answer::Done`] in any case.
+    /// Refresh the status of a monitor, if it responds. Answer: [`Answer::Done`] in any case.
     Refresh {
         /// Which.
         nonce: u64,
