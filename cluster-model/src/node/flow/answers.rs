@@ -13,7 +13,7 @@ use crate::safeguards::Safeguard;
 const PAUSE_FIRST_NS: u64 = 50_000_000;
 /// The longest such delay, in ns.
 const PAUSE_MAX_NS: u64 = 2_000_000_000;
-/// ...and up to this where each try costs a token: a server that answers and refuses does so for long.
+/// The longest delay if each attempt uses up a fencing token. A server that refuses usually does so for a long time.
 const BURNT_PAUSE_MAX_NS: u64 = 30_000_000_000;
 
 impl Flow {

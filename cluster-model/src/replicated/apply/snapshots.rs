@@ -320,6 +320,10 @@ impl ClusterState {
     }
 
     fn snapshots_made(&mut self, vm: VmId, token: Token, until: LogIndex) -> Applied {
+        // The destination may claim from a state without this entry, and would then open a file that it has not claimed.
+        if self.level >= SNAPSHOT_MERGES && self.active_migration(vm).is_some() {
+            return bad("the VM is migrating; its snapshot files are created afterwards");
+        }
         let known = self.under(vm, token)?;
         let asked = known.snapshots.iter_mut();
         for snapshot in asked.filter(|known| known.id <= SnapshotId::of(until)) {

@@ -328,3 +328,17 @@ fn the_files_of_a_deleted_machines_snapshots_go_with_it() {
         [(file.path.as_str(), false), ("db.raw", true)]
     );
 }
+
+#[test]
+fn a_snapshot_file_is_not_recorded_while_a_destination_may_claim() {
+    let mut world = World::new(2, 1_024);
+    let vm = running(&mut world);
+    taken(&mut world, vm, "late", Keeps::Contents);
+    let (token, until) = (world.token(vm), world.state.applied);
+    let (migration, _) = world.migrate(vm, NodeId(2));
+    world.refused(change(vm, SnapshotChange::Made { token, until }));
+    world.cutover(migration);
+    assert!(world.vm(vm).kept_up().is_empty());
+    made(&mut world, vm);
+    assert_eq!(world.vm(vm).kept_up().len(), 1);
+}
