@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use cluster_model::{Incarnation, Name, NodeId};
 use serde::{Deserialize, Serialize};
@@ -35,23 +36,36 @@ pub fn kept_identity(data_dir: &Path) -> Result<Option<NodeId>, NodeError> {
     Ok(read_identity(data_dir)?.map(|kept| kept.node))
 }
 
+/// How long a start waits for the lock. A child of a killed daemon shares the daemon's files and sockets until it has
+/// executed its own program.
+const LOCK_PATIENCE: Duration = Duration::from_secs(3);
+const LOCK_RETRY: Duration = Duration::from_millis(20);
+
 /// Keeps every other process of this program off a folder, for as long as the file is held.
 ///
 /// # Errors
 /// When another one uses it.
 pub fn claim_folder(data_dir: &Path) -> Result<std::fs::File, NodeError> {
+    claim_folder_with(data_dir, || std::thread::sleep(LOCK_RETRY))
+}
+
+fn claim_folder_with(data_dir: &Path, mut pause: impl FnMut()) -> Result<std::fs::File, NodeError> {
     let in_dir = |source| NodeError::DataDir {
         path: data_dir.to_owned(),
         source,
     };
     std::fs::create_dir_all(data_dir).map_err(in_dir)?;
     let lock = std::fs::File::create(data_dir.join("lock")).map_err(in_dir)?;
-    match lock.try_lock() {
-        Ok(()) => Ok(lock),
-        Err(_) => Err(NodeError::Locked {
-            path: data_dir.to_owned(),
-        }),
+    let deadline = Instant::now() + LOCK_PATIENCE;
+    while lock.try_lock().is_err() {
+        if Instant::now() >= deadline {
+            return Err(NodeError::Locked {
+                path: data_dir.to_owned(),
+            });
+        }
+        pause();
     }
+    Ok(lock)
 }
 
 fn identity_path(data_dir: &Path) -> PathBuf {
@@ -152,6 +166,15 @@ fn move_aside(data_dir: &Path, parts: &[&str]) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_start_waits_for_a_lock_that_a_killed_daemons_child_still_holds() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut inherited = Some(claim_folder(folder.path()).unwrap());
+        let _lock = claim_folder_with(folder.path(), || inherited = None).unwrap();
+        let second = claim_folder(folder.path());
+        assert!(matches!(second, Err(NodeError::Locked { .. })));
+    }
 
     #[test]
     fn what_a_former_member_kept_is_put_aside_each_time() {
