@@ -17,6 +17,8 @@ use super::service::{AdminService, Answers, asked, node_named, vm_named};
 const QUEUE: usize = 4;
 /// How long a client waits for a pending resize. After that it gets the old size, so that a failing resize blocks no rescue.
 const RESIZE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an export waits for the disk sizes to be checked after a recovery. After that it tries the recorded sizes.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl AdminService {
     pub(super) async fn vm_export(
@@ -41,6 +43,9 @@ impl AdminService {
                 }
                 _ => Command::ExportDisks { vm, on, ends },
             };
+            if !ends {
+                self.wait_for_measurement(vm).await;
+            }
             self.propose(&change, command).await?;
         }
         self.vm_reply(vm).await
@@ -79,6 +84,16 @@ impl AdminService {
             Some(vm.id),
             Box::pin(ReceiverStream::new(answers)),
         ))
+    }
+
+    /// A monitor refuses a file that is larger than recorded. A VM is then started again, but an export would end.
+    async fn wait_for_measurement(&self, vm: VmId) {
+        let mut states = self.backend.state();
+        let measured = states.wait_for(|state| {
+            let mut disks = state.vms.get(&vm).into_iter().flat_map(|vm| &vm.disks);
+            !disks.any(|disk| state.unmeasured_volumes.contains(&disk.volume))
+        });
+        let _ = tokio::time::timeout(MEASURE_TIMEOUT, measured).await;
     }
 
     /// A stopped VM's disks grow just after its export starts, and an NBD client learns their size only when it connects.

@@ -15,7 +15,7 @@ use cluster_model::{
 use proto::admin::admin_server::Admin;
 use proto::admin::{
     Change, NodeCheckReply, NodeDrainRequest, NodeListRequest, NodeUncordonRequest,
-    VmBackupRequest, VmListRequest, VmMigrateRequest,
+    VmBackupRequest, VmExportRequest, VmListRequest, VmMigrateRequest,
 };
 use tokio::sync::{mpsc, watch};
 use tonic::{Code, Request, Status};
@@ -479,4 +479,26 @@ async fn who_asks_decides_what_is_shown_in_any_task() {
         });
         assert_eq!(list.await.unwrap().unwrap().vms.len(), shown, "{tag}");
     }
+}
+
+#[tokio::test]
+async fn an_export_waits_until_a_recovered_volume_has_been_measured() {
+    let mut state = cluster();
+    state.unmeasured_volumes = state.volumes.keys().copied().collect();
+    let backend = Arc::new(Fixed {
+        state: watch::channel(Arc::new(state)).0,
+        observed: unknown(),
+    });
+    let service = AdminService::new(backend.clone());
+    let request = local(VmExportRequest {
+        change: change(),
+        name: "web-1".into(),
+        ..VmExportRequest::default()
+    });
+    let mut export = Admin::vm_export(&service, request);
+    assert!(futures::poll!(&mut export).is_pending());
+    backend
+        .state
+        .send_modify(|state| Arc::make_mut(state).unmeasured_volumes.clear());
+    assert!(futures::poll!(&mut export).is_ready());
 }
