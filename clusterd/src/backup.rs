@@ -154,7 +154,11 @@ impl Backups {
             if !name.ends_with(&format!(".{SUFFIX}")) {
                 continue;
             }
-            let metadata = entry.metadata().map_err(failed(&self.folder))?;
+            let metadata = match entry.metadata() {
+                // Pruned since the directory was read.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                metadata => metadata.map_err(failed(&self.folder))?,
+            };
             all.push(Listed {
                 at_ms: written_at(&name).unwrap_or_else(|| modified_at(&metadata)),
                 name,

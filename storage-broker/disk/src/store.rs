@@ -10,6 +10,7 @@ pub(crate) mod dir;
 mod error;
 pub mod files;
 pub(crate) mod image;
+mod listing;
 mod nfs;
 mod space;
 

@@ -8,6 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::image::Image;
+use super::listing::existing;
 use super::nfs::NfsVolume;
 use super::{DISK_BYTES_MAX, Open, Store, VolumeError, VolumeRef, dir::DirVolume};
 use crate::nfs::client::SetAttributes;
@@ -190,11 +191,11 @@ impl DirVolume {
         self.work("list backups", |volume| {
             volume.check_ours()?;
             let listed = volume.place(FOLDER).read_dir().and_then(|entries| {
-                let kept = entries.map(|entry| {
-                    let entry = entry?;
+                let kept = existing(entries).map(|entry| {
+                    let (name, metadata) = entry?;
                     Ok(StoredBackup {
-                        name: entry.file_name().to_string_lossy().into_owned(),
-                        size_bytes: entry.metadata()?.len(),
+                        name: name.to_string_lossy().into_owned(),
+                        size_bytes: metadata.len(),
                     })
                 });
                 kept.collect::<io::Result<Vec<StoredBackup>>>()

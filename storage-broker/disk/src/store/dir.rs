@@ -13,6 +13,7 @@ use nix::sys::stat::Mode;
 use serde::{Deserialize, Serialize};
 
 use super::image::{BLOCK_BYTES, Image};
+use super::listing::existing;
 use super::{
     DiskStat, DiskToDelete, NewDisk, Probe, VolumeError, VolumeRef, beside, judge_existing,
 };
@@ -331,9 +332,9 @@ impl DirVolume {
             volume.check_ours()?;
             let failed = volume.failed("list files");
             let mut files = Vec::new();
-            for entry in std::fs::read_dir(&volume.directory).map_err(&failed)? {
-                let entry = entry.map_err(&failed)?;
-                let Ok(name) = entry.file_name().into_string() else {
+            for entry in existing(volume.directory.read_dir().map_err(&failed)?) {
+                let (name, metadata) = entry.map_err(&failed)?;
+                let Ok(name) = name.into_string() else {
                     continue;
                 };
                 let Ok(path) = name.parse::<DiskPath>() else {
@@ -343,7 +344,6 @@ impl DirVolume {
                 let Some(record) = volume.record(&path)? else {
                     continue;
                 };
-                let metadata = entry.metadata().map_err(&failed)?;
                 let gid = record.token.gid();
                 files.push((
                     name,

@@ -13,6 +13,7 @@ use nix::sys::stat::Mode;
 use super::{DIRECTORY_MODE, FILE_MODE, PrivatePath, Result};
 use crate::disk::open_beneath;
 use crate::store::dir::{DirVolume, remove};
+use crate::store::listing::existing;
 
 /// Bounds the dirty data, which would otherwise delay the flushes of running VMs.
 const UNSYNCED_BYTES_MAX: usize = 256 << 20;
@@ -27,13 +28,9 @@ impl DirVolume {
                 entries => entries.map_err(&failed)?,
             };
             let mut files = Vec::new();
-            for entry in entries {
-                let entry = entry.map_err(&failed)?;
-                let name = entry.file_name().to_string_lossy().into_owned();
-                match entry.metadata() {
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                    metadata => files.push((name, metadata.map_err(&failed)?.len())),
-                }
+            for entry in existing(entries) {
+                let (name, metadata) = entry.map_err(&failed)?;
+                files.push((name.to_string_lossy().into_owned(), metadata.len()));
             }
             Ok(files)
         })
