@@ -104,7 +104,10 @@ impl World {
                 );
             }
         }
-        self.settle_guest(vm)?;
+        // An interrupted start may not have reached the cluster.
+        if !line.starts_with("vm start ") {
+            self.settle_guest(vm)?;
+        }
         Ok(is_done(self)? || self.request(vm, line)?)
     }
 
