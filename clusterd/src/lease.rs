@@ -12,6 +12,7 @@ mod deadlines;
 pub mod heartbeat;
 pub mod leader;
 mod node_lease;
+mod qemu_detection;
 pub mod report;
 
 pub use node_lease::{Lease, LeaseView};

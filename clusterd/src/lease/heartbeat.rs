@@ -15,6 +15,7 @@ use std::time::Duration;
 use cluster_model::access::MemberStatus;
 use cluster_model::ownership::lease::registration_due;
 use cluster_model::{ClusterState, Command, Grant, Liveness, NodeFacts};
+use futures::StreamExt;
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{HeartbeatReply, HeartbeatRequest};
 use tokio::task::JoinSet;
@@ -22,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::deadlines::{self, Deadlines};
 use super::leader::{self, Leader};
-use super::{Lease, LeaseView};
+use super::{Lease, LeaseView, qemu_detection};
 use crate::clock::Clock;
 use crate::host::networks::link_mbit_s;
 use crate::host::{Host, monitors};
@@ -47,12 +48,8 @@ pub async fn register(me: Identity, log: Log, lease: Lease) {
     let mut state = log.raft.state();
     let config = &me.config;
     // No lease waits for a QEMU: until that has answered, it is what the log has of it. A new node has no machines, and waits.
-    let mut probe = std::pin::pin!(async {
-        let found = monitors::qemu_facts(&config.vmm, &config.qemu, config.qemu_accel).await;
-        found
-            .inspect_err(|why| tracing::info!(why, "this node cannot run QEMU VMs"))
-            .ok()
-    });
+    let probe = || monitors::qemu_facts(&config.vmm, &config.qemu, config.qemu_accel);
+    let mut probes = std::pin::pin!(qemu_detection::until_found(probe));
     let mut found = None;
     let mut all = NodeFacts {
         cpu_features: monitors::cpu_features(&config.vmm).await,
@@ -81,7 +78,7 @@ pub async fn register(me: Identity, log: Log, lease: Lease) {
         let Some(replaces) = due else {
             tokio::select! {
                 biased;
-                qemu = &mut probe, if found.is_none() => found = Some(qemu),
+                Some(qemu) = probes.next() => found = Some(qemu),
                 changed = state.changed() => if changed.is_err() { return },
             }
             continue;

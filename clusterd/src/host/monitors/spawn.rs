@@ -28,11 +28,12 @@ const GROUP_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a monitor's program may take to say what the processor can do.
 const FEATURES_TIMEOUT: Duration = Duration::from_secs(10);
+const STARTUP_PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What guests of this host can be told that their processor can do, as their monitor's `program` says; unknown, where it does
 /// not say it.
 pub async fn cpu_features(program: &Path) -> CpuFeatures {
-    let answer = ask(program, &["--cpu-features".as_ref()]).await;
+    let answer = ask_at_startup(program, "--cpu-features").await;
     let answer = answer.and_then(|said| {
         said.try_into()
             .map_err(|error: NoFeatures| error.to_string())
@@ -48,7 +49,7 @@ pub async fn cpu_features(program: &Path) -> CpuFeatures {
 pub async fn migration_support(
     program: &Path,
 ) -> Option<cluster_model::replicated::state::MigrationSupport> {
-    let answer = ask(program, &["--migration-support".as_ref()]).await;
+    let answer = ask_at_startup(program, "--migration-support").await;
     serde_json::from_str(&answer.ok()?).ok()
 }
 
@@ -82,14 +83,27 @@ pub async fn qemu_probe(program: &Path, qemu: &Path, accel: Accel) -> Result<Vec
     serde_json::from_str(&ask(program, &question).await?).map_err(|error| error.to_string())
 }
 
+/// The answer holds until the daemon restarts, so an overloaded host gets more time.
+async fn ask_at_startup(program: &Path, option: &str) -> Result<String, String> {
+    ask_within(program, &[option.as_ref()], STARTUP_PROBE_TIMEOUT).await
+}
+
 async fn ask(program: &Path, question: &[&OsStr]) -> Result<String, String> {
+    ask_within(program, question, FEATURES_TIMEOUT).await
+}
+
+async fn ask_within(
+    program: &Path,
+    question: &[&OsStr],
+    timeout: Duration,
+) -> Result<String, String> {
     let asked = tokio::process::Command::new(program)
         .args(question)
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    match tokio::time::timeout(FEATURES_TIMEOUT, asked).await {
+    match tokio::time::timeout(timeout, asked).await {
         Ok(Ok(answer)) if answer.status.success() => Ok(text(&answer.stdout)),
         Ok(Ok(answer)) => Err(text(&answer.stderr)),
         Ok(Err(error)) => Err(error.to_string()),
