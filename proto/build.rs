@@ -28,7 +28,8 @@ const WORDS: [(&str, &str); 24] = [
     ("JoinTokenView.state", "join_token_state"),
 ];
 /// Messages that people write as JSON: what they leave out has its usual value, and what is not known is refused.
-const WRITTEN: [&str; 11] = [
+const WRITTEN: [&str; 12] = [
+    "SchedulingPolicy",
     "CloudInit",
     "CloudInitOptions",
     "OsDefaults",
@@ -43,7 +44,15 @@ const WRITTEN: [&str; 11] = [
 ];
 
 /// Fields of those messages that JSON omits when unset, so that older releases can read the file.
-const OMITTED_IF_UNSET: [&str; 9] = [
+const OMITTED_IF_UNSET: [&str; 17] = [
+    "VmSpec.scheduling",
+    "SchedulingPolicy.drain",
+    "SchedulingPolicy.auto_migrate",
+    "SchedulingPolicy.preemptible",
+    "SchedulingPolicy.start_order",
+    "SchedulingPolicy.ready",
+    "SchedulingPolicy.ready_delay_s",
+    "SchedulingPolicy.ready_timeout_s",
     "CloudInit.options",
     "DiskSpec.slot",
     "VmSpec.os_defaults",

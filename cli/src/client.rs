@@ -18,6 +18,7 @@ use tonic::transport::Channel;
 
 pub use credentials::{Bearer, TOKEN_BYTES_MAX, token, token_file};
 pub use error::{CliError, exit};
+pub(crate) use quorum::take_warnings;
 pub use quorum::{Noted, ask as ask_confirmed, unconfirmed_since};
 
 /// The socket of the node on this host, as its package sets it up.
@@ -175,6 +176,21 @@ impl Client {
                 }
                 Err(_) => tokio::time::sleep(OTHER_NODE_PAUSE).await,
             }
+        }
+    }
+
+    /// Refuses to continue on a node whose release would ignore the scheduler's request fields.
+    pub(crate) async fn require_scheduler(&mut self) -> Result<(), CliError> {
+        // An empty simulation is invalid, so a node that knows the call refuses it without planning.
+        match self
+            .api
+            .ha_simulate(proto::admin::HaSimulateRequest::default())
+            .await
+        {
+            Err(status) if status.code() == tonic::Code::Unimplemented => Err(CliError::local(
+                "this node's release does not support the request; see: clusterctl cluster upgrade status",
+            )),
+            _ => Ok(()),
         }
     }
 }

@@ -1,8 +1,9 @@
-//! `clusterctl demo`: demonstrates live migration, drain and failover on this host.
+//! `clusterctl demo`: demonstrates live migration, drain, load balancing and failover on this host.
 //!
 //! It runs three nodes, an NFS server and two self-checking guests, and succeeds only if every guest's checks pass. With
 //! `--guest`, it runs one VM from the user's image instead, and observes that from outside.
 
+mod balancing;
 mod guests;
 mod image;
 mod liveness;
@@ -238,6 +239,12 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
 
     heading(
         6,
+        "Load balancing. The cluster notices an uneven load, and evens it out with a live migration.",
+    );
+    balancing::perform(&mut report, &mut connection).await?;
+
+    heading(
+        7,
         "Failover. A node's clusterd, storage broker and VMM processes are killed. Its VMs restart on other nodes.",
     );
     failover(&mut report, cluster, &witness).await?;

@@ -17,6 +17,7 @@ pub mod output;
 pub mod private_file;
 mod prompt;
 pub mod span;
+mod text_file;
 pub mod upload;
 
 use std::convert::Infallible;
@@ -28,8 +29,8 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use client::{CliError, Connection, Endpoint, exit};
 use commands::{
-    audit, backup, balance, cluster, context, dev, events, explain, image, lease, migration,
-    network, node, operation, rule, token, vm, volume, why,
+    audit, backup, balance, capacity, cluster, context, dev, events, explain, ha, image, lease,
+    migration, network, node, operation, plan, rule, token, vm, volume, why,
 };
 use contexts::{Contexts, Given};
 use output::Format;
@@ -177,6 +178,13 @@ enum Command {
     /// Balance VMs across nodes.
     #[command(subcommand)]
     Balance(balance::Command),
+    /// Inspect, simulate and suspend high availability (HA).
+    #[command(subcommand)]
+    Ha(ha::Command),
+    /// Show how many more VMs of a size fit in the cluster.
+    Capacity(capacity::Args),
+    /// Run the scheduler offline, on an exported cluster.
+    Plan(plan::Args),
     /// Manage access tokens.
     #[command(subcommand)]
     Token(token::Command),
@@ -203,7 +211,7 @@ enum Command {
     Explain(explain::Args),
     /// Show the cluster's status (same as `cluster status`).
     Status,
-    /// Live-migrate all VMs off a node (same as `node drain`).
+    /// Move all VMs off one or more nodes (same as `node drain`).
     #[command(alias = "evacuate")]
     Drain(node::DrainArgs),
     /// Allow a node to run VMs again (same as `node uncordon`).
@@ -326,7 +334,14 @@ pub fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match runtime.block_on(run(args, output)) {
+    let outcome = runtime.block_on(run(args, output));
+    for warning in client::take_warnings() {
+        match output {
+            Format::Json => eprintln!("{}", serde_json::json!({ "warning": warning })),
+            Format::Table => eprintln!("warning: {warning}"),
+        }
+    }
+    match outcome {
         Ok(code) => confirmed(output).unwrap_or(code),
         // As `head` wants it: no word, no harm.
         Err(CliError::OutputClosed) => ExitCode::SUCCESS,
@@ -427,6 +442,9 @@ async fn run(args: Args, output: Format) -> Result<ExitCode, CliError> {
         Command::Migration(command) => migration::run(c, command).await,
         Command::Rule(command) => rule::run(c, command).await,
         Command::Balance(command) => balance::run(c, command).await,
+        Command::Ha(command) => ha::run(c, command).await,
+        Command::Capacity(args) => capacity::run(c, args).await,
+        Command::Plan(args) => plan::run(c, args).await,
         Command::Token(command) => token::run(c, command).await,
         Command::Context(command) => context::run(c, command).await,
         Command::Audit(args) => audit::run(c, args).await,

@@ -49,6 +49,11 @@ pub fn patience_s(text: &str) -> Result<u64, String> {
     }
 }
 
+/// [`patience_s`] for a request's field.
+pub(crate) fn timeout_s(text: &str) -> Result<u32, String> {
+    patience_s(text).map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX))
+}
+
 /// The wall clock, ms since the Unix epoch.
 pub fn now_ms() -> u64 {
     std::time::SystemTime::now()

@@ -47,19 +47,22 @@ pub use node::agent::{
 };
 pub use ownership::lease::{Grant, Heartbeat, HeldLease, LeaseRefusal, Loss, LossOutcome, Term};
 pub use ownership::settle::Settle;
-pub use replicated::command::{Command, Envelope, ReleaseReason};
+pub use replicated::command::{Command, Envelope, ReleaseReason, SchedulingCommand};
 pub use replicated::event::{Alert, AlertKind, Event, Object, Severity, Why, counted};
 pub use replicated::level::{LEVELS, Levels};
 pub use replicated::limits::parse_mac;
 pub use replicated::rejection::Rejection;
 pub use replicated::reply::{Outcome, Reply};
-pub use replicated::settings::{BalanceLevel, HotGuest, Settings, SettingsError, Transport};
+pub use replicated::settings::{
+    AdmissionPolicy, BalanceLevel, HotGuest, Settings, SettingsError, Transport,
+};
 pub use replicated::state::{
     Absence, Answered, Boot, Bus, CloudInit, ClusterInfo, ClusterState, DEVICE_DISK, Desired, Disk,
-    DiskSource, DiskSpec, Drain, Duty, Failback, FenceClass, Firmware, Image, ImageChange,
-    ImageKind, Keeps, Lease, Leftover, Liveness, Migration, MigrationCause, MigrationOptions,
-    MigrationState, Network, NicModel, NicSpec, Node, NodeFacts, NodeRole, OnEnd, OnIsolation, Os,
-    Ownership, OwnershipCause, Pc, PowerAction, PowerRequests, Qemu, QemuFacts, QemuVersion, Rule,
+    DiskSource, DiskSpec, Drain, DrainDeadline, DrainStrategy, Duty, Failback, FenceClass,
+    Firmware, GeneralRule, Image, ImageChange, ImageKind, Keeps, Labels, Lease, Leftover, Liveness,
+    Migration, MigrationCause, MigrationOptions, MigrationState, Network, NicModel, NicSpec, Node,
+    NodeFacts, NodeRole, OnEnd, OnIsolation, Os, Ownership, OwnershipCause, Pc, PowerAction,
+    PowerRequests, Qemu, QemuFacts, QemuVersion, Readiness, Rule, RuleEffect, SchedulingPolicy,
     Snapshot, SnapshotChange, Vm, VmChange, VmSpec, VmUuid, Volume,
 };
 pub use scheduling::cpu::{CpuFeatures, CpuModel};

@@ -1,13 +1,37 @@
-//! Decides where VMs run: placement, failover, drains and load balancing.
+//! Decides where VMs run. Failover, admission control, drains, rule repair and capacity queries share one planner.
+//!
+//! | Layer | Modules |
+//! |---|---|
+//! | What a VM needs | [`requirements`], [`cpu`], [`qemu`], [`memory`], [`rules`] |
+//! | What the cluster has | [`observed`], [`demand`], [`fleet`] |
+//! | Planning | [`placement`] checks and ranks nodes for one VM; `search` packs many; `planner` adds priorities and makes room; `reserve` tracks failure tolerance |
+//! | Uses | [`failover`], [`admission`], [`capacity`], [`drain`], [`failback`], `repair`, [`balance`] |
+//! | Control | [`controller`], [`backoff`], [`decision`] |
 
 pub mod admission;
+pub mod backoff;
 pub mod balance;
+pub mod capacity;
+pub mod controller;
 pub mod cpu;
 pub mod decision;
+pub mod demand;
+pub mod description;
 pub mod drain;
 pub mod failback;
 pub mod failover;
 pub mod fleet;
+pub mod forecast;
 pub mod memory;
+pub mod moves;
+pub mod observed;
 pub mod placement;
+mod planner;
 pub mod qemu;
+mod repair;
+pub mod requirements;
+mod reserve;
+pub mod rules;
+mod search;
+#[cfg(test)]
+mod tests;

@@ -67,6 +67,7 @@ pub(crate) fn spec(memory_mib: u64) -> VmSpec {
         witness: None,
         tags: BTreeSet::new(),
         uuid: None,
+        scheduling: Default::default(),
     }
 }
 

@@ -30,6 +30,18 @@ const EXCEPTIONS: &[(&str, &str)] = &[
         "what chaos holds late freezes against; the monitor compares its own bound with the smallest one as it is compiled",
     ),
     (
+        "for_want_of_room",
+        "public in release 3007003; the planner now reports why a VM has no place",
+    ),
+    (
+        "rules_of",
+        "public in release 3007003; the planners use the fleet's occupancy",
+    ),
+    (
+        "tolerates_one_loss",
+        "`assess` without the quorum, for the simulation and the oracle; public in release 3007003",
+    ),
+    (
         "without",
         "leaves a safeguard out: for tests and the simulation's mutants; tests/safeguards.rs holds that no product does",
     ),

@@ -6,16 +6,19 @@
 mod fences;
 mod fencing;
 mod membership;
+mod optimizer;
 mod planners;
+mod proposals;
 
 pub use fences::run as fences;
 pub use fencing::run as fencing;
 pub use membership::run as membership;
+pub use optimizer::run as optimizer;
 pub use planners::run as planners;
 
-use cluster_model::{ClusterState, Command, scheduling::decision};
+use cluster_model::{ClusterState, Command, Rejection, RequestId, scheduling::decision};
 
-use crate::log::Log;
+use crate::log::{CommandError, Log};
 
 /// Whether this node leads, with a state that holds everything its predecessors committed.
 ///
@@ -37,11 +40,30 @@ async fn leads(log: &Log, led: &mut u64) -> bool {
 /// Proposes a controller's command, decided in `state` by the leader of `term`.
 async fn propose(log: &Log, term: u64, state: &ClusterState, controller: &str, command: Command) {
     let request = decision::request_id(controller, &command, state);
+    propose_as(log, term, controller, request, command).await;
+}
+
+/// Proposes under a request ID, and returns the log's rejection if there is one.
+async fn propose_as(
+    log: &Log,
+    term: u64,
+    controller: &str,
+    request: RequestId,
+    command: Command,
+) -> Option<Rejection> {
     let what = request.0.clone();
     let actor = format!("controller/{controller}");
-    match log.propose_in_term(term, &actor, request, command).await {
-        Ok((index, _)) => tracing::info!(what, entry = %index, "decided"),
-        // Somebody was faster, or the state has moved on: the next look sees it.
-        Err(error) => tracing::info!(what, %error, "the controller's proposal was not applied"),
+    let error = match log.propose_in_term(term, &actor, request, command).await {
+        Ok((index, _)) => {
+            tracing::info!(what, entry = %index, "decided");
+            return None;
+        }
+        Err(error) => error,
+    };
+    // Usually the state has moved on, and the next pass sees it.
+    tracing::info!(what, %error, "the controller's proposal was not applied");
+    match error {
+        CommandError::Rejected(rejection) => Some(rejection),
+        CommandError::Propose(_) | CommandError::Behind(_) => None,
     }
 }

@@ -25,6 +25,7 @@ use tokio::sync::watch;
 
 use crate::clock::Clock;
 
+pub mod bridges;
 pub mod broker;
 pub mod certify;
 pub mod cgroups;
@@ -36,6 +37,7 @@ pub mod logs;
 pub mod monitor_config;
 pub mod monitors;
 pub mod networks;
+pub mod pressure;
 pub mod process;
 pub mod qemu;
 pub mod relays;

@@ -280,6 +280,8 @@ async fn start(
         change: local_client::change(reason),
         name: name.to_owned(),
         node: node.to_owned(),
+        // The VM was running before the host stopped it.
+        skip_admission: true,
     };
     match api.vm_start(request).await {
         Err(status) if status.code() != tonic::Code::NotFound => Err(status),

@@ -3,17 +3,21 @@
 //! ```text
 //!  heartbeat    the node registers, renews its lease and passes each renewal to its monitors
 //!  deadlines    extends the monitors' deadlines, and shortens them after a planned absence
+//!  disarm       lets the VMs run without renewals while failover is disarmed
 //!  leader       the leader grants leases, and declares silent nodes lost
 //!  node_lease   the lease that this node holds
 //!  report       the status that a node sends with each heartbeat
+//!  report_store the reports that the leader keeps
 //! ```
 
 mod deadlines;
+pub mod disarm;
 pub mod heartbeat;
 pub mod leader;
 mod node_lease;
 mod qemu_detection;
 pub mod report;
+mod report_store;
 
 pub use node_lease::{Lease, LeaseView};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::access::Sha256;
-use cluster_model::{ClusterState, Envelope, MigrationId, NodeId};
+use cluster_model::{ClusterState, Envelope, MigrationId, NodeId, VmId};
 use proto::peer::peer_server::{Peer, PeerServer};
 use proto::peer::{
     HeartbeatReply, HeartbeatRequest, HostFactsReply, HostFactsRequest, IssuingKeyReply,
@@ -23,7 +23,6 @@ use crate::host::networks::addresses_on;
 use crate::host::storage_paths;
 use crate::identity::Identity;
 use crate::lease::leader;
-use crate::lease::report;
 use crate::net::MESSAGE_BYTES_MAX;
 use crate::node::{Member, NodeHandle};
 use crate::trust::{self, Caller, Credential};
@@ -265,12 +264,18 @@ impl Peer for PeerService {
         let member = self.member()?;
         let leadership = member.log.raft.leadership().borrow().clone();
         let reply = if leadership.is_me {
-            let reports = member.leader.reports().borrow().clone();
-            let observed = if request.get_ref().for_plans {
-                serde_json::to_vec(&report::observed(&member.state(), &reports))
+            let (request, clock) = (request.into_inner(), &member.host.clock);
+            let observed = if request.for_plans {
+                serde_json::to_vec(&member.leader.observed(&member.state(), clock, true))
             } else {
-                let now_ns = member.host.clock.boottime_ns();
-                serde_json::to_vec(&*report::aged(&reports, now_ns))
+                let vms = request
+                    .filtered
+                    .then(|| request.vms.into_iter().map(VmId).collect());
+                serde_json::to_vec(
+                    &*member
+                        .leader
+                        .detailed_reports(clock.boottime_ns(), vms.as_ref()),
+                )
             };
             ObservedReply {
                 observed: observed.map_err(|error| Status::internal(error.to_string()))?,

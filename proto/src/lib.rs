@@ -29,6 +29,9 @@ pub mod admin {
 /// All protobuf files, as an encoded `google.protobuf.FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.binpb"));
 
+/// The metadata key of a reply whose change succeeded, but deserves a warning. Its value is ASCII text.
+pub const WARNING_KEY: &str = "baton-warning";
+
 pub mod address;
 pub mod clock;
 pub mod cloud_init;
@@ -42,6 +45,7 @@ pub mod machine_file;
 pub mod os_profile;
 pub mod pages;
 pub mod pipe;
+pub mod plans;
 pub mod testing;
 pub mod tls;
 pub mod token;

@@ -572,6 +572,7 @@ impl TestCluster {
     /// When it does not run.
     pub async fn start_vm(&self, name: &str) -> anyhow::Result<VmView> {
         let request = VmStartRequest {
+            skip_admission: false,
             change: Some(change(None, "test")),
             name: name.into(),
             node: String::new(),

@@ -45,7 +45,7 @@ enum Bench {
     Guest,
     /// Backup and restore beside `qemu-img convert`, their memory use, and the cost of snapshots for writes.
     Backup,
-    /// The planners' CPU time at 1,008 nodes beside that at 63; needs no KVM.
+    /// The scheduler's plans beside those of other planners, and its speed at 1,000 nodes.
     Plan,
 }
 
@@ -61,7 +61,7 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<()> {
         Bench::Raft => return without_machines("bench-raft", &args.args),
         Bench::Tls => return without_machines("bench-tls", &args.args),
         Bench::Pack => return without_machines("bench-pack", &args.args),
-        Bench::Plan => return without_machines("bench-plan", &args.args),
+        Bench::Plan => "bench-plan",
         Bench::Nbd => return without_machines("bench-nbd", &args.args),
         Bench::NfsTls => "bench-nfs-tls",
         Bench::Storage => "bench-storage",

@@ -71,6 +71,12 @@ const SUITES: &[Suite] = &[
         figures: " run: ",
     },
     Suite {
+        name: "oracle",
+        tries: "the planners against a brute-force search, in 100,000 small clusters",
+        chores: &["test --all --run-ignored only -E test(agree_with_brute_force)"],
+        figures: " run: ",
+    },
+    Suite {
         name: "seeds-1",
         tries: "the simulation, the first quarter of 100,000 seeds",
         chores: &["sim --first 1 --seeds 25000"],

@@ -1,9 +1,10 @@
-//! Tracks whether a quorum confirmed the replies that this process received.
+//! Tracks whether a quorum confirmed the replies that this process received, and collects their warnings.
 //!
 //! A node without a quorum answers from its last known state. On request, it says so, and when it last had a quorum.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll};
 
 use proto::confirm::HEARD;
@@ -16,6 +17,12 @@ const NONE: u64 = u64::MAX;
 
 static ASKED: AtomicBool = AtomicBool::new(false);
 static HEARD_MS: AtomicU64 = AtomicU64::new(NONE);
+static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+/// The warnings that replies have carried since the last call.
+pub(crate) fn take_warnings() -> Vec<String> {
+    std::mem::take(&mut WARNINGS.lock().unwrap_or_else(PoisonError::into_inner))
+}
 
 /// From now on this process asks that answers be confirmed.
 pub fn ask() {
@@ -53,6 +60,16 @@ impl Service<http::Request<Body>> for Noted {
             let heard = answer.headers().get(HEARD);
             if let Some(ms) = heard.and_then(|ms| ms.to_str().ok()?.parse().ok()) {
                 HEARD_MS.store(ms, Ordering::Relaxed);
+            }
+            if let Some(warning) = answer
+                .headers()
+                .get(proto::WARNING_KEY)
+                .and_then(|it| it.to_str().ok())
+            {
+                let mut warnings = WARNINGS.lock().unwrap_or_else(PoisonError::into_inner);
+                if !warnings.iter().any(|known| known == warning) {
+                    warnings.push(warning.to_owned());
+                }
             }
             Ok(answer)
         })

@@ -52,7 +52,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn text(plan: &BalancePlan) -> String {
+pub(super) fn text(plan: &BalancePlan) -> String {
     let mode = if plan.automatic {
         "automatic"
     } else {

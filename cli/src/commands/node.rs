@@ -3,7 +3,10 @@
 mod add;
 mod check;
 mod drain;
+mod drain_text;
 mod join_tokens;
+mod labels;
+mod maintain;
 
 use std::process::ExitCode;
 
@@ -18,7 +21,10 @@ use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
 
 pub use add::token_line;
-pub use drain::{DrainArgs, UncordonArgs, drain, plan_text, uncordon, watch_drain};
+pub(super) use drain::tell_plan;
+pub use drain::{DrainArgs, UncordonArgs, drain, uncordon, watch_drain};
+pub use drain_text::plan_text;
+pub(super) use labels::{label, labels_text};
 
 /// Subcommands of `node`.
 #[derive(Debug, Subcommand)]
@@ -63,7 +69,13 @@ Examples:
         #[arg(long)]
         force: bool,
     },
-    /// Live-migrate all VMs off a node for maintenance. The node accepts no VMs until it is
+    /// Set or remove a node's labels, which placement rules can select. The label `fault-domain`
+    /// names the node's rack or room.
+    Label(labels::LabelArgs),
+    /// Patch nodes one at a time: drain, run a command, wait for the node, and fail back. Stops at
+    /// the first failure.
+    Maintain(maintain::MaintainArgs),
+    /// Move all VMs off one or more nodes for maintenance. A node accepts no VMs until it is
     /// uncordoned.
     Drain(DrainArgs),
     /// Allow a drained or quarantined node to run VMs again.
@@ -146,6 +158,8 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             }
             Ok(ExitCode::SUCCESS)
         }
+        Command::Label(args) => labels::run(c, args).await,
+        Command::Maintain(args) => maintain::run(c, args).await,
         Command::Drain(args) => drain(c, args).await,
         Command::Uncordon(args) => uncordon(c, args).await,
     }
@@ -158,6 +172,19 @@ pub(super) async fn list(connection: &mut Connection) -> Result<Vec<NodeView>, C
         .await?
         .into_inner()
         .nodes)
+}
+
+fn named<'n>(nodes: &'n [NodeView], name: &str) -> Result<&'n NodeView, CliError> {
+    nodes.iter().find(|node| node.name == name).ok_or_else(|| {
+        let known: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
+        CliError::Refused {
+            code: "E-NOTFOUND".into(),
+            message: format!(
+                "there is no node {name}; the nodes are: {}",
+                known.join(", ")
+            ),
+        }
+    })
 }
 
 fn row(node: &NodeView) -> Vec<String> {
@@ -191,16 +218,7 @@ fn row(node: &NodeView) -> Vec<String> {
 async fn show(c: &Context, name: &str) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let nodes = list(&mut connection).await?;
-    let Some(node) = nodes.iter().find(|node| node.name == name) else {
-        let known: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
-        return Err(CliError::Refused {
-            code: "E-NOTFOUND".into(),
-            message: format!(
-                "there is no node {name}; the nodes are: {}",
-                known.join(", ")
-            ),
-        });
-    };
+    let node = named(&nodes, name)?;
     let drain = connection
         .api
         .node_drain_status(NodeDrainStatusRequest {
@@ -236,11 +254,14 @@ async fn show(c: &Context, name: &str) -> Result<ExitCode, CliError> {
         &node.qemu
     };
     output::text(format!("QEMU         {qemu}"))?;
+    if !node.labels.is_empty() {
+        output::text(format!("labels       {}", labels_text(&node.labels)))?;
+    }
     if !node.note.is_empty() {
         output::text(format!("note         {}", node.note))?;
     }
     if drain.state() != DrainState::NotDraining {
-        output::text(drain::drain_line(&drain))?;
+        output::text(drain_text::drain_line(&drain))?;
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use clap::{Subcommand, ValueEnum};
 use proto::admin::{Rule, RuleKind, RuleListRequest, RuleSetRequest};
 
+use super::node::{label, labels_text};
 use crate::Context;
 use crate::client::CliError;
 use crate::output::{self, Format};
@@ -16,26 +17,40 @@ pub enum Command {
     #[command(after_help = "\
 Examples:
   clusterctl rule set db-apart anti-affinity --vm db1,db2
-  clusterctl rule set web-home preferred-owners --vm web --node n1,n2")]
+  clusterctl rule set web-home preferred-owners --vm web --node n1,n2
+  clusterctl rule set web-spread anti-affinity --tag web --by-domain --soft
+  clusterctl rule set licensed possible-owners --tag sql --label license=sql")]
     Set {
         /// The rule's name.
         name: String,
         /// The rule's type.
         #[arg(value_enum)]
         kind: Kind,
-        /// Comma-separated VMs. The possible-owners and preferred-owners rules take exactly one.
-        #[arg(long, value_delimiter = ',', required = true)]
+        /// Comma-separated VMs.
+        #[arg(long, value_delimiter = ',', required_unless_present = "tag")]
         vm: Vec<String>,
+        /// Comma-separated tags. The rule also applies to every VM with one of them.
+        #[arg(long, value_delimiter = ',')]
+        tag: Vec<String>,
         /// Comma-separated nodes, for possible-owners and preferred-owners rules.
         #[arg(long, value_delimiter = ',')]
         node: Vec<String>,
+        /// Also select the nodes that have all of these comma-separated labels.
+        #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = label)]
+        label: Vec<(String, String)>,
+        /// Make the rule a preference, which never keeps a VM from running.
+        #[arg(long)]
+        soft: bool,
+        /// For anti-affinity: keep the VMs in different fault domains.
+        #[arg(long)]
+        by_domain: bool,
     },
     /// Remove a placement rule.
     Remove {
         /// The rule's name.
         name: String,
     },
-    /// List placement rules.
+    /// List placement rules and their violations.
     List,
 }
 
@@ -46,9 +61,9 @@ pub enum Kind {
     Affinity,
     /// Keep the VMs on different nodes.
     AntiAffinity,
-    /// Run the VM only on the listed nodes.
+    /// Run the VMs only on the listed nodes.
     PossibleOwners,
-    /// Run the VM on the listed nodes when possible.
+    /// Run the VMs on the listed nodes when possible.
     PreferredOwners,
 }
 
@@ -63,8 +78,15 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             name,
             kind,
             vm,
+            tag,
             node,
+            label,
+            soft,
+            by_domain,
         } => {
+            if soft || by_domain || !tag.is_empty() || !label.is_empty() {
+                connection.require_scheduler().await?;
+            }
             let kind = match kind {
                 Kind::Affinity => RuleKind::Affinity,
                 Kind::AntiAffinity => RuleKind::AntiAffinity,
@@ -76,6 +98,11 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 kind: kind.into(),
                 vms: vm,
                 nodes: node,
+                soft,
+                tags: tag,
+                labels: label.into_iter().collect(),
+                by_domain,
+                violations: Vec::new(),
             };
             let request = RuleSetRequest {
                 change: c.change(),
@@ -86,7 +113,12 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             match c.output {
                 Format::Json => output::json(&done)?,
                 Format::Table => {
-                    output::text(format!("✔ rule {name} applies to all future placements"))?
+                    output::text(format!("✔ rule {name} is set"))?;
+                    // The change is made, so a failed lookup must not fail the command.
+                    let listed = connection.api.rule_list(RuleListRequest {}).await;
+                    let mut rules = listed.map(|it| it.into_inner().rules).unwrap_or_default();
+                    rules.retain(|rule| rule.name == name);
+                    tell_violations(&rules)?;
                 }
             }
         }
@@ -120,6 +152,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                         .map(|rule| vec![rule.name.clone(), words(rule)]);
                     let rows = rows.collect();
                     output::table(&["NAME", "RULE"], rows)?;
+                    tell_violations(&rules)?;
                 }
             }
         }
@@ -127,12 +160,43 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
+fn tell_violations(rules: &[Rule]) -> Result<(), CliError> {
+    for rule in rules.iter().filter(|rule| !rule.violations.is_empty()) {
+        output::text(format!(
+            "! {} is violated at present: {}",
+            rule.name,
+            rule.violations.join("; ")
+        ))?;
+    }
+    Ok(())
+}
+
 /// What a rule asks for, in a sentence.
 fn words(rule: &Rule) -> String {
-    let (vms, nodes) = (rule.vms.join(", "), rule.nodes.join(", "));
+    let tagged = rule.tags.iter().map(|tag| format!("the VMs tagged {tag}"));
+    let vms = rule
+        .vms
+        .iter()
+        .cloned()
+        .chain(tagged)
+        .collect::<Vec<_>>()
+        .join(", ");
+    let labeled =
+        (!rule.labels.is_empty()).then(|| format!("nodes labeled {}", labels_text(&rule.labels)));
+    let nodes = rule
+        .nodes
+        .iter()
+        .cloned()
+        .chain(labeled)
+        .collect::<Vec<_>>()
+        .join(", ");
+    let soft = if rule.soft { ", if possible" } else { "" };
     match rule.kind() {
-        RuleKind::Affinity => format!("{vms} on one node"),
-        RuleKind::AntiAffinity => format!("no two of {vms} on one node"),
+        RuleKind::Affinity => format!("{vms} on one node{soft}"),
+        RuleKind::AntiAffinity if rule.by_domain => {
+            format!("no two of {vms} in one fault domain{soft}")
+        }
+        RuleKind::AntiAffinity => format!("no two of {vms} on one node{soft}"),
         RuleKind::PossibleOwners => format!("{vms} only on {nodes}"),
         RuleKind::PreferredOwners => format!("{vms} preferably on {nodes}"),
         RuleKind::Unknown => "unknown rule type; upgrade clusterctl".into(),

@@ -13,6 +13,7 @@ mod export;
 mod import;
 mod power;
 mod restore;
+mod scheduling;
 mod screen;
 mod set;
 mod show;
@@ -102,6 +103,9 @@ Examples:
         /// Start the VM on this node, if the node can run it. Default: the most suitable node.
         #[arg(long, value_name = "NODE", default_value = "")]
         on: String,
+        /// Start the VM even if that uses the capacity reserved for failover. Needs the admin role.
+        #[arg(long)]
+        skip_admission: bool,
     },
     /// Ask the guest to shut down, and wait up to --timeout.
     Shutdown {
@@ -387,7 +391,11 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             }
             Ok(ExitCode::SUCCESS)
         }
-        Command::Start { name, on } => {
+        Command::Start {
+            name,
+            on,
+            skip_admission,
+        } => {
             let mut connection = c.connect().await?;
             connection
                 .api
@@ -395,6 +403,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                     change: c.change(),
                     name: name.clone(),
                     node: on,
+                    skip_admission,
                 })
                 .await?;
             settle(c, &mut connection, &name, VmState::Running).await

@@ -11,6 +11,7 @@ pub struct Report {
     pub migrations: Vec<Migration>,
     pub detour: Option<Detour>,
     pub drain: Option<Drain>,
+    pub balancing: Option<Balancing>,
     pub failover: Option<Failover>,
     pub tenures: Vec<Tenure>,
     pub evidence: Evidence,
@@ -26,6 +27,16 @@ pub enum Evidence {
     OwnChecks,
     /// The guest was seen to go on, no more.
     SignsOfLife,
+}
+
+/// The migration that the load balancer chose.
+#[derive(Debug, Serialize)]
+pub struct Balancing {
+    pub vm: String,
+    pub from: String,
+    pub to: String,
+    pub after_ms: u64,
+    pub verified: bool,
 }
 
 /// One live migration.
@@ -166,7 +177,11 @@ impl Report {
                 && failover.machines.iter().all(|machine| machine.verified)
         });
         let went_on = self.detour.as_ref().is_none_or(|detour| detour.verified);
-        self.ok = migrated && went_on && drained && restarted;
+        let balanced = self
+            .balancing
+            .as_ref()
+            .is_none_or(|balancing| balancing.verified);
+        self.ok = migrated && went_on && drained && balanced && restarted;
     }
 
     /// The summary for people.
@@ -248,6 +263,15 @@ impl Report {
                 output::counted(drain.moved as u64, "VM"),
                 output::millis(drain.total_ms),
                 drain.longest_blackout_ms
+            ));
+        }
+        if let Some(moved) = &self.balancing {
+            lines.push(format!(
+                "balance   {} moved from {} to {} after {}",
+                moved.vm,
+                moved.from,
+                moved.to,
+                output::millis(moved.after_ms)
             ));
         }
         if let Some(failover) = &self.failover {

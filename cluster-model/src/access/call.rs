@@ -148,6 +148,14 @@ calls! {
     BalanceRun:      Operator, Cluster, Changes;
     BalanceStatus:   Viewer,   Look,    Reads;
 
+    HaStatus:        Viewer,   Cluster, Reads;
+    HaSimulate:      Viewer,   Cluster, Reads;
+    HaDisarm:        Admin,    Cluster, Changes;
+    HaArm:           Operator, Cluster, Changes;
+    Capacity:        Viewer,   Look,    Reads;
+    PlanExport:      Viewer,   Cluster, Reads;
+    NodeLabel:       Operator, Cluster, Changes;
+
     RuleSet:         Operator, Cluster, Changes;
     RuleList:        Viewer,   Look,    Reads;
 

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use crate::access::authorization::{Denied, Who, authorise_tagged};
 use crate::access::call::Call;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, VmId};
-use crate::replicated::command::{Command, Envelope};
+use crate::replicated::command::{Command, Envelope, SchedulingCommand};
 use crate::replicated::state::{
     ClusterState, Desired, ImageChange, MigrationCause, Node, SnapshotChange,
 };
@@ -266,6 +266,9 @@ impl ClusterState {
                 change.is_carriers() && known.is_some_and(|image| image.through == me)
             }
             Command::Operation(command) => command.is_runners(self, me),
+            Command::Scheduling(command) => {
+                matches!(command, SchedulingCommand::MissingBridges { node, .. } if *node == me)
+            }
             Command::Note { .. } => true,
             Command::LimitMigration { .. }
             | Command::GrowDisk { .. }
@@ -393,6 +396,7 @@ impl ClusterState {
             | Command::TrustCluster { .. }
             | Command::DistrustCluster { .. }
             | Command::Operation(_)
+            | Command::Scheduling(_)
             | Command::Note { .. } => None,
         }
     }
@@ -426,6 +430,18 @@ fn small_enough(node: &Node, envelope: &Envelope) -> Result<(), ProposalDenied> 
 fn call_of(command: &Command) -> Option<Call> {
     match command {
         Command::Operation(command) => command.call(),
+        Command::Scheduling(command) => match command {
+            SchedulingCommand::StartDrains { .. } => Some(Call::NodeDrain),
+            SchedulingCommand::SetLabels { .. } => Some(Call::NodeLabel),
+            SchedulingCommand::Disarm { .. } => Some(Call::HaDisarm),
+            // It takes the same role as changing the admission policy.
+            SchedulingCommand::Admit { .. } => Some(Call::SettingsSet),
+            SchedulingCommand::Arm { .. } => Some(Call::HaArm),
+            SchedulingCommand::MissingBridges { .. }
+            | SchedulingCommand::Restart { .. }
+            | SchedulingCommand::ReleaseQuarantine { .. }
+            | SchedulingCommand::CloseFailover { .. } => None,
+        },
         Command::InitCluster { .. } => Some(Call::ClusterInit),
         Command::RemoveNode { .. } => Some(Call::NodeRemove),
         Command::HostOff { .. } => Some(Call::NodeConfirmOff),
@@ -453,7 +469,9 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::QueueMigration { cause, .. } => Some(match cause {
             MigrationCause::Asked => Call::VmMigrate,
             MigrationCause::Drain(_) => Call::NodeDrain,
-            MigrationCause::Balance => Call::BalanceRun,
+            MigrationCause::Balance | MigrationCause::MakeRoom(_) | MigrationCause::Repair => {
+                Call::BalanceRun
+            }
             MigrationCause::Failback(_) => Call::NodeUncordon,
         }),
         Command::Snapshot { change, .. } => (!change.is_owners()).then_some(Call::VmSnapshot),

@@ -7,13 +7,15 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::quorum;
 use crate::ids::{NodeId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::event::{AlertKind, counted};
-use crate::replicated::state::{ClusterState, Desired, Duty, Liveness, Node, NodeRole, Volume};
+use crate::replicated::state::{
+    ClusterState, Desired, Duty, Key, Liveness, Node, NodeRole, Volume,
+};
 use crate::scheduling::fleet::Observed;
 
 /// Those that one look begins or ends.
@@ -166,6 +168,8 @@ impl Look<'_> {
                     (told_from..token.expires_at_ms).contains(&self.now_ms)
                 }))
             }
+            // The scheduler raises and clears these.
+            AlertKind::FailoverCapacity | AlertKind::RuleViolated(_) => None,
             AlertKind::BackupsFail => state.settings.backup_volume.is_empty().then_some(false),
             AlertKind::VmBackupFailed(name) => {
                 let schedule = state.operations.schedules.get(name);
@@ -227,6 +231,7 @@ impl Look<'_> {
                 "{} has no address on the migration networks, so VMs cannot migrate to or from it; see: clusterctl cluster settings",
                 state.node_label(*node)
             ),
+            AlertKind::FailoverCapacity | AlertKind::RuleViolated(_) => String::new(),
             AlertKind::RootEnds => "the cluster's root CA expires within 30 days and is not renewed automatically; run: clusterctl cluster ca rotate --root".to_owned(),
             AlertKind::TokenEnds(id) => {
                 let token = state.trust.access_tokens.get(id);
@@ -272,6 +277,13 @@ pub fn of_state(state: &ClusterState) -> Vec<Shown> {
             Liveness::Joining | Liveness::Up => {}
         }
     }
+    if let Some(disarmed) = &state.scheduling.disarmed {
+        let says = format!(
+            "failover was disarmed by {}; to arm it: clusterctl ha arm",
+            disarmed.actor
+        );
+        say("ha-disarmed", says);
+    }
     // Each drained voter may be off; more of them together may be too many.
     let drained = |node: &&crate::replicated::state::Node| {
         node.duty == Duty::Drained
@@ -284,7 +296,9 @@ pub fn of_state(state: &ClusterState) -> Vec<Shown> {
     }) {
         say("votes-needed", format!("{name} is drained; {why}"));
     }
-    for vm in state.vms.values() {
+    let vms = state.vms.with(Key::Held).chain(state.vms.unowned());
+    let vms: BTreeMap<_, _> = vms.map(|vm| (vm.id, vm)).collect();
+    for vm in vms.values() {
         if let Some(reason) = &vm.held {
             say("machine-held", format!("VM {} is held: {reason}", vm.name));
         } else if vm.desired == Desired::Running && vm.ownership.owner.is_none() {

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::NodeId;
 use crate::replicated::command::Command;
 use crate::replicated::event::Why;
+use crate::replicated::level::LARGE_MEMBERSHIP;
 use crate::replicated::state::{ClusterState, Duty, Liveness, Node};
 
 /// Votes at most: more make every commit slower and protect little more.
@@ -20,6 +21,8 @@ pub const VOTERS_MAX: usize = 5;
 
 /// Bytes that the list of the group's members may take in an entry of the log, which has under 64 KiB.
 const MEMBERS_BYTES_MAX: usize = 60 * 1_024;
+/// The same at level 3, which compresses a larger list. Enough for 1,000 nodes with 80 bytes of name and address.
+const COMPRESSED_MEMBERS_BYTES_MAX: usize = 160 * 1_024;
 /// What one takes besides its name and address: numbers, punctuation, its vote in two configurations.
 const MEMBER_BYTES: usize = 80;
 
@@ -30,7 +33,11 @@ pub fn list_has_room(state: &ClusterState, name: &str, address: &str) -> bool {
     let all: usize = nodes
         .map(|node| taken(node.name.as_str(), &node.address))
         .sum();
-    all + taken(name, address) <= MEMBERS_BYTES_MAX
+    let bytes_max = match state.level >= LARGE_MEMBERSHIP {
+        true => COMPRESSED_MEMBERS_BYTES_MAX,
+        false => MEMBERS_BYTES_MAX,
+    };
+    all + taken(name, address) <= bytes_max
 }
 
 /// What the leader sees of Raft.
@@ -200,7 +207,7 @@ pub fn plan(state: &ClusterState, raft: &RaftView) -> Option<VoterChange> {
     ranked.sort_unstable();
     ranked.dedup();
     let wanted = odd_at_most(ranked.len().min(target)).max(1);
-    let mut voters: BTreeSet<NodeId> = ranked.iter().take(wanted).map(|(_, id)| *id).collect();
+    let mut voters = spread(state, ranked, wanted);
     if leader_leaves {
         // Those who stay have their votes before it hands over; its successor sees to the rest.
         voters.extend(&raft.voters);
@@ -228,6 +235,26 @@ pub fn plan(state: &ClusterState, raft: &RaftView) -> Option<VoterChange> {
             .with("nodes that may vote", eligible.len());
     let steps = steps(state, raft, &voters);
     Some(VoterChange { voters, steps, why })
+}
+
+/// Takes the best-ranked nodes. Among healthy ones, a fault domain with fewer votes comes before a present voter.
+fn spread(state: &ClusterState, mut ranked: Vec<(u8, NodeId)>, wanted: usize) -> BTreeSet<NodeId> {
+    let mut voters = BTreeSet::new();
+    for _ in 0..wanted {
+        let best = ranked.iter().enumerate().min_by_key(|(_, (rank, id))| {
+            let shares = |voter: &&NodeId| state.scheduling.share_domain(**voter, *id);
+            (
+                rank.div_ceil(2),
+                voters.iter().filter(shares).count(),
+                *rank,
+                *id,
+            )
+        });
+        if let Some((at, _)) = best {
+            voters.insert(ranked.swap_remove(at).1);
+        }
+    }
+    voters
 }
 
 fn odd_at_most(count: usize) -> usize {

@@ -32,7 +32,13 @@ const SLOW_PERCENT: u64 = 130;
 /// may have been announced, and agreed on, without this log's knowledge.
 pub fn leases_end_ms(state: &ClusterState) -> u64 {
     let lost_ms = state.settings.lost_ms.max(state.lost_ms_longest);
-    (u64::from(lost_ms) + u64::from(ABSENT_MS_MAX)) * SLOW_PERCENT / 100
+    let announced = state
+        .nodes
+        .values()
+        .filter_map(|node| Some(node.absence?.duration_ms));
+    let disarmed = state.scheduling.disarmed.as_ref().map(|it| it.duration_ms);
+    let absent_ms = announced.chain(disarmed).fold(ABSENT_MS_MAX, u32::max);
+    (u64::from(lost_ms) + u64::from(absent_ms)) * SLOW_PERCENT / 100
 }
 
 /// How far a node's copy of the log goes. Of two the greater knows more.

@@ -9,7 +9,7 @@ use crate::ids::{MigrationId, Token};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{ClusterState, Desired, Liveness, Migration, MigrationState, Vm};
 use crate::scheduling::fleet::{Count, Fleet, Observed};
-use crate::scheduling::placement::{compatible, may_run_in};
+use crate::scheduling::placement::{compatible, may_arrive_in};
 
 /// What to do with a queued migration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,8 +97,8 @@ fn judge(fleet: &Fleet<'_>, migration: &Migration, vm: &Vm) -> Verdict {
     if source.id == destination.id && along.disks_made() {
         return Verdict::Never("its disks are already on that volume".into());
     }
-    let fits =
-        compatible(vm, source, destination).and_then(|()| may_run_in(fleet, &along, destination));
+    let fits = compatible(vm, source, destination)
+        .and_then(|()| may_arrive_in(fleet, &along, destination));
     match fits {
         Ok(()) => {}
         // Who would be there twice for a while takes the room that it waits for.

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Incarnation, NodeId};
-use crate::replicated::state::{ClusterState, Liveness};
+use crate::replicated::state::{ClusterState, Key, Liveness};
 
 /// The life of a host that may still run a machine, and write its disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -26,7 +26,7 @@ pub struct Unfenced {
 impl ClusterState {
     /// Hosts that machines wait for to be off.
     pub fn to_switch_off(&self) -> BTreeSet<Unfenced> {
-        let waits = self.vms.values().filter_map(|vm| vm.unfenced);
+        let waits = self.vms.with(Key::Unfenced).filter_map(|vm| vm.unfenced);
         let is_lost = |unfenced: &Unfenced| {
             let node = self.nodes.get(&unfenced.node);
             node.is_some_and(|node| {

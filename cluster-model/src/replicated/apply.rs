@@ -13,6 +13,7 @@ mod disk_sizes;
 mod drains;
 mod exports;
 mod failback;
+mod failovers;
 mod fencing;
 mod files;
 mod history;
@@ -24,6 +25,7 @@ mod networks;
 mod operations;
 mod power_actions;
 mod recover;
+mod scheduling;
 mod settings;
 mod snapshots;
 mod specs;
@@ -98,6 +100,32 @@ impl ClusterState {
 
     /// [`ClusterState::apply`] under these safeguards: all, but in a mutant.
     pub fn apply_under(
+        &mut self,
+        index: LogIndex,
+        envelope: &Envelope,
+        safeguards: Safeguards,
+    ) -> Reply {
+        let reply = self.apply_entry(index, envelope, safeguards);
+        self.vms.reindex();
+        reply
+    }
+
+    /// Applies a command to a copy of the state, to find out what it would do.
+    pub(crate) fn suppose(&mut self, command: &Command) -> Result<Outcome, Rejection> {
+        self.applied = LogIndex(self.applied.0 + 1);
+        let mut entry = Entry {
+            index: self.applied,
+            actor: "simulation",
+            at_ms: self.events.back().map_or(0, |event| event.at_ms),
+            safeguards: Safeguards::ALL,
+            sequence: 0,
+        };
+        let outcome = self.carry_out(&mut entry, command);
+        self.vms.reindex();
+        outcome
+    }
+
+    fn apply_entry(
         &mut self,
         index: LogIndex,
         envelope: &Envelope,
@@ -472,6 +500,7 @@ impl ClusterState {
             } => self.disks_grown(*vm, *token, sizes, *told),
             Command::Image { name, change } => self.change_image(entry, name, change),
             Command::Operation(command) => self.apply_operation(entry, command),
+            Command::Scheduling(command) => self.apply_scheduling(entry, command),
             Command::GiveUp { vm, expects, why } => self.give_up(entry, *vm, *expects, why),
             Command::Redirect {
                 volume,

@@ -1,11 +1,13 @@
 //! Defines the commands of the Raft log.
 
 mod object;
+mod scheduling;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::scheduling::SchedulingCommand;
 use crate::access::{Asked, Authority, Issuing, Role, Root, Sha256, TrustedCluster};
 use crate::cluster::recovery::RecoveryNode;
 use crate::ids::{
@@ -482,6 +484,8 @@ pub enum Command {
     },
     /// Starts, advances or ends a server-side operation, or changes a backup schedule.
     Operation(Box<OperationCommand>),
+    /// Changes the scheduler's records.
+    Scheduling(SchedulingCommand),
     /// Asks for a live migration; the leader starts it when there is room.
     QueueMigration {
         /// Which machine.

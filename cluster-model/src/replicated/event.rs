@@ -116,6 +116,10 @@ pub enum AlertKind {
     VmBackupFailed(Name),
     /// Some VM of this schedule has lacked a backup for too long.
     VmBackupOverdue(Name),
+    /// The cluster lacks the capacity to survive the failures that its admission settings name.
+    FailoverCapacity,
+    /// Running VMs violate this hard rule.
+    RuleViolated(Name),
 }
 
 impl AlertKind {
@@ -131,6 +135,8 @@ impl AlertKind {
             AlertKind::BackupsFail => "backups-fail",
             AlertKind::VmBackupFailed(_) => "vm-backup-failed",
             AlertKind::VmBackupOverdue(_) => "vm-backup-overdue",
+            AlertKind::FailoverCapacity => "failover-capacity",
+            AlertKind::RuleViolated(_) => "rule-violated",
         }
     }
 
@@ -147,6 +153,8 @@ impl AlertKind {
             AlertKind::RootEnds
             | AlertKind::TokenEnds(_)
             | AlertKind::BackupsFail
+            | AlertKind::FailoverCapacity
+            | AlertKind::RuleViolated(_)
             | AlertKind::VmBackupFailed(_)
             | AlertKind::VmBackupOverdue(_) => {
                 vec![Object::Cluster]

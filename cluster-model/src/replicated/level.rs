@@ -17,15 +17,15 @@ mod range;
 pub use self::range::{
     ASKS_FOR_DISKS, CPU_FEATURES, DAILY_VERBS, DEVICES, DISCARDS, DISK_BOOTS, EXCLUSIVE_EXPORTS,
     EXPORTS, FENCING, FIRST, FREE_PAGES, GROWTH, GUEST_ANNOUNCES, GUEST_TIMEOUTS,
-    HARDWARE_REVISIONS, HOT_GUESTS, IDENTITY, IMAGES, LEVELS, LOSSLESS_RECOVERY, Levels,
-    MIGRATION_SUPPORT, OPERATIONS, PENDING_DISKS_FOLLOW, POST_COPY, REDIRECTS, RETAINED_EVENTS,
-    REVISED_WORDING, SNAPSHOT_MERGES, SNAPSHOTS, STORAGE_MOVES, TEMPORARY_SNAPSHOTS, TRANSPORTS,
-    UNIQUE_FILE_NAMES, WATCHDOGS,
+    HARDWARE_REVISIONS, HOT_GUESTS, IDENTITY, IMAGES, LARGE_MEMBERSHIP, LEVELS, LOSSLESS_RECOVERY,
+    Levels, MIGRATION_SUPPORT, OPERATIONS, PENDING_DISKS_FOLLOW, POST_COPY, REDIRECTS,
+    RETAINED_EVENTS, REVISED_WORDING, SCHEDULER, SNAPSHOT_MERGES, SNAPSHOTS, STORAGE_MOVES,
+    TEMPORARY_SNAPSHOTS, TRANSPORTS, UNIQUE_FILE_NAMES, WATCHDOGS,
 };
 use crate::replicated::command::{Command, ReleaseReason};
 use crate::replicated::event::AlertKind;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{Bus, ClusterState, NicModel, Node};
+use crate::replicated::state::{Bus, ClusterState, MigrationCause, NicModel, Node, Rule};
 
 impl Command {
     /// The level that brought this command, or a field that it uses: nodes of an older one cannot read it.
@@ -36,6 +36,25 @@ impl Command {
         }
         match self {
             Command::Operation(_) => OPERATIONS,
+            Command::Scheduling(_)
+            | Command::SetRule {
+                rule: Some(Rule::General(_)),
+                ..
+            }
+            | Command::QueueMigration {
+                cause: MigrationCause::MakeRoom(_) | MigrationCause::Repair,
+                ..
+            }
+            | Command::SetAlert {
+                kind: AlertKind::FailoverCapacity | AlertKind::RuleViolated(_),
+                ..
+            } => SCHEDULER,
+            Command::SetSettings { settings } if settings.configures_scheduler() => SCHEDULER,
+            Command::CreateVm { spec, .. } | Command::DefineVm { spec, .. }
+                if spec.scheduling != Default::default() =>
+            {
+                SCHEDULER
+            }
             Command::VolumeMeasured { .. } => LOSSLESS_RECOVERY,
             Command::EndExport { .. } => EXCLUSIVE_EXPORTS,
             Command::CreateVm { spec, disks, .. } | Command::DefineVm { spec, disks, .. }

@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 
 use crate::replicated::level::LEVELS;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{Boot, HardwareRevision, NicModel, Pc, VmSpec};
+use crate::replicated::state::{Boot, HardwareRevision, Labels, NicModel, Pc, VmSpec};
 use crate::replicated::text::text;
 
 /// Memory of a machine, MiB: from what a loader needs to 1 TiB, where the monitor's tables of pages end.
@@ -379,6 +379,31 @@ fn out(field: impl Into<String>, problem: impl Into<String>) -> Result<(), OutOf
         field: field.into(),
         problem: problem.into(),
     })
+}
+
+/// Checks the keys and values of node labels.
+///
+/// # Errors
+/// Names the first label that is malformed.
+pub fn check_labels(labels: &Labels) -> Result<(), OutOfLimits> {
+    let is_word = |text: &str| {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/".contains(&byte);
+        (1..=63).contains(&text.len()) && text.bytes().all(is_allowed)
+    };
+    match labels
+        .iter()
+        .find(|(key, value)| !is_word(key) || !is_word(value))
+    {
+        None => Ok(()),
+        Some((key, value)) => Err(OutOfLimits {
+            field: "label".into(),
+            problem: format!(
+                "`{:.80}={:.80}` is invalid; a key and a value each have 1 to 63 letters, digits, `.`, `_`, `-` or `/`",
+                key.escape_debug().to_string(),
+                value.escape_debug().to_string()
+            ),
+        }),
+    }
 }
 
 /// The six bytes of one interface's MAC address, written with colons; nothing for a group's address.

@@ -134,6 +134,16 @@ pub enum Rejection {
         /// Which volume.
         volume: VolumeId,
     },
+    /// A node lacks a bridge that the VM uses.
+    #[error(
+        "{node} has no bridge {bridge}; create it there, or correct the VM's NIC or its network"
+    )]
+    BridgeMissing {
+        /// The node.
+        node: NodeId,
+        /// The bridge.
+        bridge: String,
+    },
     /// CPUs differ too much.
     #[error(
         "cannot migrate between CPU vendors: {from} has {ours} and {to} has {theirs}; stop the VM and start it on the destination"

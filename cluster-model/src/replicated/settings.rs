@@ -28,6 +28,19 @@ pub enum BalanceLevel {
     High,
 }
 
+/// What happens when a change would leave too little capacity for failover.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum AdmissionPolicy {
+    /// Nothing.
+    Off,
+    /// The change is made, with a warning and an alert.
+    #[default]
+    Warn,
+    /// The change is refused.
+    Enforce,
+}
+
 /// What becomes of a migration whose guest writes faster than its memory gets across.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -165,6 +178,38 @@ pub struct Settings {
     /// The networks that memory moves over, `10.0.1.0/24,fd00:1::/64`; empty: what each node was started with.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub migration_networks: String,
+    /// What happens when a change would leave too little capacity for failover.
+    #[serde(skip_serializing_if = "is_default")]
+    pub admission_policy: AdmissionPolicy,
+    /// The number of simultaneous node failures to keep capacity for.
+    #[serde(skip_serializing_if = "equals::<ADMISSION_NODES>")]
+    pub admission_nodes: u32,
+    /// Whether to keep capacity for the loss of a whole fault domain too.
+    #[serde(skip_serializing_if = "is_default")]
+    pub admission_domain: bool,
+    /// How long demand is averaged, and an overload or a new node must last, before the balancer reacts.
+    #[serde(skip_serializing_if = "equals::<BALANCE_HOLD_S>")]
+    pub balance_hold_s: u32,
+    /// The number of VMs that start at once on a node; 0: no limit.
+    #[serde(skip_serializing_if = "equals::<STARTS_MAX>")]
+    pub starts_max: u32,
+    /// How long a quarantine lasts; 0: until the node is uncordoned.
+    #[serde(skip_serializing_if = "equals::<QUARANTINE_S>")]
+    pub quarantine_s: u32,
+}
+
+// Defaults of level 3 settings. They are omitted from JSON, because older nodes refuse unknown keys.
+const ADMISSION_NODES: u32 = 1;
+const BALANCE_HOLD_S: u32 = 180;
+const STARTS_MAX: u32 = 8;
+const QUARANTINE_S: u32 = 7_200;
+
+fn equals<const DEFAULT: u32>(value: &u32) -> bool {
+    *value == DEFAULT
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 fn is_none(limit: &u32) -> bool {
@@ -199,6 +244,12 @@ impl Default for Settings {
             migration_transport: Transport::Compression,
             migration_bandwidth_mib_s: 0,
             migration_networks: String::new(),
+            admission_policy: AdmissionPolicy::Warn,
+            admission_nodes: ADMISSION_NODES,
+            admission_domain: false,
+            balance_hold_s: BALANCE_HOLD_S,
+            starts_max: STARTS_MAX,
+            quarantine_s: QUARANTINE_S,
         }
     }
 }
@@ -234,6 +285,25 @@ impl Settings {
             lost_ms: 2_800,
             ..Settings::default()
         }
+    }
+
+    /// Adds what `cluster init` turns on. [`Settings::default`] cannot change, because old logs rely on it.
+    #[must_use]
+    pub fn for_new_cluster(self) -> Settings {
+        Settings {
+            balance_auto: true,
+            ..self
+        }
+    }
+
+    /// Whether a setting of the level 3 scheduler differs from its default.
+    pub(crate) fn configures_scheduler(&self) -> bool {
+        self.admission_policy != AdmissionPolicy::Warn
+            || self.admission_nodes != ADMISSION_NODES
+            || self.admission_domain
+            || self.balance_hold_s != BALANCE_HOLD_S
+            || self.starts_max != STARTS_MAX
+            || self.quarantine_s != QUARANTINE_S
     }
 
     /// Checks that the times stand in the order that safety and liveness need.
@@ -376,6 +446,16 @@ impl Settings {
                     wrong
                 ),
             );
+        }
+        for (setting, value, least, most) in [
+            ("admission_nodes", self.admission_nodes, 1, 4),
+            ("balance_hold_s", self.balance_hold_s, 1, 86_400),
+            ("starts_max", self.starts_max, 0, 1_000),
+            ("quarantine_s", self.quarantine_s, 0, 2_592_000),
+        ] {
+            if !(least..=most).contains(&value) {
+                return bad(setting, value.to_string(), &format!("{least} to {most}"));
+            }
         }
         if self.crashes_max == 0 {
             return bad("crashes_max", "0".into(), "at least 1");

@@ -13,6 +13,8 @@ mod nodes;
 mod operations;
 mod pc;
 mod power_actions;
+mod rules;
+mod scheduling;
 mod snapshots;
 mod vm_spec;
 mod vms;
@@ -32,13 +34,18 @@ pub use self::hardware::{CpuExtras, HardwareFacts, HardwareRevision, UnknownRevi
 pub use self::identity::{InvalidUuid, VmUuid};
 pub use self::images::{Image, ImageChange, ImageKind};
 pub use self::migrations::{
-    Drain, Failback, Migration, MigrationCause, MigrationOptions, MigrationState,
+    Drain, DrainDeadline, Failback, Migration, MigrationCause, MigrationOptions, MigrationState,
 };
 pub use self::networks::Network;
 pub use self::nodes::{Absence, Duty, Liveness, MigrationSupport, Node, NodeFacts};
 pub use self::operations::Operations;
 pub use self::pc::{Bus, CloudInit, Firmware, NicModel, Os, Pc, Qemu, QemuFacts, QemuVersion};
 pub use self::power_actions::{PowerAction, PowerRequests, Pressed};
+pub use self::rules::{GeneralRule, Labels, Rule, RuleEffect, RuleTerms};
+pub use self::scheduling::{
+    BootTimes, Disarmed, DrainStrategy, FAULT_DOMAIN, FailoverReport, Readiness, Restarted,
+    Scheduling, SchedulingPolicy,
+};
 pub use self::snapshots::{
     Keeps, MergeChange, MergeStage, Quiesce, SavedMemory, Snapshot, SnapshotChange,
 };
@@ -46,6 +53,7 @@ pub use self::vm_spec::{
     Boot, Definition, Desired, Lease, NicSpec, OnEnd, OnIsolation, Ownership, OwnershipCause,
     Remainder, Vm, VmChange, VmSpec,
 };
+pub(crate) use self::vms::Key;
 pub use self::vms::Vms;
 use crate::Reply;
 use crate::access::Trust;
@@ -139,6 +147,9 @@ pub struct ClusterState {
     /// Server-side operations and backup schedules.
     #[serde(default, skip_serializing_if = "pc::is_default")]
     pub operations: Operations,
+    /// Node labels, failover reports and the scheduler's other records.
+    #[serde(default, skip_serializing_if = "pc::is_default")]
+    pub scheduling: Scheduling,
     /// What an operator should look at, as the leader wrote it down.
     #[serde(default)]
     pub alerts: Vec<Alert>,
@@ -194,36 +205,6 @@ pub struct ClusterInfo {
     pub name: Name,
     /// The uid that owns this cluster's disk files on every volume.
     pub broker_uid: u32,
-}
-
-/// A placement rule.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case", tag = "kind")]
-pub enum Rule {
-    /// The machines run on one node.
-    Affinity {
-        /// Which.
-        vms: BTreeSet<VmId>,
-    },
-    /// No two of the machines run on one node.
-    AntiAffinity {
-        /// Which.
-        vms: BTreeSet<VmId>,
-    },
-    /// The machine runs only on these nodes.
-    PossibleOwners {
-        /// Which machine.
-        vm: VmId,
-        /// Where it may run.
-        nodes: BTreeSet<NodeId>,
-    },
-    /// The machine runs on these nodes where it can.
-    PreferredOwners {
-        /// Which machine.
-        vm: VmId,
-        /// Where it would rather run.
-        nodes: BTreeSet<NodeId>,
-    },
 }
 
 impl Volume {
@@ -322,8 +303,7 @@ impl ClusterState {
 
     /// Machines that run elsewhere and have memory left on a node.
     pub fn served_by(&self, node: NodeId) -> impl Iterator<Item = &Vm> + '_ {
-        let left = move |vm: &&Vm| vm.remainder.as_ref().is_some_and(|left| left.with == node);
-        self.vms.values().filter(left)
+        self.vms.with(Key::ServedBy(node))
     }
 
     /// Memory spoken for on a node, MiB.

@@ -1,66 +1,366 @@
-//! Checks whether the cluster could still run every VM after losing a node.
+//! Establishes which failures the cluster tolerates, and what a given failure or change would do.
+//!
+//! A failure counts as tolerated only if the failover's own search restarts every VM in free capacity. Migrations and
+//! preemption can rescue more VMs, but they can fail, so the promise does not rely on them.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
-use crate::ids::NodeId;
-use crate::replicated::state::{ClusterState, Vm};
-use crate::scheduling::placement::takes_machines;
+use crate::ids::{NodeId, VmId};
+use crate::replicated::command::Command;
+use crate::replicated::event::{Why, counted};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::settings::AdmissionPolicy;
+use crate::replicated::state::{ClusterState, Desired, Liveness};
+use crate::scheduling::failover::{self, GUARDED_VMS_MAX, Intentions};
+use crate::scheduling::fleet::{Count, Fleet, Observed};
+use crate::scheduling::planner::Means;
+use crate::scheduling::reserve::{COMBINATIONS_MAX, Reserve, Scenario};
+use crate::scheduling::search::{self, Failure};
 
-/// Whether the machines of any one node that is lost fit on the others, the largest first.
-///
-/// Counts memory, volumes and rules' absence: a machine that a rule pins to the lost node does not fit.
+/// Counter-examples to the cluster's failure tolerance; `None`: there is none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Assessment {
+    /// Why the loss of one node is not tolerated.
+    pub one_loss: Option<String>,
+    /// Why the failures that the admission settings name are not tolerated.
+    pub reserve: Option<String>,
+}
+
+/// Examines every failure that the admission settings name.
+pub fn assess(state: &ClusterState, observed: &Observed) -> Assessment {
+    examine(state, observed, true)
+}
+
+/// Whether all VMs would restart after the loss of any one node. The quorum is not considered.
 ///
 /// # Errors
-/// Which node's loss is not covered, and what would not fit.
+/// A counter-example.
 pub fn tolerates_one_loss(state: &ClusterState) -> Result<(), String> {
-    let takers: Vec<_> = state
-        .nodes
-        .values()
-        .filter(|node| takes_machines(node).is_ok())
-        .collect();
-    let free: BTreeMap<NodeId, u64> = takers
-        .iter()
-        .map(|node| (node.id, state.memory_free_mib(node)))
-        .collect();
-    for lost in state.nodes.values() {
-        let mut left: BTreeMap<NodeId, u64> = free
-            .iter()
-            .filter(|(node, _)| **node != lost.id)
-            .map(|(&n, &f)| (n, f))
-            .collect();
-        let mut machines: Vec<&Vm> = state
-            .owned_by(lost.id)
-            .filter(|vm| vm.spec.failover)
-            .collect();
-        machines.sort_by_key(|vm| std::cmp::Reverse(state.footprint_mib(vm)));
-        for vm in machines {
-            if !state.fence_allows_failover(vm) {
-                return Err(format!(
-                    "{} is on a volume that cannot fence a lost owner ({} runs it)",
-                    vm.name, lost.name
-                ));
-            }
-            let reaches = |node: NodeId| {
-                vm.disks.iter().all(|disk| {
-                    let volume = state.volumes.get(&disk.volume);
-                    volume.is_some_and(|volume| volume.reaches(node))
-                })
-            };
-            // The node with the most room takes it: what is left stays as even as it can be.
-            let taker = left
-                .iter_mut()
-                .filter(|(node, room)| **room >= state.footprint_mib(vm) && reaches(**node))
-                .max_by_key(|(_, room)| **room);
-            match taker {
-                Some((_, room)) => *room -= state.footprint_mib(vm),
-                None => {
-                    return Err(format!(
-                        "if {} were lost, no other node would have capacity for {} ({} MiB)",
-                        lost.name, vm.name, vm.spec.memory_mib
-                    ));
-                }
-            }
+    examine(state, &Observed::default(), false)
+        .one_loss
+        .map_or(Ok(()), Err)
+}
+
+/// A counter-example in which capacity is the problem, and not the quorum, fencing or a VM's requirements.
+pub(crate) fn shortfall(state: &ClusterState, observed: &Observed) -> Option<String> {
+    let mut fleet = Fleet::new(state, observed, Count::Open);
+    fleet.finish_moves();
+    let reserve = Reserve::new(&mut fleet, &[]);
+    let scenario = reserve.shortfall()?;
+    let lost = scenario.lost.iter().map(|at| fleet.node_id(*at)).collect();
+    Some(lack_of_capacity(state, observed, scenario, &lost))
+}
+
+fn examine(state: &ClusterState, observed: &Observed, with_quorum: bool) -> Assessment {
+    let mut fleet = Fleet::new(state, observed, Count::Open);
+    let waiting = failover::waiting(state);
+    let assignment = failover::assign(
+        &mut fleet,
+        &waiting,
+        &Intentions::new(),
+        Means::FreeCapacity,
+    );
+    let reserve = Reserve::new(&mut fleet, &assignment.plan.placed);
+    // A VM that is waiting for capacity would compete with the restarts, and could win by its priority.
+    let competes = |vm: &&VmId| {
+        let item = fleet.item(&state.vms[vm]);
+        (0..fleet.hosts.len()).any(|at| search::is_eligible(&fleet, &[item], at))
+    };
+    let general = match assignment.plan.unplaced.keys().find(competes) {
+        _ if state.scheduling.disarmed.is_some() => {
+            Some("failover is disarmed; to arm it: clusterctl ha arm".to_owned())
         }
+        Some(vm) => Some(format!(
+            "{} is already waiting for capacity",
+            state.vm_label(*vm)
+        )),
+        // An announced absence can delay the declaration of a loss for hours.
+        None => (fleet.hosts.iter())
+            .find(|host| host.is_silent && host.node.absence.is_some())
+            .map(|host| {
+                format!(
+                    "{0} does not answer; if it is powered off: clusterctl node confirm-off {0}",
+                    host.node.name
+                )
+            }),
+    };
+    let nodes = |scenario: &Scenario| {
+        scenario
+            .lost
+            .iter()
+            .map(|at| fleet.node_id(*at))
+            .collect::<BTreeSet<_>>()
+    };
+    let problem = |scenario: &Scenario| {
+        let lost = nodes(scenario);
+        let quorum = with_quorum
+            .then(|| check_quorum(state, &lost).err())
+            .flatten();
+        quorum.or_else(|| counter_example(state, observed, scenario, &lost))
+    };
+    let (single, multiple): (Vec<&Scenario>, Vec<&Scenario>) = reserve
+        .scenarios
+        .iter()
+        .partition(|scenario| scenario.lost.len() == 1);
+    let one_loss = general.or_else(|| single.into_iter().find_map(problem));
+    let incomplete = (!reserve.is_complete).then(|| {
+        format!("there are more than {COMBINATIONS_MAX} combinations of nodes to examine; lower admission_nodes, and use fault domains")
+    });
+    Assessment {
+        reserve: one_loss
+            .clone()
+            .or_else(|| multiple.into_iter().find_map(problem))
+            .or(incomplete),
+        one_loss,
     }
-    Ok(())
+}
+
+fn names(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> String {
+    let names: Vec<String> = nodes.iter().map(|node| state.node_label(*node)).collect();
+    names.join(", ")
+}
+
+/// Whether a majority of the voters would remain.
+fn check_quorum(state: &ClusterState, lost: &BTreeSet<NodeId>) -> Result<(), String> {
+    let is_down = |node: &NodeId| {
+        let known = state.nodes.get(node);
+        known.is_none_or(|node| matches!(node.liveness, Liveness::Lost | Liveness::Quarantined))
+    };
+    let down: BTreeSet<NodeId> = state.voters.iter().copied().filter(is_down).collect();
+    let left = state
+        .voters
+        .iter()
+        .filter(|node| !down.contains(node) && !lost.contains(node));
+    if left.count() * 2 > state.voters.len() || state.voters.is_empty() {
+        return Ok(());
+    }
+    Err(match (down.is_empty(), lost.len()) {
+        (true, 1) => format!(
+            "with {}, a single failure loses the quorum; add nodes: clusterctl node add",
+            counted(state.voters.len(), "voter")
+        ),
+        (false, 1) => format!(
+            "{} is already lost, and one more failure would leave no majority of {}",
+            names(state, &down),
+            names(state, &state.voters)
+        ),
+        _ => format!(
+            "losing {} would leave no majority of the voters {}",
+            names(state, lost),
+            names(state, &state.voters)
+        ),
+    })
+}
+
+fn counter_example(
+    state: &ClusterState,
+    observed: &Observed,
+    scenario: &Scenario,
+    lost: &BTreeSet<NodeId>,
+) -> Option<String> {
+    if let Some(vm) = scenario.unfenced {
+        let owner = state.vms.get(&vm).and_then(|vm| vm.ownership.owner);
+        return Some(format!(
+            "{} is on a volume that cannot fence a lost owner ({} runs it)",
+            state.vm_label(vm),
+            owner.map_or_else(|| names(state, lost), |owner| state.node_label(owner))
+        ));
+    }
+    (scenario.ineligible.is_some() || scenario.failure.is_some())
+        .then(|| lack_of_capacity(state, observed, scenario, lost))
+}
+
+fn lack_of_capacity(
+    state: &ClusterState,
+    observed: &Observed,
+    scenario: &Scenario,
+    lost: &BTreeSet<NodeId>,
+) -> String {
+    let nodes = names(state, lost);
+    let outcomes =
+        run(state, observed, lost, Means::FreeCapacity, 1).map(|simulation| simulation.vms);
+    let example = outcomes
+        .into_iter()
+        .flatten()
+        .find_map(|(vm, outcome)| match outcome {
+            Outcome::NoPlace { reason, .. } => Some((vm, reason)),
+            Outcome::Restarts(_) | Outcome::Held(_) => None,
+        });
+    match example {
+        Some((vm, reason)) => format!(
+            "if {nodes} were lost, no other node could run {}: {reason}",
+            state.vm_label(vm)
+        ),
+        None if scenario.failure == Some(Failure::NotFound) => {
+            format!("if {nodes} were lost, the search for a placement might reach its step limit")
+        }
+        None => format!("if {nodes} were lost, the other nodes could not run all VMs"),
+    }
+}
+
+/// What a failure would do to one VM.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It restarts on this node.
+    Restarts(NodeId),
+    /// It is held, for this reason.
+    Held(String),
+    /// It stays down.
+    NoPlace {
+        /// Each node's objection.
+        reason: String,
+        /// Whether no placement exists, as opposed to none having been found.
+        is_proven: bool,
+    },
+}
+
+/// What a failure would do.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Simulation {
+    /// Why the cluster would lose its quorum. Nothing restarts until it is back.
+    pub quorum_lost: Option<String>,
+    /// The VMs of the lost nodes, most important first.
+    pub vms: Vec<(VmId, Outcome)>,
+    /// The other VMs that would make room, with their destinations; `None`: they would be shut down.
+    pub displaced: Vec<(VmId, Option<NodeId>)>,
+}
+
+/// Declares nodes lost in a copy of the state, and runs the failover planner on it.
+///
+/// # Errors
+/// A node does not exist.
+pub fn simulate(
+    state: &ClusterState,
+    observed: &Observed,
+    lost: &BTreeSet<NodeId>,
+) -> Result<Simulation, Rejection> {
+    /// Explaining a VM examines every node.
+    const EXPLAINED_MAX: usize = 256;
+    run(state, observed, lost, Means::Preemption, EXPLAINED_MAX)
+}
+
+fn run(
+    state: &ClusterState,
+    observed: &Observed,
+    lost: &BTreeSet<NodeId>,
+    means: Means,
+    mut explanations: usize,
+) -> Result<Simulation, Rejection> {
+    let mut after = state.clone();
+    for &node in lost {
+        let incarnation = state.node(node)?.incarnation;
+        after.suppose(&Command::NodeLost {
+            node,
+            incarnation,
+            why: Why::default(),
+        })?;
+    }
+    let mut fleet = Fleet::new(&after, observed, Count::Open);
+    for host in &mut fleet.hosts {
+        host.is_hidden = lost.contains(&host.node.id);
+    }
+    let assignment = failover::assign(
+        &mut fleet,
+        &failover::waiting(&after),
+        &Intentions::new(),
+        means,
+    );
+    let hosts = assignment.plan.hosts();
+    let taken = lost.iter().flat_map(|node| state.owned_by(*node));
+    let mut vms: Vec<_> = taken
+        .map(|vm| &after.vms[&vm.id])
+        .filter(|vm| vm.desired == Desired::Running)
+        .collect();
+    vms.sort_by_key(|vm| (std::cmp::Reverse(vm.spec.priority), vm.id));
+    let vms = vms.into_iter().map(|vm| {
+        let outcome = match (hosts.get(&vm.id), &vm.held) {
+            (Some(at), _) => Outcome::Restarts(fleet.node_id(*at)),
+            (None, Some(_)) if !vm.spec.failover => Outcome::Held("failover is disabled for it".into()),
+            (None, Some(_)) => Outcome::Held("its storage cannot fence a lost host; it restarts when the host is known to be off".into()),
+            (None, None) => Outcome::NoPlace {
+                reason: match explanations.checked_sub(1) {
+                    Some(left) => {
+                        explanations = left;
+                        assignment.refusal(&fleet, vm).reasons
+                    }
+                    None => "no node has a place for it".into(),
+                },
+                is_proven: assignment.plan.unplaced.get(&vm.id) != Some(&false),
+            },
+        };
+        (vm.id, outcome)
+    });
+    let displaced = assignment
+        .plan
+        .displacements
+        .iter()
+        .flat_map(|displacement| {
+            let to = displacement.to.map(|at| fleet.node_id(at));
+            displacement.unit.iter().map(move |item| (item.id, to))
+        });
+    Ok(Simulation {
+        quorum_lost: check_quorum(state, lost).err(),
+        vms: vms.collect(),
+        displaced: displaced.collect(),
+    })
+}
+
+/// Whether [`review`] examines changes in this cluster.
+pub fn reviews_changes(state: &ClusterState) -> bool {
+    match state.settings.admission_policy {
+        AdmissionPolicy::Off => false,
+        AdmissionPolicy::Warn => state.vms.len() <= GUARDED_VMS_MAX,
+        AdmissionPolicy::Enforce => true,
+    }
+}
+
+/// Describes a failure that the cluster would lack the capacity for because of these commands, once the starts and
+/// migrations that they cause are complete. Commands that the log would reject have no such effect.
+pub fn review(state: &ClusterState, observed: &Observed, commands: &[Command]) -> Option<String> {
+    let mut after = state.clone();
+    for command in commands {
+        after.suppose(command).ok()?;
+    }
+    let (failing, refused) = settled(&after, observed);
+    if failing.is_empty() && refused.is_empty() {
+        return None;
+    }
+    let (failed_before, refused_before) = settled(state, observed);
+    let mut refused = refused
+        .into_iter()
+        .filter(|(vm, _)| refused_before.iter().all(|(other, _)| other != vm));
+    let lost = refused
+        .next()
+        .map(|(_, lost)| lost)
+        .or(failing.difference(&failed_before).next().cloned())?;
+    Some(format!(
+        "after this change, the cluster could not restart all VMs if it lost {}",
+        names(state, &lost)
+    ))
+}
+
+type Failures = BTreeSet<BTreeSet<NodeId>>;
+
+/// The failures that lack capacity, and the starts that admission control refuses, once everything has settled.
+fn settled(state: &ClusterState, observed: &Observed) -> (Failures, Vec<(VmId, BTreeSet<NodeId>)>) {
+    let mut fleet = Fleet::new(state, observed, Count::Open);
+    fleet.finish_moves();
+    let assignment = failover::assign(
+        &mut fleet,
+        &failover::waiting(state),
+        &Intentions::new(),
+        Means::FreeCapacity,
+    );
+    let reserve = Reserve::new(&mut fleet, &assignment.plan.placed);
+    let failing = reserve
+        .scenarios
+        .iter()
+        .filter(|scenario| scenario.failure.is_some());
+    let failing =
+        failing.map(|scenario| scenario.lost.iter().map(|at| fleet.node_id(*at)).collect());
+    let refused = assignment
+        .refused
+        .into_iter()
+        .map(|(vm, lost)| (vm, lost.into_iter().collect()));
+    (failing.collect(), refused.collect())
 }

@@ -1,31 +1,35 @@
-//! Plans a drain for preview, and computes the next steps of a drain in progress.
+//! Plans drains for preview, and computes the next steps of the drains in progress.
 //!
-//! All drain state is in the log, so a new leader can continue it. Failed attempts are the drain's aborted migrations
-//! since the last one that was counted.
+//! All drain state is in the log, so a new leader can continue. Each pass plans all remaining VMs of all drained nodes
+//! together, and queues only the first few migrations. Failed attempts are the drain's aborted migrations since the
+//! last one that was counted.
 
+mod evacuation;
 #[cfg(test)]
 mod tests;
 
-use std::borrow::Cow;
-use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{LogIndex, MigrationId, NodeId, VmId};
-use crate::replicated::command::Command;
+use self::evacuation::{Evacuation, Source, Verdict, failed_attempt};
+use crate::ids::{NodeId, VmId};
+use crate::replicated::command::{Command, SchedulingCommand};
 use crate::replicated::event::Why;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{
-    ClusterState, Desired, Drain, Migration, MigrationCause, MigrationOptions, MigrationState, Vm,
-};
-use crate::scheduling::fleet::{Count, Fleet, Observed};
-use crate::scheduling::placement::{Choice, best_node_along};
-use crate::storage::migration::{StorageMove, bytes_moved};
+use crate::replicated::state::{ClusterState, Desired, Drain, DrainStrategy, MigrationCause, Vm};
+use crate::scheduling::failover::Intentions;
+use crate::scheduling::fleet::{Count, Fleet, Item, Observed};
+use crate::scheduling::forecast::{Forecast, Work};
+use crate::scheduling::moves;
+use crate::scheduling::placement::explain_choice;
+use crate::scheduling::reserve::Reserve;
+use crate::storage::migration::StorageMove;
 
-/// Migrations that a drain keeps open at once: enough to fill the slots, few enough that each destination
-/// is chosen with what is known by then.
+/// The migrations that a drain keeps open on a node with the minimum of two slots. In general it is twice the slots:
+/// enough to keep them busy, and few enough that each destination is chosen with current information.
 pub const AHEAD_MAX: usize = 4;
+const RULE: &str = "drain: the best other node with capacity";
 
 /// How a machine leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +37,8 @@ pub const AHEAD_MAX: usize = 4;
 pub enum Method {
     /// By live migration.
     Live,
+    /// It is shut down and started again.
+    Shutdown,
 }
 
 /// What is planned for one machine.
@@ -49,6 +55,11 @@ pub enum Step {
         predicted_ms: u64,
         /// Why there.
         why: Why,
+    },
+    /// It is shut down, and stays off until a node can run it.
+    Stops {
+        /// Why no other node can.
+        reason: String,
     },
     /// It is on its way already.
     Moving {
@@ -89,38 +100,25 @@ pub struct DrainPlan {
     pub machines: Vec<PlannedMachine>,
     /// How long all moves take, ms: the node's link is shared by those under way at once.
     pub predicted_ms: u64,
+    /// The VMs of other nodes that migrate first, to make room.
+    #[serde(default)]
+    pub making_room: Vec<PlannedMachine>,
 }
 
-/// How long `memory_mib` takes at `rate_bytes_s`, ms; a rate of 0 counts as 1.
-pub(crate) fn copy_ms(memory_mib: u64, rate_bytes_s: u64) -> u64 {
-    let bytes = u128::from(memory_mib) << 20;
-    u64::try_from(bytes * 1_000 / u128::from(rate_bytes_s.max(1))).unwrap_or(u64::MAX)
+/// What draining several nodes together would do.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Preview {
+    /// The plan of each node.
+    pub plans: Vec<DrainPlan>,
+    /// Nodes whose loss the remaining ones would lack the capacity for.
+    pub unprotected: Vec<NodeId>,
 }
 
-/// The same for a machine that moves there, with the disks that go along: as long as if they were full.
-pub(crate) fn move_ms(
-    state: &ClusterState,
-    vm: &Vm,
-    to: NodeId,
-    storage: Option<&StorageMove>,
-    rate_bytes_s: u64,
-) -> u64 {
-    let along = |to| match state.along(vm, to, storage, MigrationId(0)) {
-        Cow::Owned(along) => bytes_moved(&along) >> 20,
-        Cow::Borrowed(_) => 0,
-    };
-    let disks_mib = state.nodes.get(&to).map_or(0, along);
-    copy_ms(vm.spec.memory_mib.saturating_add(disks_mib), rate_bytes_s)
+pub(crate) fn ahead_max(state: &ClusterState, node: NodeId, out: bool) -> usize {
+    state.migrations_max(node, out) as usize * 2
 }
 
-/// The machines of a node in the order in which they leave it.
-fn leaving<'s>(fleet: &Fleet<'s>, node: NodeId) -> Vec<&'s Vm> {
-    let mut machines = fleet.owned(node).to_vec();
-    machines.sort_by_key(|vm| (Reverse(vm.spec.priority), vm.id));
-    machines
-}
-
-/// The plan for emptying `node`, with `rate_bytes_s` as what a migration gets through its link, and `storage` as what goes along.
+/// The plan for emptying `node`, if migrations copy `rate_bytes_s` and need no setup.
 ///
 /// # Errors
 /// There is no such node.
@@ -131,191 +129,342 @@ pub fn plan(
     rate_bytes_s: u64,
     storage: Option<&StorageMove>,
 ) -> Result<DrainPlan, Rejection> {
-    if !state.nodes.contains_key(&node) {
-        return Err(Rejection::Unknown {
-            kind: "node".into(),
-            what: node.to_string(),
+    let forecast = Forecast::at_rate(rate_bytes_s);
+    let mut preview = preview(
+        state,
+        observed,
+        &BTreeSet::from([node]),
+        storage.is_some(),
+        &forecast,
+    )?;
+    Ok(preview.plans.remove(0))
+}
+
+/// The plan for emptying several nodes at once.
+///
+/// # Errors
+/// A node does not exist.
+pub fn preview(
+    state: &ClusterState,
+    observed: &Observed,
+    nodes: &BTreeSet<NodeId>,
+    with_storage: bool,
+    forecast: &Forecast,
+) -> Result<Preview, Rejection> {
+    let mut present = Fleet::new(state, observed, Count::Open);
+    let mut sources = Vec::new();
+    for &node in nodes {
+        state.node(node)?;
+        sources.extend(present.position(node).map(|host| Source {
+            host,
+            with_storage,
+            drain: None,
+        }));
+    }
+    sources
+        .iter()
+        .for_each(|source| present.hosts[source.host].accepts = false);
+    let mut planned = present.clone();
+    let evacuation = Evacuation::plan(&mut planned, &sources);
+    let step = |present: &mut Fleet<'_>,
+                item: &Item<'_>,
+                to: NodeId,
+                rule: &str,
+                works: &mut Vec<Work>| {
+        let why = explain_choice(present, item, to, rule);
+        let (Some(vm), Some(from)) = (item.vm, item.source.map(|at| present.node_id(at))) else {
+            return Step::Move {
+                method: Method::Shutdown,
+                to,
+                predicted_ms: 0,
+                why,
+            };
+        };
+        let work = Work::of(state, observed, vm, to, item.storage().as_ref());
+        works.push(work);
+        present.promise_move(vm, from, to);
+        Step::Move {
+            method: Method::Live,
+            to,
+            predicted_ms: forecast.migration_ms(state, from, &work),
+            why,
+        }
+    };
+    let mut plans = Vec::new();
+    for source in &sources {
+        let node = present.node_id(source.host);
+        let (mut machines, mut making_room, mut works) = (Vec::new(), Vec::new(), Vec::new());
+        for unit in &evacuation.units[&source.host] {
+            let items: Vec<Item<'_>> = unit.iter().map(|leaver| leaver.item).collect();
+            present.detach(&items);
+            for leaver in unit {
+                let step = match &leaver.verdict {
+                    Verdict::Migrating(to) => {
+                        works.push(Work::of(state, observed, leaver.vm, *to, None));
+                        Step::Moving { to: *to }
+                    }
+                    Verdict::Later(reason) => Step::Later {
+                        reason: reason.clone(),
+                    },
+                    Verdict::Goes(to) => {
+                        let to = present.node_id(*to);
+                        step(&mut present, &leaver.item, to, RULE, &mut works)
+                    }
+                    Verdict::Stops(reason) => Step::Stops {
+                        reason: reason.clone(),
+                    },
+                    Verdict::Stays(reason) | Verdict::NoPlace(reason) => Step::Stays {
+                        reason: reason.clone(),
+                    },
+                };
+                machines.push(PlannedMachine::of(leaver.vm, step));
+            }
+        }
+        let mut first = Vec::new();
+        for displacement in &evacuation.plan.displacements {
+            if let Some(to) = displacement
+                .to
+                .filter(|_| machines.iter().any(|it| it.vm == displacement.for_vm))
+            {
+                let (to, rule) = (
+                    present.node_id(to),
+                    format!("make room for {}", state.vm_label(displacement.for_vm)),
+                );
+                for item in &displacement.unit {
+                    let step = step(&mut present, item, to, &rule, &mut first);
+                    making_room.extend(item.vm.map(|vm| PlannedMachine::of(vm, step)));
+                }
+            }
+        }
+        let predicted_ms = forecast
+            .batch_ms(state, node, &works)
+            .saturating_add(forecast.batch_ms(state, node, &first));
+        plans.push(DrainPlan {
+            node,
+            machines,
+            predicted_ms,
+            making_room,
         });
     }
-    let mut fleet = Fleet::new(state, observed, Count::Open);
-    let mut machines = Vec::new();
-    let mut predicted_ms = 0u64;
-    for vm in leaving(&fleet, node) {
-        let step = if let (_, Some(to)) = fleet.places(vm.id) {
-            predicted_ms += copy_ms(vm.spec.memory_mib, rate_bytes_s);
-            Step::Moving { to }
-        } else if let Some(reason) = not_now(vm) {
-            Step::Later {
-                reason: reason.into(),
-            }
-        } else {
-            match best_node_along(&fleet, vm, &BTreeSet::new(), storage) {
-                Ok(choice) => {
-                    fleet.promise_move(vm, node, choice.node);
-                    let copy = move_ms(state, vm, choice.node, storage, rate_bytes_s);
-                    predicted_ms = predicted_ms.saturating_add(copy);
-                    Step::Move {
-                        method: Method::Live,
-                        to: choice.node,
-                        predicted_ms: copy,
-                        why: choice.why("drain: the best other node with capacity", &fleet),
-                    }
-                }
-                Err(no_place) => Step::Stays {
-                    reason: no_place.in_words(state),
-                },
-            }
-        };
-        machines.push(PlannedMachine {
+    Ok(Preview {
+        plans,
+        unprotected: unprotected(
+            Fleet::new(state, observed, Count::Open),
+            &sources,
+            &evacuation,
+        ),
+    })
+}
+
+/// Carries the plan out on a fleet, and looks for a failure that then lacks capacity.
+fn unprotected<'s>(
+    mut fleet: Fleet<'s>,
+    sources: &[Source<'_>],
+    evacuation: &Evacuation<'s>,
+) -> Vec<NodeId> {
+    fleet.finish_moves();
+    sources
+        .iter()
+        .for_each(|source| fleet.hosts[source.host].accepts = false);
+    let displaced = evacuation.plan.displacements.iter();
+    let displaced =
+        displaced.flat_map(|it| it.unit.iter().filter_map(move |item| Some((item, it.to?))));
+    for (item, to) in displaced.chain(
+        evacuation
+            .plan
+            .placed
+            .iter()
+            .map(|one| (&one.item, one.host)),
+    ) {
+        if let Some(from) = item.vm.and_then(|vm| fleet.position(vm.ownership.owner?)) {
+            fleet.relocate(item, from, to);
+        }
+    }
+    let reserve = Reserve::new(&mut fleet, &[]);
+    let lost = reserve
+        .shortfall()
+        .into_iter()
+        .flat_map(|scenario| &scenario.lost);
+    lost.map(|at| fleet.node_id(*at)).collect()
+}
+
+impl PlannedMachine {
+    pub(crate) fn of(vm: &Vm, step: Step) -> PlannedMachine {
+        PlannedMachine {
             vm: vm.id,
             priority: vm.spec.priority,
             memory_mib: vm.spec.memory_mib,
             step,
-        });
+        }
     }
-    Ok(DrainPlan {
-        node,
-        machines,
-        predicted_ms,
-    })
-}
-
-/// Why a machine cannot be moved yet.
-pub(crate) fn not_now(vm: &Vm) -> Option<&'static str> {
-    if vm.desired == Desired::Stopped {
-        Some("it is stopping")
-    } else if !vm.ownership.activated {
-        Some("it is starting")
-    } else if vm.remainder.is_some() {
-        Some("post-copy is still transferring its memory")
-    } else {
-        None
-    }
-}
-
-/// The ended tries with `cause` of a machine that are younger than `since`, oldest first.
-fn failed_tries<'s>(
-    state: &'s ClusterState,
-    vm: VmId,
-    cause: &MigrationCause,
-    since: LogIndex,
-) -> Vec<(&'s Migration, &'s str)> {
-    state
-        .migrations
-        .range(crate::ids::MigrationId(since.0)..)
-        .filter(|(_, migration)| migration.vm == vm && migration.cause == *cause)
-        .filter_map(|(_, migration)| match &migration.state {
-            MigrationState::Aborted { reason, .. } => Some((migration, reason.as_str())),
-            MigrationState::Queued
-            | MigrationState::Active { .. }
-            | MigrationState::CutOver { .. } => None,
-        })
-        .collect()
 }
 
 /// The next steps of every drain that is under way.
 pub fn next(state: &ClusterState, observed: &Observed) -> Vec<Command> {
-    let running: Vec<&Drain> = state
-        .drains
-        .values()
-        .filter(|drain| drain.ended_at_ms == 0)
+    next_beside(state, observed, &Intentions::new())
+}
+
+/// [`next`], which leaves the planned starts their places.
+pub(crate) fn next_beside(
+    state: &ClusterState,
+    observed: &Observed,
+    starts: &Intentions,
+) -> Vec<Command> {
+    let is_overdue = |drain: &&Drain| {
+        // A clock that was set back must not shut guests down early.
+        let elapsed_ms = observed.at_ms.saturating_sub(drain.started_at_ms);
+        drain
+            .deadline
+            .is_some_and(|deadline| elapsed_ms >= u64::from(deadline.after_s) * 1_000)
+    };
+    let running = state.drains.values().filter(|drain| drain.ended_at_ms == 0);
+    let (overdue, timely): (Vec<&Drain>, Vec<&Drain>) = running.partition(is_overdue);
+    let mut commands: Vec<Command> = overdue
+        .iter()
+        .flat_map(|drain| after_deadline(state, drain))
         .collect();
-    if running.is_empty() {
-        return Vec::new();
+    if !timely.is_empty() {
+        commands.extend(migrate(
+            Fleet::with_starts(state, observed, starts),
+            &timely,
+        ));
     }
-    let mut fleet = Fleet::new(state, observed, Count::Open);
-    let mut commands = Vec::new();
-    for drain in running {
-        commands.extend(next_of(&mut fleet, drain));
-    }
-    commands
-}
-
-fn next_of(fleet: &mut Fleet<'_>, drain: &Drain) -> Vec<Command> {
-    let state = fleet.state;
-    let node = drain.node;
-    let cause = MigrationCause::Drain(node);
-    let mut open = state
-        .migrations
-        .values()
-        .filter(|migration| migration.is_open() && migration.from == node)
-        .count();
-    let mut commands = Vec::new();
-    let mut left = 0usize;
-    for vm in leaving(fleet, node) {
-        if drain.stuck.contains_key(&vm.id) {
-            continue;
+    for drain in overdue.into_iter().chain(timely) {
+        let node = drain.node;
+        let is_open = state
+            .migrations
+            .values()
+            .any(|known| known.is_open() && known.from == node);
+        if !is_open
+            && state
+                .owned_by(node)
+                .all(|vm| drain.stuck.contains_key(&vm.id))
+            && state.served_by(node).next().is_none()
+        {
+            commands.push(Command::EndDrain { node });
         }
-        left += 1;
-        if fleet.is_moving(vm.id) || not_now(vm).is_some() {
-            continue;
-        }
-        let tries = failed_tries(state, vm.id, &cause, drain.since);
-        let counted = drain.counted.get(&vm.id).copied().unwrap_or_default();
-        let last = tries.last().filter(|(tried, _)| tried.id.0 > counted.0);
-        if let Some((_, reason)) = last {
-            commands.push(Command::DrainTrouble {
-                node,
-                vm: vm.id,
-                reason: (*reason).to_owned(),
-                stuck: false,
-            });
-            continue;
-        }
-        if open >= AHEAD_MAX {
-            continue;
-        }
-        // The destination of the last failure is not tried again at once, if there is another.
-        let avoid: BTreeSet<NodeId> = tries
-            .last()
-            .map(|(tried, _)| tried.to)
-            .into_iter()
-            .collect();
-        let storage = drain.storage();
-        let best = |avoid: &BTreeSet<NodeId>| best_node_along(fleet, vm, avoid, storage.as_ref());
-        let choice = best(&avoid).or_else(|_| best(&BTreeSet::new()));
-        match choice {
-            Ok(choice) => {
-                let rule = "drain: the best other node with capacity";
-                let queued = queue(fleet, vm, node, &choice, (cause.clone(), storage), rule);
-                commands.push(queued);
-                open += 1;
-            }
-            // Room may come back while others still move.
-            Err(no_place) if open > 0 && no_place.for_want_of_room() => {}
-            Err(no_place) => commands.push(Command::DrainTrouble {
-                node,
-                vm: vm.id,
-                reason: no_place.in_words(state),
-                stuck: true,
-            }),
-        }
-    }
-    if left == 0 && open == 0 && state.served_by(node).next().is_none() {
-        commands.push(Command::EndDrain { node });
     }
     commands
 }
 
-/// Queues a move, and promises its room in the plan.
-pub(crate) fn queue(
-    fleet: &mut Fleet<'_>,
-    vm: &Vm,
-    from: NodeId,
-    choice: &Choice,
-    (cause, storage): (MigrationCause, Option<StorageMove>),
-    rule: &str,
-) -> Command {
-    let why = choice.why(rule, fleet);
-    fleet.promise_move(vm, from, choice.node);
-    Command::QueueMigration {
+fn trouble(node: NodeId, vm: VmId, reason: &str, stuck: bool) -> Command {
+    Command::DrainTrouble {
+        node,
+        vm,
+        reason: reason.to_owned(),
+        stuck,
+    }
+}
+
+fn shut_down(vm: &Vm, rule: &str) -> Command {
+    Command::Scheduling(SchedulingCommand::Restart {
         vm: vm.id,
-        to: choice.node,
-        options: MigrationOptions {
-            storage,
-            ..MigrationOptions::default()
-        },
-        cause,
-        why,
+        expects: vm.ownership.token,
+        why: Why::rule(rule),
+    })
+}
+
+/// Whether a VM that cannot migrate is shut down when the drain's deadline passes.
+fn stops_at_deadline(drain: &Drain, vm: &Vm) -> bool {
+    drain.deadline.is_some_and(|deadline| deadline.shutdown)
+        && vm.spec.scheduling.drain != DrainStrategy::Stay
+        && !vm.exported
+}
+
+fn after_deadline(state: &ClusterState, drain: &Drain) -> Vec<Command> {
+    const REASON: &str = "the drain's deadline has passed";
+    let remaining = state
+        .owned_by(drain.node)
+        .filter(|vm| !drain.stuck.contains_key(&vm.id));
+    let command = |vm: &Vm| match state.open_migration(vm.id) {
+        _ if stops_at_deadline(drain, vm) => (vm.desired == Desired::Running)
+            .then(|| shut_down(vm, "drain: its deadline has passed")),
+        Some(migration) => Some(Command::AbortMigration {
+            migration: migration.id,
+            reason: REASON.into(),
+        }),
+        None => (vm.desired == Desired::Running).then(|| trouble(drain.node, vm.id, REASON, true)),
+    };
+    remaining.filter_map(command).collect()
+}
+
+fn migrate(mut present: Fleet<'_>, drains: &[&Drain]) -> Vec<Command> {
+    let state = present.state;
+    let source = |drain: &&'_ Drain| Some((present.position(drain.node)?, drain.with_storage));
+    let sources: Vec<Source<'_>> = (drains.iter())
+        .filter_map(|drain| {
+            source(drain).map(|(host, with_storage)| Source {
+                host,
+                with_storage,
+                drain: Some(drain),
+            })
+        })
+        .collect();
+    let evacuation = Evacuation::plan(&mut present.clone(), &sources);
+    let displacements = evacuation.plan.displacements.iter();
+    let mut commands: Vec<Command> = displacements
+        .flat_map(|it| it.commands(&mut present))
+        .collect();
+    let mut unplaced: BTreeMap<VmId, (NodeId, &str)> = BTreeMap::new();
+    for (source, drain) in sources
+        .iter()
+        .filter_map(|source| Some((source, source.drain?)))
+    {
+        let (node, cause) = (drain.node, MigrationCause::Drain(drain.node));
+        for unit in &evacuation.units[&source.host] {
+            let (mut ready, mut destination) = (Vec::new(), None);
+            let mut is_delayed = false;
+            for leaver in unit {
+                let vm = leaver.vm;
+                let waits_for_deadline = stops_at_deadline(drain, vm);
+                match (&leaver.verdict, failed_attempt(state, drain, vm.id)) {
+                    (Verdict::Migrating(_), _) => {}
+                    (Verdict::Later(_), _) => is_delayed |= vm.desired == Desired::Running,
+                    (Verdict::Stays(reason), _) => {
+                        commands.push(trouble(node, vm.id, reason, true))
+                    }
+                    // The last permitted failure would mark it as staying.
+                    (_, Some(attempt)) if waits_for_deadline && attempt.is_last => {
+                        is_delayed = true
+                    }
+                    (_, Some(attempt)) if !attempt.is_counted => {
+                        commands.push(trouble(node, vm.id, attempt.reason, false));
+                        is_delayed = true;
+                    }
+                    (Verdict::NoPlace(reason), _) if !waits_for_deadline => {
+                        unplaced.insert(vm.id, (node, reason));
+                    }
+                    (Verdict::NoPlace(_), _) => {}
+                    (Verdict::Goes(to), _) if leaver.item.source.is_some() => {
+                        ready.push(leaver.item);
+                        destination = Some(*to);
+                    }
+                    (Verdict::Goes(_) | Verdict::Stops(_), _) => {
+                        commands.push(shut_down(vm, "drain: its drain strategy is `shutdown`"))
+                    }
+                }
+            }
+            let has_slot = (present.used(node).moves_out as usize) < ahead_max(state, node, true);
+            if let Some(to) = destination.filter(|_| has_slot && !is_delayed) {
+                commands.extend(
+                    moves::queue(&mut present, &ready, to, &cause, RULE).unwrap_or_default(),
+                );
+            }
+        }
     }
+    // A place may come free while other VMs of these drains, or those that make room for them, still move.
+    let is_source = |at: usize| sources.iter().any(|source| source.host == at);
+    let is_busy = present
+        .transits
+        .iter()
+        .any(|transit| is_source(transit.from))
+        || !evacuation.plan.displacements.is_empty();
+    if !is_busy {
+        commands.extend(
+            unplaced
+                .into_iter()
+                .map(|(vm, (node, reason))| trouble(node, vm, reason, true)),
+        );
+    }
+    commands
 }

@@ -12,16 +12,19 @@
 mod tests;
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 
 use crate::ids::NodeId;
 use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{ClusterState, Desired, Failback, MigrationCause, Vm};
-use crate::scheduling::drain::{AHEAD_MAX, Method, PlannedMachine, Step, move_ms, not_now, queue};
-use crate::scheduling::fleet::{Count, Fleet, Observed};
-use crate::scheduling::placement::{Choice, PlacementError, best_node_along, takes_machines};
-use crate::storage::migration::StorageMove;
+use crate::replicated::state::{
+    ClusterState, Desired, DrainStrategy, Failback, Key, MigrationCause, Vm,
+};
+use crate::scheduling::drain::{Method, PlannedMachine, Step, ahead_max};
+use crate::scheduling::failover::Intentions;
+use crate::scheduling::fleet::{Count, Fleet, Item, Observed};
+use crate::scheduling::forecast::{Forecast, Work};
+use crate::scheduling::moves::{self, not_live, not_now};
+use crate::scheduling::placement::takes_machines;
 
 const RULE: &str = "failback: return to the node that it was drained from";
 
@@ -30,10 +33,9 @@ const RULE: &str = "failback: return to the node that it was drained from";
 pub fn away<'s>(state: &'s ClusterState, failback: &Failback) -> Vec<&'s Vm> {
     let mut away: Vec<&Vm> = state
         .vms
-        .values()
+        .with(Key::Home(failback.node))
         .filter(|vm| {
-            vm.home == Some(failback.node)
-                && vm.ownership.owner != Some(failback.node)
+            vm.ownership.owner != Some(failback.node)
                 && vm.desired == Desired::Running
                 && vm.held.is_none()
                 && !failback.stays.contains_key(&vm.id)
@@ -45,10 +47,19 @@ pub fn away<'s>(state: &'s ClusterState, failback: &Failback) -> Vec<&'s Vm> {
 
 /// The next steps of every fail-back that is under way.
 pub fn next(state: &ClusterState, observed: &Observed) -> Vec<Command> {
+    next_beside(state, observed, &Intentions::new())
+}
+
+/// [`next`], which leaves the planned starts their places.
+pub(crate) fn next_beside(
+    state: &ClusterState,
+    observed: &Observed,
+    starts: &Intentions,
+) -> Vec<Command> {
     if state.failbacks.is_empty() {
         return Vec::new();
     }
-    let mut fleet = Fleet::new(state, observed, Count::Open);
+    let mut fleet = Fleet::with_starts(state, observed, starts);
     let mut commands = Vec::new();
     for failback in state.failbacks.values() {
         commands.extend(next_of(&mut fleet, failback));
@@ -57,137 +68,143 @@ pub fn next(state: &ClusterState, observed: &Observed) -> Vec<Command> {
 }
 
 fn next_of(fleet: &mut Fleet<'_>, failback: &Failback) -> Vec<Command> {
-    let state = fleet.state;
-    let node = failback.node;
+    let (state, node) = (fleet.state, failback.node);
     let away = away(state, failback);
     if away.is_empty() {
         return vec![Command::EndFailback { node }];
-    }
-    // It may be lost meanwhile, and come back.
-    if !takes(state, node) {
-        return Vec::new();
     }
     let cause = MigrationCause::Failback(node);
     let mut open = state
         .migrations
         .values()
-        .filter(|migration| migration.is_open() && migration.cause == cause)
+        .filter(|known| known.is_open() && known.cause == cause)
         .count();
     let mut commands = Vec::new();
     for vm in away {
-        if open >= AHEAD_MAX {
+        if open >= ahead_max(state, node, false) {
             break;
         }
-        let Some(owner) = vm.ownership.owner else {
-            continue;
-        };
-        if not_now(vm).is_some() || fleet.is_moving(vm.id) {
-            continue;
-        }
-        let storage = failback.storage();
-        match home(fleet, vm, node, storage.as_ref()) {
-            Ok(choice) => {
-                let why = (cause.clone(), storage);
-                commands.push(queue(fleet, vm, owner, &choice, why, RULE));
-                open += 1;
+        match attempt(fleet, vm, failback) {
+            Attempt::Queued(queued) => {
+                open += queued.len();
+                commands.extend(queued);
             }
-            Err(no_place) if may_pass(fleet, node, open, &no_place) => {}
-            Err(no_place) => commands.push(Command::StayAway {
+            Attempt::Moving(_) | Attempt::Later(_) => {}
+            // Room may come free while others still move, and a node that has just started may not reach a volume yet.
+            Attempt::Refused(Rejection::NoRoom { .. }) if open > 0 => {}
+            Attempt::Refused(Rejection::VolumeUnreachable { volume, .. })
+                if fleet.volume_down(node, volume) => {}
+            Attempt::Refused(rejection) => commands.push(Command::StayAway {
                 node,
                 vm: vm.id,
-                reason: no_place.reasons(state),
+                reason: rejection.in_words(state),
+            }),
+            Attempt::Stays(reason) => commands.push(Command::StayAway {
+                node,
+                vm: vm.id,
+                reason: reason.into(),
             }),
         }
     }
     commands
 }
 
-fn takes(state: &ClusterState, node: NodeId) -> bool {
-    state
-        .nodes
-        .get(&node)
-        .is_some_and(|node| takes_machines(node).is_ok())
+enum Attempt {
+    /// The commands for its affinity group, its own first.
+    Queued(Vec<Command>),
+    Moving(NodeId),
+    Later(&'static str),
+    Refused(Rejection),
+    Stays(&'static str),
 }
 
-/// That node and no other, if it can take the machine.
-pub(crate) fn home(
-    fleet: &Fleet<'_>,
-    vm: &Vm,
-    node: NodeId,
-    storage: Option<&StorageMove>,
-) -> Result<Choice, PlacementError> {
-    let others: BTreeSet<NodeId> = fleet
-        .state
-        .nodes
-        .keys()
-        .copied()
-        .filter(|&other| other != node)
-        .collect();
-    best_node_along(fleet, vm, &others, storage)
+/// Tries to queue a VM's return, and promises the capacity if that succeeds.
+fn attempt<'s>(fleet: &mut Fleet<'s>, vm: &'s Vm, failback: &Failback) -> Attempt {
+    let node = failback.node;
+    if let (_, Some(to)) = fleet.places(vm.id) {
+        return Attempt::Moving(to);
+    }
+    if vm.ownership.owner.is_none() {
+        return Attempt::Later("it is waiting for a node that can run it");
+    }
+    let mut unit = moves::unit_of(fleet, vm);
+    let vms = |unit: &[Item<'s>]| unit.iter().filter_map(|item| item.vm).collect::<Vec<_>>();
+    if let Some(reason) = vms(&unit).into_iter().find_map(not_now) {
+        return Attempt::Later(reason);
+    }
+    // The node may be lost meanwhile, and come back.
+    let Some(host) = fleet
+        .position(node)
+        .filter(|at| takes_machines(fleet.hosts[*at].node).is_ok())
+    else {
+        return Attempt::Later("its node is not up yet");
+    };
+    if let Some(reason) = vms(&unit).into_iter().find_map(not_live) {
+        return Attempt::Stays(reason);
+    }
+    for item in &mut unit {
+        let strategy = item.vm.map(|vm| vm.spec.scheduling.drain);
+        item.with_storage = failback.with_storage || strategy == Some(DrainStrategy::WithStorage);
+    }
+    match moves::queue(fleet, &unit, host, &MigrationCause::Failback(node), RULE) {
+        Some(commands) => Attempt::Queued(commands),
+        None => moves::objection(fleet, &unit, host).map_or(
+            Attempt::Later("its node cannot take it yet"),
+            Attempt::Refused,
+        ),
+    }
 }
 
-/// Whether what keeps a machine away may pass by itself: room, while others still move; a path to a volume that
-/// is down, as on a node that has just started.
-fn may_pass(fleet: &Fleet<'_>, node: NodeId, open: usize, no_place: &PlacementError) -> bool {
-    no_place.considered.iter().any(|(_, rejection)| {
-        matches!(rejection, Rejection::NoRoom { .. }) && open > 0
-            || matches!(rejection, Rejection::VolumeUnreachable { volume, .. }
-                if fleet.volume_down(node, *volume))
-    })
-}
-
-/// What the fail-back to a node will do, with `rate_bytes_s` as what a migration gets through its link; empty
-/// where none is under way.
+/// What the failback to a node will do, if migrations copy `rate_bytes_s` and need no setup.
 pub fn plan(
     state: &ClusterState,
     node: NodeId,
     observed: &Observed,
     rate_bytes_s: u64,
 ) -> Vec<PlannedMachine> {
+    preview(state, observed, node, &Forecast::at_rate(rate_bytes_s))
+}
+
+/// What the failback to a node will do; empty if none is under way.
+pub fn preview(
+    state: &ClusterState,
+    observed: &Observed,
+    node: NodeId,
+    forecast: &Forecast,
+) -> Vec<PlannedMachine> {
     let Some(failback) = state.failbacks.get(&node) else {
         return Vec::new();
     };
     let mut fleet = Fleet::new(state, observed, Count::Open);
-    away(state, failback)
-        .into_iter()
-        .map(|vm| PlannedMachine {
-            vm: vm.id,
-            priority: vm.spec.priority,
-            memory_mib: vm.spec.memory_mib,
-            step: step(&mut fleet, vm, failback, rate_bytes_s),
-        })
-        .collect()
-}
-
-fn step(fleet: &mut Fleet<'_>, vm: &Vm, failback: &Failback, rate_bytes_s: u64) -> Step {
-    let (node, storage) = (failback.node, failback.storage());
-    let later = |reason: &str| Step::Later {
-        reason: reason.to_owned(),
-    };
-    if let (_, Some(to)) = fleet.places(vm.id) {
-        return Step::Moving { to };
+    let mut planned = Vec::new();
+    for vm in away(state, failback) {
+        let step = match attempt(&mut fleet, vm, failback) {
+            Attempt::Queued(commands) => match commands.into_iter().next() {
+                Some(Command::QueueMigration { options, why, .. }) => {
+                    let work = Work::of(state, observed, vm, node, options.storage.as_ref());
+                    let predicted_ms =
+                        forecast.migration_ms(state, vm.ownership.owner.unwrap_or(node), &work);
+                    Step::Move {
+                        method: Method::Live,
+                        to: node,
+                        predicted_ms,
+                        why,
+                    }
+                }
+                _ => continue,
+            },
+            Attempt::Moving(to) => Step::Moving { to },
+            Attempt::Later(reason) => Step::Later {
+                reason: reason.into(),
+            },
+            Attempt::Refused(rejection) => Step::Stays {
+                reason: rejection.in_words(state),
+            },
+            Attempt::Stays(reason) => Step::Stays {
+                reason: reason.into(),
+            },
+        };
+        planned.push(PlannedMachine::of(vm, step));
     }
-    let Some(owner) = vm.ownership.owner else {
-        return later("it is waiting for a node that can run it");
-    };
-    if let Some(reason) = not_now(vm) {
-        return later(reason);
-    }
-    if !takes(fleet.state, node) {
-        return later("its node is not up yet");
-    }
-    match home(fleet, vm, node, storage.as_ref()) {
-        Ok(choice) => {
-            fleet.promise_move(vm, owner, node);
-            Step::Move {
-                method: Method::Live,
-                to: node,
-                predicted_ms: move_ms(fleet.state, vm, node, storage.as_ref(), rate_bytes_s),
-                why: choice.why(RULE, fleet),
-            }
-        }
-        Err(no_place) => Step::Stays {
-            reason: no_place.reasons(fleet.state),
-        },
-    }
+    planned
 }

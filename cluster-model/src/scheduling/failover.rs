@@ -1,140 +1,218 @@
 //! Chooses nodes for the VMs that should run and have no owner.
 //!
-//! One plan covers first starts, restarts after a crash and failovers. The differences are recorded in the ownership
-//! (`settle`), and in the hold that `apply` puts on a VM whose lost owner cannot be fenced.
+//! One plan covers first starts, restarts after a crash and failovers. It places all waiting VMs, including those that
+//! the start order holds back, so that an early start never takes the only place of a later one.
 
+mod assignment;
+mod pacing;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use crate::ids::{VmId, VolumeId};
+pub use self::assignment::GUARDED_VMS_MAX;
+pub(crate) use self::assignment::{assign, waiting};
+use self::pacing::Pacing;
+use crate::ids::{NodeId, VmId};
 use crate::replicated::apply::{DETAIL_BYTES_MAX, clip};
-use crate::replicated::command::Command;
-use crate::replicated::event::{Object, Severity, Why};
+use crate::replicated::command::{Command, SchedulingCommand};
+use crate::replicated::event::{Event, Object, Severity, Why};
 use crate::replicated::state::{ClusterState, Desired, OwnershipCause, Vm};
-use crate::scheduling::failback;
 use crate::scheduling::fleet::{Count, Fleet, Observed};
-use crate::scheduling::placement::{Choice, PlacementError, best_node_in};
+use crate::scheduling::placement::{explain_choice, forbidding_rule};
+use crate::scheduling::planner::Means;
 
-/// Machines that one plan places at most: its commands change the state that the next plan sees.
+/// The starts that one pass proposes at most. The next pass sees their result.
 pub const STARTS_MAX: usize = 256;
-/// Notes that one plan writes at most: those of a whole cluster that waits must not push everything else out of
-/// the events. Who gets none now gets one by a later plan.
+/// The notes that one pass writes at most, so that they do not push all other events out of the history.
 pub const NOTES_MAX: usize = 256;
-/// The kind of the event that says why a machine is not started.
+/// The kind of the event that says why a VM cannot be started.
 pub const HELD_KIND: &str = "failover.held";
+/// The kind of the event that says why a VM that has a place is not started yet.
+const DEFERRED_KIND: &str = "failover.deferred";
+/// A failover's summary is logged after this long, even if VMs are still starting or waiting for a fence.
+const REPORT_MS_MAX: u64 = 900_000;
 
-/// The commands that start what should run, the most important machine first; and a note for each machine
-/// that cannot be started, unless the last note about it says the same.
+/// The node that the last pass chose for each VM that it could not start yet.
+pub(crate) type Intentions = BTreeMap<VmId, NodeId>;
+
+/// The commands that start what should run, the most important VM first, and a note for each VM that has to wait,
+/// unless its last note says the same.
 pub fn plan(state: &ClusterState, observed: &Observed) -> Vec<Command> {
-    let mut waiting: Vec<&Vm> = state
-        .vms
-        .values()
-        .filter(|vm| {
-            vm.desired == Desired::Running && vm.ownership.owner.is_none() && vm.held.is_none()
-        })
-        .collect();
+    next(state, observed, &mut Intentions::new())
+}
+
+/// [`plan`], which keeps to the previous pass's plan while that is valid.
+pub(crate) fn next(
+    state: &ClusterState,
+    observed: &Observed,
+    intentions: &mut Intentions,
+) -> Vec<Command> {
+    let waiting = waiting(state);
     if waiting.is_empty() {
-        return Vec::new();
+        intentions.clear();
+        return close_reports(state, observed, intentions);
     }
-    waiting.sort_by_key(|vm| (std::cmp::Reverse(vm.spec.priority), vm.id));
-    let mut fleet = Fleet::new(state, observed, Count::Open);
-    let mut refusals = Refusals::default();
-    let noted = last_notes(state);
-    let (mut starts, mut notes) = (Vec::new(), Vec::new());
-    // What has no place takes none from those after it, however many they are.
-    for vm in waiting {
-        if starts.len() == STARTS_MAX {
-            break;
-        }
-        let refused = match refusals.known(&fleet, vm) {
-            Some(refused) => refused,
-            None => match at_home(&fleet, vm)
-                .map_or_else(|| best_node_in(&fleet, vm, &BTreeSet::new()), Ok)
-            {
-                Ok(choice) => {
-                    starts.push(Command::StartVm {
-                        vm: vm.id,
-                        node: choice.node,
-                        expects: vm.ownership.token,
-                        why: choice
-                            .why(rule(vm), &fleet)
-                            .with("priority", vm.spec.priority),
-                    });
-                    fleet.promise_start(vm, choice.node);
-                    continue;
-                }
-                Err(no_place) => refusals.learn(&fleet, vm, &no_place),
-            },
+    let mut present = Fleet::new(state, observed, Count::Open);
+    let mut planned = present.clone();
+    let assignment = assign(&mut planned, &waiting, intentions, Means::Preemption);
+    let hosts = assignment.plan.hosts();
+    *intentions = hosts
+        .iter()
+        .map(|(vm, at)| (*vm, present.node_id(*at)))
+        .collect();
+
+    let displacements = assignment.plan.displacements.iter();
+    let mut commands: Vec<Command> = displacements
+        .flat_map(|it| it.commands(&mut present))
+        .collect();
+    let mut pacing = Pacing::new(
+        state,
+        observed,
+        waiting
+            .iter()
+            .copied()
+            .filter(|vm| hosts.contains_key(&vm.id)),
+    );
+    let mut notes = Notes::new(state);
+    let mut starts = 0;
+    for vm in &waiting {
+        let Some(&at) = hosts.get(&vm.id).filter(|_| starts < STARTS_MAX) else {
+            continue;
         };
+        let (item, node) = (present.item(vm), present.node_id(at));
+        if let Some(earlier) = pacing.predecessor(vm) {
+            let reason = format!("{} comes before it in the start order", earlier.name);
+            notes.add(
+                vm,
+                DEFERRED_KIND,
+                &reason,
+                Why::rule("a VM starts after those with a lower start order are ready"),
+            );
+        } else if !present.fits(&item, at) || forbidding_rule(state, vm, node).is_some() {
+            let reason = format!(
+                "it starts on {} when other VMs have moved",
+                state.node_label(node)
+            );
+            notes.add(
+                vm,
+                DEFERRED_KIND,
+                &reason,
+                Why::rule("no node has a place for it yet"),
+            );
+        } else if pacing.take_slot(node) {
+            commands.push(Command::StartVm {
+                vm: vm.id,
+                node,
+                expects: vm.ownership.token,
+                why: explain_choice(&present, &item, node, rule(vm))
+                    .with("priority", vm.spec.priority),
+            });
+            present.promise_start(vm, node);
+            starts += 1;
+        }
+    }
+    let mut unplaced: Vec<&Vm> = waiting
+        .into_iter()
+        .filter(|vm| !hosts.contains_key(&vm.id))
+        .collect();
+    unplaced.sort_by_key(|vm| notes.last(vm).is_some());
+    for vm in unplaced.into_iter().take(NOTES_MAX) {
+        let refusal = assignment.refusal(&planned, vm);
+        notes.add(
+            vm,
+            HELD_KIND,
+            &format!("no node can run it: {}", refusal.reasons),
+            refusal.why,
+        );
+    }
+    commands.extend(notes.commands);
+    commands.extend(close_reports(state, observed, intentions));
+    commands
+}
+
+/// Closes each failover none of whose VMs is about to run.
+fn close_reports(
+    state: &ClusterState,
+    observed: &Observed,
+    intentions: &Intentions,
+) -> Vec<Command> {
+    let is_underway = |vm: &VmId| {
+        intentions.contains_key(vm)
+            || state
+                .vms
+                .get(vm)
+                .is_some_and(|vm| vm.ownership.owner.is_some() || vm.unfenced.is_some())
+    };
+    let open = state
+        .scheduling
+        .failovers
+        .iter()
+        .filter(|report| !report.closed);
+    open.filter(|report| {
+        let mut down = report.vms.iter().filter(|(_, restart)| restart.is_none());
+        !down.any(|(vm, _)| is_underway(vm)) || observed.elapsed_ms(report.at_ms) > REPORT_MS_MAX
+    })
+    .map(|report| {
+        Command::Scheduling(SchedulingCommand::CloseFailover {
+            index: report.index,
+        })
+    })
+    .collect()
+}
+
+/// Collects the notes on waiting VMs that differ from their last ones.
+struct Notes<'s> {
+    latest: BTreeMap<VmId, &'s Event>,
+    commands: Vec<Command>,
+}
+
+impl<'s> Notes<'s> {
+    fn new(state: &'s ClusterState) -> Notes<'s> {
+        let mut latest = BTreeMap::new();
+        for event in &state.events {
+            for object in &event.objects {
+                if let Object::Vm(vm) = object {
+                    latest.insert(*vm, &**event);
+                }
+            }
+        }
+        Notes {
+            latest,
+            commands: Vec::new(),
+        }
+    }
+
+    /// Why the VM was last said to wait, if nothing has happened to it since.
+    fn last(&self, vm: &'s Vm) -> Option<&'s str> {
+        let event = self
+            .latest
+            .get(&vm.id)
+            .copied()
+            .or(vm.retained_events.last().map(|event| &**event))?;
+        [HELD_KIND, DEFERRED_KIND]
+            .contains(&event.kind.as_str())
+            .then_some(&event.detail)
+    }
+
+    fn add(&mut self, vm: &'s Vm, kind: &str, reason: &str, why: Why) {
         let detail = clip(
-            format!(
-                "{} is waiting: no node can run it: {}",
-                vm.name, refused.reasons
-            ),
+            format!("{} is waiting: {reason}", vm.name),
             DETAIL_BYTES_MAX,
         );
-        if notes.len() < NOTES_MAX && noted.get(&vm.id) != Some(&detail.as_str()) {
-            notes.push(Command::Note {
+        if self.commands.len() < NOTES_MAX && self.last(vm) != Some(&detail) {
+            self.commands.push(Command::Note {
                 objects: vec![Object::Vm(vm.id)],
-                severity: Severity::Error,
-                kind: HELD_KIND.to_owned(),
+                severity: if kind == HELD_KIND {
+                    Severity::Error
+                } else {
+                    Severity::Info
+                },
+                kind: kind.to_owned(),
                 detail,
-                why: refused.why,
+                why,
             });
         }
-    }
-    starts.extend(notes);
-    starts
-}
-
-/// Where a machine belongs, if that node can take it.
-fn at_home(fleet: &Fleet<'_>, vm: &Vm) -> Option<Choice> {
-    failback::home(fleet, vm, vm.home?, None).ok()
-}
-
-/// Why every node refused a machine.
-#[derive(Clone, Debug)]
-struct Refused {
-    reasons: String,
-    why: Why,
-}
-
-/// What was refused in this plan already. A plan only takes room, so a machine without rules that needs the same
-/// has no place either: when the storage is away, every machine of the cluster waits for the same reason.
-#[derive(Default)]
-struct Refusals {
-    by_needs: BTreeMap<(u64, u32, BTreeSet<VolumeId>), Refused>,
-}
-
-impl Refusals {
-    fn needs(fleet: &Fleet<'_>, vm: &Vm) -> (u64, u32, BTreeSet<VolumeId>) {
-        let volumes = vm.disks.iter().map(|disk| disk.volume).collect();
-        (fleet.state.footprint_mib(vm), vm.spec.vcpus, volumes)
-    }
-
-    fn known(&self, fleet: &Fleet<'_>, vm: &Vm) -> Option<Refused> {
-        if fleet.rules_of(vm.id).is_empty() {
-            self.by_needs.get(&Refusals::needs(fleet, vm)).cloned()
-        } else {
-            None
-        }
-    }
-
-    fn learn(&mut self, fleet: &Fleet<'_>, vm: &Vm, no_place: &PlacementError) -> Refused {
-        let refused = Refused {
-            reasons: no_place.reasons(fleet.state),
-            why: no_place.why(
-                "a VM starts only on a node that meets its requirements",
-                fleet,
-            ),
-        };
-        if fleet.rules_of(vm.id).is_empty() {
-            self.by_needs
-                .insert(Refusals::needs(fleet, vm), refused.clone());
-        }
-        refused
     }
 }
 
@@ -154,34 +232,7 @@ fn rule(vm: &Vm) -> &'static str {
     }
 }
 
-/// What was last said of a machine that waits, while nothing was said of it since.
-fn last_note(state: &ClusterState, vm: VmId) -> Option<&String> {
-    state
-        .events
-        .iter()
-        .rev()
-        .find(|event| event.objects.contains(&Object::Vm(vm)))
-        .filter(|event| event.kind == HELD_KIND)
-        .map(|event| &event.detail)
-}
-
-/// The same of every machine that was spoken of.
-fn last_notes(state: &ClusterState) -> BTreeMap<VmId, &str> {
-    let mut last = BTreeMap::new();
-    for event in &state.events {
-        for object in &event.objects {
-            if let Object::Vm(vm) = object {
-                last.insert(*vm, event);
-            }
-        }
-    }
-    last.into_iter()
-        .filter(|(_, event)| event.kind == HELD_KIND)
-        .map(|(vm, event)| (vm, event.detail.as_str()))
-        .collect()
-}
-
-/// Why a machine has no owner, for people; `None`: it has one.
+/// Why a VM has no owner; `None` if it has one.
 pub fn why_not_running(state: &ClusterState, vm: &Vm) -> Option<String> {
     if vm.ownership.owner.is_some() {
         return None;
@@ -192,8 +243,10 @@ pub fn why_not_running(state: &ClusterState, vm: &Vm) -> Option<String> {
     if let Some(reason) = &vm.held {
         return Some(format!("it is held: {reason}"));
     }
-    Some(match last_note(state, vm.id) {
-        Some(detail) => detail.clone(),
-        None => "it is about to be placed".into(),
-    })
+    Some(
+        Notes::new(state)
+            .last(vm)
+            .unwrap_or("it is about to be placed")
+            .into(),
+    )
 }

@@ -1,95 +1,19 @@
-//! Indexes the state for a planner: where each VM runs, and which capacity is committed.
+//! A planner's working copy of the cluster: each host's capacity, and which VMs occupy it.
 //!
-//! Without the index, every capacity check would scan all VMs. A [`Fleet`] also tracks what the current plan has
-//! allocated, so that two VMs are never promised the same capacity.
+//! A [`Fleet`] is built in one pass over the VMs. A planner then adds and removes items on it, so that two VMs are never
+//! promised the same capacity. Hosts are addressed by their position, which follows the order of node IDs.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod item;
+mod occupancy;
 
-use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
+pub(crate) use self::item::{Item, Placed};
+use self::occupancy::Occupancy;
 use crate::ids::{Name, NodeId, VmId, VolumeId};
-use crate::replicated::state::{ClusterState, Liveness, Node, Rule, Vm};
-
-/// What the leader heard in heartbeats, as plans are fed with it. Soft: it makes plans better, and nothing rests
-/// on it. The leader makes it ([`Observed::of`]) for what it plans itself and for whoever asks what it would plan.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Observed {
-    /// By node.
-    pub nodes: BTreeMap<NodeId, NodeLoad>,
-    /// Processor time that a machine uses, thousandths of one processor.
-    pub vm_cpu_milli: BTreeMap<VmId, u32>,
-}
-
-/// What a node reported of itself.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct NodeLoad {
-    /// Processor load, thousandths of all its processors.
-    pub cpu_permille: u16,
-    /// Volumes that it does not reach at the moment.
-    pub volumes_down: BTreeSet<VolumeId>,
-    /// How full the disk is that its log lies on, thousandths.
-    #[serde(default)]
-    pub disk_permille: u16,
-    /// Machines that run there with disks that answer, told where a volume is not reached.
-    #[serde(default)]
-    pub served: BTreeSet<VmId>,
-    /// Whether it has no address on the networks that memory moves over.
-    #[serde(default)]
-    pub off_networks: bool,
-}
-
-/// What a plan wants to know of one node's last report.
-#[derive(Clone, Copy, Debug)]
-pub struct Reported<'r> {
-    /// Processor load, thousandths of all its processors.
-    pub cpu_permille: u16,
-    /// Volumes that it does not reach.
-    pub volumes_down: &'r BTreeSet<VolumeId>,
-    /// How full the disk is that its log lies on, thousandths.
-    pub disk_permille: u16,
-    /// Machines that run there with disks that answer, told where a volume is not reached.
-    pub served: &'r BTreeSet<VmId>,
-    /// Whether it has no address on the networks that memory moves over.
-    pub off_networks: bool,
-    /// Processor time that each machine on it uses, thousandths of one processor.
-    pub vm_cpu_milli: &'r BTreeMap<VmId, u32>,
-}
-
-impl Observed {
-    /// What the last reports say of the nodes and machines in `state`.
-    ///
-    /// A report counts until its node is lost or removed, whatever its age: an older one says more than none. Of
-    /// a machine its owner's word counts; while it moves both sides report one.
-    pub fn of<'r>(
-        state: &ClusterState,
-        reports: impl IntoIterator<Item = (NodeId, Reported<'r>)>,
-    ) -> Observed {
-        let mut observed = Observed::default();
-        for (id, report) in reports {
-            let up = |node: &Node| node.liveness == Liveness::Up;
-            if !state.nodes.get(&id).is_some_and(up) {
-                continue;
-            }
-            observed.nodes.insert(
-                id,
-                NodeLoad {
-                    cpu_permille: report.cpu_permille,
-                    volumes_down: report.volumes_down.clone(),
-                    disk_permille: report.disk_permille,
-                    served: report.served.clone(),
-                    off_networks: report.off_networks,
-                },
-            );
-            for (vm, milli) in report.vm_cpu_milli {
-                let owner = state.vms.get(vm).and_then(|vm| vm.ownership.owner);
-                if owner == Some(id) {
-                    observed.vm_cpu_milli.insert(*vm, *milli);
-                }
-            }
-        }
-        observed
-    }
-}
+use crate::replicated::state::{ClusterState, Node, Rule, Vm};
+pub use crate::scheduling::observed::{NodeLoad, Observed, Reported};
+use crate::scheduling::requirements::takes_machines;
 
 /// Which migrations count as room spoken for at their destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,38 +39,91 @@ pub struct Use {
     pub moves_in: u32,
 }
 
-/// The state, walked once, and a plan's own promises.
+/// A node, with what it offers and what is allocated on it.
+#[derive(Clone, Debug)]
+pub(crate) struct Host<'s> {
+    pub(crate) node: &'s Node,
+    pub(crate) load: Option<&'s NodeLoad>,
+    /// Whether the plan may place VMs on it.
+    pub(crate) accepts: bool,
+    pub(crate) is_silent: bool,
+    /// Whether explanations leave it out.
+    pub(crate) is_hidden: bool,
+    /// The position of the first host in its fault domain.
+    pub(crate) domain: usize,
+    pub(crate) memory_mib: u64,
+    pub(crate) vcpus: u64,
+    pub(crate) used: Use,
+    /// The CPU demand of its VMs, in thousandths of a CPU. Reports that disagree can make it negative.
+    pub(crate) cpu_milli: i64,
+    pub(crate) owned: Vec<&'s Vm>,
+}
+
+impl Host<'_> {
+    pub(crate) fn memory_free_mib(&self) -> u64 {
+        self.memory_mib.saturating_sub(self.used.memory_mib)
+    }
+
+    pub(crate) fn vcpus_free(&self) -> u64 {
+        self.vcpus.saturating_sub(self.used.vcpus)
+    }
+
+    pub(crate) fn has_room(&self, memory_mib: u64, vcpus: u64) -> bool {
+        memory_mib <= self.memory_free_mib() && vcpus <= self.vcpus_free()
+    }
+
+    pub(crate) fn cpu_permille(&self) -> u16 {
+        let cpus = u64::from(self.node.facts.cpus.max(1));
+        permille(self.cpu_milli.try_into().unwrap_or(0), cpus * 1_000)
+    }
+}
+
+/// A migration that is open, or that the plan has promised. Its VM occupies both hosts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Transit<'s> {
+    pub(crate) item: Item<'s>,
+    pub(crate) from: usize,
+    pub(crate) to: usize,
+}
+
+/// The state as a planner sees it, including the plan's own promises.
 #[derive(Clone, Debug)]
 pub struct Fleet<'s> {
-    /// The state that it was made of.
+    /// The state that it was built from.
     pub state: &'s ClusterState,
     /// What nodes reported.
     pub observed: &'s Observed,
-    used: BTreeMap<NodeId, Use>,
-    owned: BTreeMap<NodeId, Vec<&'s Vm>>,
-    coming: BTreeMap<VmId, NodeId>,
-    rules: BTreeMap<VmId, Vec<(&'s Name, &'s Rule)>>,
+    pub(crate) hosts: Vec<Host<'s>>,
+    pub(crate) transits: Vec<Transit<'s>>,
+    /// The host that each migrating or starting VM is going to.
+    coming: BTreeMap<VmId, usize>,
+    rules: Occupancy<'s>,
 }
 
 impl<'s> Fleet<'s> {
-    /// Walks the state.
+    /// Builds the fleet.
     pub fn new(state: &'s ClusterState, observed: &'s Observed, count: Count) -> Fleet<'s> {
+        let hosts = hosts(state, observed);
         let mut fleet = Fleet {
             state,
             observed,
-            used: state.nodes.keys().map(|&id| (id, Use::default())).collect(),
-            owned: BTreeMap::new(),
+            rules: Occupancy::new(state, &hosts),
+            hosts,
+            transits: Vec::new(),
             coming: BTreeMap::new(),
-            rules: BTreeMap::new(),
         };
         for vm in state.vms.values() {
-            if let Some(owner) = vm.ownership.owner {
-                fleet.take(vm, owner);
-                fleet.owned.entry(owner).or_default().push(vm);
+            if let Some(at) = vm.ownership.owner.and_then(|owner| fleet.position(owner)) {
+                // The node's reported load already includes the VM's demand.
+                fleet.add(&fleet.unmeasured_item(vm), at);
+                fleet.hosts[at].owned.push(vm);
             }
-            if let Some(left) = &vm.remainder {
-                let used = fleet.used.entry(left.with).or_default();
-                used.memory_mib += state.footprint_mib(vm);
+            if let Some(at) = vm
+                .remainder
+                .as_ref()
+                .and_then(|left| fleet.position(left.with))
+            {
+                fleet.hosts[at].used.memory_mib += state.footprint_mib(vm);
             }
         }
         for migration in state.migrations.values() {
@@ -158,101 +135,196 @@ impl<'s> Fleet<'s> {
                 fleet.promise_move(vm, migration.from, migration.to);
             }
         }
-        for (name, rule) in &state.rules {
-            let ruled: Vec<VmId> = match rule {
-                Rule::Affinity { vms } | Rule::AntiAffinity { vms } => {
-                    vms.iter().copied().collect()
-                }
-                Rule::PossibleOwners { vm, .. } | Rule::PreferredOwners { vm, .. } => vec![*vm],
-            };
-            for vm in ruled {
-                fleet.rules.entry(vm).or_default().push((name, rule));
-            }
+        fleet
+    }
+
+    /// The fleet with the open migrations, and with these starts promised.
+    pub(crate) fn with_starts(
+        state: &'s ClusterState,
+        observed: &'s Observed,
+        starts: &BTreeMap<VmId, NodeId>,
+    ) -> Fleet<'s> {
+        let mut fleet = Fleet::new(state, observed, Count::Open);
+        for (vm, node) in starts {
+            fleet.promise_start(&state.vms[vm], *node);
         }
         fleet
     }
 
-    fn take(&mut self, vm: &Vm, node: NodeId) {
-        let used = self.used.entry(node).or_default();
-        used.memory_mib += self.state.footprint_mib(vm);
-        used.vcpus += u64::from(vm.spec.vcpus);
-        used.machines += 1;
+    pub(crate) fn position(&self, node: NodeId) -> Option<usize> {
+        self.hosts
+            .binary_search_by_key(&node, |host| host.node.id)
+            .ok()
+    }
+
+    pub(crate) fn node_id(&self, host: usize) -> NodeId {
+        self.hosts[host].node.id
+    }
+
+    fn host(&self, node: NodeId) -> Option<&Host<'s>> {
+        self.position(node).map(|at| &self.hosts[at])
+    }
+
+    /// Allocates an item on a host, without any check.
+    pub(crate) fn add(&mut self, item: &Item<'_>, at: usize) {
+        let host = &mut self.hosts[at];
+        host.used.memory_mib += item.memory_mib;
+        host.used.vcpus += item.vcpus;
+        host.used.machines += 1;
+        host.cpu_milli += i64::from(item.cpu_milli);
+        self.rules.enter(item, at, |_| true);
+    }
+
+    /// Reverses [`Fleet::add`].
+    pub(crate) fn remove(&mut self, item: &Item<'_>, at: usize) {
+        let host = &mut self.hosts[at];
+        host.used.memory_mib -= item.memory_mib;
+        host.used.vcpus -= item.vcpus;
+        host.used.machines -= 1;
+        host.cpu_milli -= i64::from(item.cpu_milli);
+        self.rules.leave(item, at, |_| true);
     }
 
     /// Remembers that the plan starts `vm` on `node`.
     pub fn promise_start(&mut self, vm: &Vm, node: NodeId) {
-        self.take(vm, node);
-        self.coming.insert(vm.id, node);
+        if let Some(at) = self.position(node) {
+            self.add(&self.item(vm), at);
+            self.coming.insert(vm.id, at);
+        }
     }
 
-    /// Remembers that the plan moves `vm`. It holds its room on both nodes until it is through.
+    /// Remembers that the plan migrates `vm`, which occupies both nodes until the cutover.
     pub fn promise_move(&mut self, vm: &Vm, from: NodeId, to: NodeId) {
-        self.take(vm, to);
-        self.used.entry(from).or_default().moves_out += 1;
-        self.used.entry(to).or_default().moves_in += 1;
-        self.coming.insert(vm.id, to);
+        let (Some(vm), Some(from), Some(to)) = (
+            self.state.vms.get(&vm.id),
+            self.position(from),
+            self.position(to),
+        ) else {
+            return;
+        };
+        let item = self.item(vm);
+        self.hosts[from].used.moves_out += 1;
+        self.hosts[to].used.moves_in += 1;
+        self.resume(Transit { item, from, to });
+        self.transits.push(Transit { item, from, to });
     }
 
-    /// What is spoken for on a node.
+    /// Frees a migration's destination, as its abort would.
+    pub(crate) fn suspend(&mut self, transit: Transit<'_>) {
+        self.remove(&transit.item, transit.to);
+        self.coming.remove(&transit.item.id);
+    }
+
+    /// Reverses [`Fleet::suspend`].
+    pub(crate) fn resume(&mut self, transit: Transit<'_>) {
+        self.add(&transit.item, transit.to);
+        self.coming.insert(transit.item.id, transit.to);
+    }
+
+    /// Advances to the time at which every migration has succeeded. Their VMs still count as moving.
+    pub(crate) fn finish_moves(&mut self) {
+        for Transit { item, from, to } in std::mem::take(&mut self.transits) {
+            self.relocate(&item, from, to);
+            self.remove(&item, to);
+            // Within one host, the removal has also taken the VM's remaining copy out of its rules.
+            self.rules.enter(&item, to, |_| true);
+        }
+    }
+
+    /// Moves an item that a host owns to another host, without any check.
+    pub(crate) fn relocate(&mut self, item: &Item<'s>, from: usize, to: usize) {
+        self.remove(item, from);
+        self.add(item, to);
+        self.hosts[from].owned.retain(|vm| vm.id != item.id);
+        self.hosts[to].owned.extend(item.vm);
+    }
+
+    /// What is allocated on a node.
     pub fn used(&self, node: NodeId) -> Use {
-        self.used.get(&node).copied().unwrap_or_default()
+        self.host(node).map(|host| host.used).unwrap_or_default()
     }
 
-    /// The machines that a node owns.
+    /// The VMs that a node owns.
     pub fn owned(&self, node: NodeId) -> &[&'s Vm] {
-        self.owned.get(&node).map_or(&[], Vec::as_slice)
+        self.host(node).map_or(&[], |host| &host.owned)
     }
 
-    /// Memory that a node offers to machines, MiB, after the reserve.
+    /// The memory that a node offers to VMs, after the reserve.
     pub fn memory_offered_mib(&self, node: &Node) -> u64 {
-        node.facts
-            .memory_mib
-            .saturating_sub(self.state.settings.memory_reserve_mib)
+        offered_mib(self.state, node)
     }
 
-    /// Memory that a node still has for machines, MiB.
+    /// The memory that a node has left.
     pub fn memory_free_mib(&self, node: &Node) -> u64 {
         self.memory_offered_mib(node)
             .saturating_sub(self.used(node.id).memory_mib)
     }
 
-    /// Virtual processors that a node still has for machines.
+    /// The vCPUs that a node has left.
     pub fn vcpus_free(&self, node: &Node) -> u64 {
-        (u64::from(node.facts.cpus) * u64::from(self.state.settings.cpu_overcommit))
-            .saturating_sub(self.used(node.id).vcpus)
+        offered_vcpus(self.state, node).saturating_sub(self.used(node.id).vcpus)
     }
 
-    /// Where a machine is, and where it is on its way to.
+    /// A VM's owner, and the node that it is going to.
     pub fn places(&self, vm: VmId) -> (Option<NodeId>, Option<NodeId>) {
         let owner = self.state.vms.get(&vm).and_then(|vm| vm.ownership.owner);
-        (owner, self.coming.get(&vm).copied())
+        (owner, self.coming.get(&vm).map(|at| self.node_id(*at)))
     }
 
-    /// Whether the machine has a migration that counts, or the plan moves it.
+    /// Whether the VM has a migration that counts, or the plan moves it.
     pub fn is_moving(&self, vm: VmId) -> bool {
         self.coming.contains_key(&vm)
     }
 
-    /// The rules that name a machine.
+    /// The rules that apply to a VM.
     pub fn rules_of(&self, vm: VmId) -> &[(&'s Name, &'s Rule)] {
-        self.rules.get(&vm).map_or(&[], Vec::as_slice)
+        self.rules.named(vm)
     }
 
-    /// A node's processor load, thousandths; 0 when it reported none.
+    /// The CPU demand of a node's VMs, in thousandths of its CPUs; 0 if it reported none.
     pub fn cpu_permille(&self, node: NodeId) -> u16 {
-        self.observed
-            .nodes
-            .get(&node)
-            .map_or(0, |load| load.cpu_permille)
+        self.host(node).map_or(0, Host::cpu_permille)
     }
 
     /// Whether a node reported that it does not reach a volume.
     pub fn volume_down(&self, node: NodeId, volume: VolumeId) -> bool {
-        self.observed
-            .nodes
-            .get(&node)
-            .is_some_and(|load| load.volumes_down.contains(&volume))
+        let load = self.observed.nodes.get(&node);
+        load.is_some_and(|load| load.volumes_down.contains(&volume))
     }
+}
+
+fn offered_mib(state: &ClusterState, node: &Node) -> u64 {
+    node.facts
+        .memory_mib
+        .saturating_sub(state.settings.memory_reserve_mib)
+}
+
+fn offered_vcpus(state: &ClusterState, node: &Node) -> u64 {
+    u64::from(node.facts.cpus) * u64::from(state.settings.cpu_overcommit)
+}
+
+fn hosts<'s>(state: &'s ClusterState, observed: &'s Observed) -> Vec<Host<'s>> {
+    let mut domains = BTreeMap::new();
+    let host = |(at, node): (usize, &'s Node)| {
+        let load = observed.nodes.get(&node.id);
+        let domain = state.scheduling.domain_of(node.id);
+        Host {
+            node,
+            load,
+            accepts: takes_machines(node).is_ok(),
+            is_hidden: false,
+            is_silent: observed.silent.contains(&node.id),
+            domain: domain.map_or(at, |name| *domains.entry(name).or_insert(at)),
+            memory_mib: offered_mib(state, node),
+            vcpus: offered_vcpus(state, node),
+            used: Use::default(),
+            cpu_milli: load.map_or(0, |load| {
+                i64::from(load.cpu_permille) * i64::from(node.facts.cpus)
+            }),
+            owned: Vec::new(),
+        }
+    };
+    state.nodes.values().enumerate().map(host).collect()
 }
 
 /// `part` of `whole`, thousandths; a whole of nothing is full.
@@ -261,51 +333,4 @@ pub(crate) fn permille(part: u64, whole: u64) -> u16 {
         return 1_000;
     }
     u16::try_from(part.saturating_mul(1_000) / whole).unwrap_or(u16::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::World;
-
-    #[test]
-    fn a_report_counts_while_its_node_is_up_and_of_a_machine_the_owners_word() {
-        let mut world = World::new(3, 1_024);
-        let vm = world.running("a", 64, NodeId(1));
-        let down = BTreeSet::from([world.volume()]);
-        let milli = |milli| BTreeMap::from([(vm, milli)]);
-        let (at_home, elsewhere) = (milli(700), milli(20));
-        let nobody = BTreeSet::new();
-        let reports = [
-            (NodeId(1), 100, &down, &at_home),
-            (NodeId(2), 200, &down, &elsewhere),
-            // Nobody knows this one any more.
-            (NodeId(99), 300, &down, &elsewhere),
-        ];
-        let observed = |world: &World| {
-            let reports = reports.map(|(node, cpu_permille, volumes_down, vm_cpu_milli)| {
-                let report = Reported {
-                    cpu_permille,
-                    volumes_down,
-                    disk_permille: 0,
-                    served: &nobody,
-                    off_networks: false,
-                    vm_cpu_milli,
-                };
-                (node, report)
-            });
-            Observed::of(&world.state, reports)
-        };
-        let now = observed(&world);
-        let nodes: Vec<NodeId> = now.nodes.keys().copied().collect();
-        assert_eq!(nodes, [NodeId(1), NodeId(2)]);
-        assert_eq!(now.nodes[&NodeId(2)].volumes_down, down);
-        assert_eq!(now.nodes[&NodeId(2)].cpu_permille, 200);
-        assert_eq!(now.vm_cpu_milli, at_home);
-
-        world.lose(NodeId(1));
-        let after = observed(&world);
-        assert_eq!(after.nodes.keys().collect::<Vec<_>>(), [&NodeId(2)]);
-        assert_eq!(after.vm_cpu_milli, BTreeMap::new(), "nobody owns it now");
-    }
 }

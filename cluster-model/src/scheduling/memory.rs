@@ -32,11 +32,13 @@ pub fn continued_offer_mib(total_mib: u64, registered_mib: u64) -> u64 {
 
 /// The estimated host memory that a VM uses in addition to its guest's. The host's reserve covers the built-in monitor.
 pub fn overhead_mib(spec: &VmSpec) -> u64 {
-    spec.boot.pc().map_or(0, |_| {
-        OVERHEAD_BASE_MIB
-            + OVERHEAD_VCPU_MIB * u64::from(spec.vcpus)
-            + spec.memory_mib / PAGE_TABLE_RATIO
-    })
+    spec.boot
+        .pc()
+        .map_or(0, |_| qemu_overhead_mib(spec.vcpus, spec.memory_mib))
+}
+
+pub(crate) fn qemu_overhead_mib(vcpus: u32, memory_mib: u64) -> u64 {
+    OVERHEAD_BASE_MIB + OVERHEAD_VCPU_MIB * u64::from(vcpus) + memory_mib / PAGE_TABLE_RATIO
 }
 
 impl ClusterState {
@@ -51,9 +53,16 @@ impl ClusterState {
 
     /// The memory that a VM would count if it were created now.
     pub fn new_footprint_mib(&self, spec: &VmSpec) -> u64 {
-        match self.level >= OVERHEAD_LEVEL {
-            true => spec.memory_mib.saturating_add(overhead_mib(spec)),
-            false => spec.memory_mib,
+        spec.memory_mib
+            .saturating_add(self.new_overhead_mib(overhead_mib(spec)))
+    }
+
+    /// The part of an overhead that the cluster's level counts.
+    pub(crate) fn new_overhead_mib(&self, overhead_mib: u64) -> u64 {
+        if self.level >= OVERHEAD_LEVEL {
+            overhead_mib
+        } else {
+            0
         }
     }
 }

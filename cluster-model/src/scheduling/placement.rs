@@ -1,27 +1,28 @@
-//! Checks where a VM may run (hard constraints), and scores the eligible nodes.
+//! Checks whether one VM may run on a node, ranks the eligible nodes, and explains the choice.
 
 #[cfg(test)]
 mod tests;
 
-use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::iter::{once, once_with};
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{MigrationId, Name, NodeId, VmId, VolumeId};
+use crate::ids::{MigrationId, Name, NodeId, VmId};
 use crate::replicated::event::{Why, counted};
-use crate::replicated::level::{HARDWARE_REVISIONS, LEVELS};
-use crate::replicated::limits;
+use crate::replicated::level::{HARDWARE_REVISIONS, SCHEDULER};
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{
-    ClusterState, Desired, Disk, Duty, Liveness, Node, NodeRole, Rule, Vm, Volume,
-};
+use crate::replicated::state::{ClusterState, Desired, Disk, Node, NodeRole, RuleEffect, Vm};
 use crate::replicated::text::text;
 use crate::scheduling::cpu::{CpuFeatures, CpuModel};
-use crate::scheduling::fleet::{Fleet, permille};
+use crate::scheduling::fleet::{Fleet, Item, permille};
 use crate::scheduling::qemu;
+pub use crate::scheduling::requirements::{Check, compatible, on_networks, takes_machines};
+use crate::scheduling::requirements::{
+    passage, requirements, snapshots_can_follow, takes_machines_at,
+};
+use crate::scheduling::rules;
 use crate::storage::migration::StorageMove;
 
 // Names in earlier releases.
@@ -35,121 +36,6 @@ const WHY_NODES_MAX: usize = 6;
 const CROWDED_PERMILLE: u16 = 800;
 /// Fills within one step of this, thousandths, are alike, so that smaller matters decide between them.
 const FILL_STEP_PERMILLE: u16 = 50;
-
-/// Whether a node takes machines at all.
-///
-/// # Errors
-/// [`Rejection::NodeUnfit`] with the reason.
-pub fn takes_machines(node: &Node) -> Result<(), Rejection> {
-    takes_machines_at(LEVELS.newest, node)
-}
-
-fn takes_machines_at(level: u32, node: &Node) -> Result<(), Rejection> {
-    let unfit = |reason: &str| {
-        Err(Rejection::NodeUnfit {
-            node: node.id,
-            reason: reason.into(),
-        })
-    };
-    match (node.role, node.liveness, node.duty) {
-        (NodeRole::Witness, _, _) => unfit(text!(level, "it is a witness, which only votes")),
-        (_, Liveness::Joining, _) => unfit("it has not started yet"),
-        (_, Liveness::Lost, _) => unfit("it is lost; see: clusterctl why node"),
-        (_, Liveness::Quarantined, _) => unfit(text!(
-            level,
-            "it is quarantined after repeated losses; to release it: clusterctl node uncordon"
-        )),
-        (_, _, Duty::Draining) => unfit("it is being drained"),
-        (_, _, Duty::Leaving) => unfit("it is leaving the cluster"),
-        (_, _, Duty::Drained) => unfit(text!(
-            level,
-            "it is drained; to return it to service: clusterctl node uncordon"
-        )),
-        (_, Liveness::Up, Duty::Active) => Ok(()),
-    }
-}
-
-/// One thing that has to be so, and what is in the way.
-pub type Check = (&'static str, Result<(), Rejection>);
-
-/// Whether a running machine can pass from one node's hardware and software to another's.
-fn passage(level: u32, vm: &Vm, source: &Node, destination: &Node) -> impl Iterator<Item = Check> {
-    let (from, to) = (source.id, destination.id);
-    let (ours, theirs) = (&source.facts, &destination.facts);
-    let maker = move || {
-        if ours.cpu_vendor == theirs.cpu_vendor {
-            return Ok(());
-        }
-        Err(Rejection::CpuDiffers {
-            from,
-            to,
-            ours: ours.cpu_vendor.clone(),
-            theirs: theirs.cpu_vendor.clone(),
-        })
-    };
-    let features = move || {
-        let lacks = vm.cpu.missing_on(&theirs.cpu_features);
-        if lacks.is_empty() {
-            return Ok(());
-        }
-        Err(Rejection::CpuLacks {
-            vm: vm.id,
-            node: to,
-            lacks: lacks.join(", "),
-        })
-    };
-    let version = move || {
-        let (_, ours_newest) = ours.stream_versions;
-        let (theirs_oldest, theirs_newest) = theirs.stream_versions;
-        // A newer destination reads what an older source speaks; never the other way round.
-        if (theirs_oldest..=theirs_newest).contains(&ours_newest) {
-            return Ok(());
-        }
-        Err(Rejection::VersionsDiffer {
-            from,
-            to,
-            ours: ours.version.clone(),
-            theirs: theirs.version.clone(),
-        })
-    };
-    let guest = match vm.exported {
-        true => Err(Rejection::Exported { vm: vm.id }),
-        false => qemu::passes(level, vm, source, destination).map_err(cannot_run(vm, destination)),
-    };
-    once(("guest", guest))
-        .chain(once_with(move || ("cpu maker", maker())))
-        .chain(once_with(move || ("cpu features", features())))
-        .chain(once_with(move || ("version", version())))
-}
-
-fn cannot_run(vm: &Vm, node: &Node) -> impl FnOnce(String) -> Rejection {
-    let (vm, node) = (vm.id, node.id);
-    move |why| Rejection::Hypervisor { vm, node, why }
-}
-
-/// Whether memory can get from one node to the other, as far as was heard. That may be otherwise in a moment: it is for who asks for a
-/// move, and for who chooses between nodes, and nothing that lasts is decided by it.
-///
-/// # Errors
-/// [`Rejection::NodeUnfit`].
-pub fn on_networks(state: &ClusterState, nodes: &[NodeId]) -> Result<(), Rejection> {
-    let off = nodes.iter().find(|node| state.is_off_networks(**node));
-    off.map_or(Ok(()), |node| {
-        let networks = &state.settings.migration_networks;
-        Err(Rejection::NodeUnfit {
-            node: *node,
-            reason: format!("it has no address on the migration networks ({networks})"),
-        })
-    })
-}
-
-/// Whether a running machine can pass from one node's hardware and software to another's.
-///
-/// # Errors
-/// [`Rejection::CpuDiffers`], [`Rejection::CpuLacks`] or [`Rejection::VersionsDiffer`].
-pub fn compatible(vm: &Vm, source: &Node, destination: &Node) -> Result<(), Rejection> {
-    passage(LEVELS.newest, vm, source, destination).try_for_each(|(_, result)| result)
-}
 
 /// All that has to be so for a running machine to move, each thing only looked at when it is asked for.
 pub fn preflight(
@@ -177,10 +63,9 @@ pub fn preflight(
             ),
         }),
     };
-    let snapshots = match !vm.disks_made() {
-        _ if vm.saving().is_some() => Err(Rejection::Saving { vm: id }),
-        true => state.check_snapshots_can_move(vm),
-        false => Ok(()),
+    let snapshots = match vm.saving() {
+        Some(_) => Err(Rejection::Saving { vm: id }),
+        None => snapshots_can_follow(state, vm),
     };
     once(("running", running))
         .chain(once(("memory", whole)))
@@ -189,7 +74,12 @@ pub fn preflight(
             ("destination", takes_machines_at(state.level, destination))
         }))
         .chain(passage(state.level, vm, source, destination))
-        .chain(constraints_now(state, vm, destination))
+        .chain(constraints_now(
+            state,
+            vm,
+            destination,
+            binds_affinity(state),
+        ))
 }
 
 /// The nodes that may ever run a machine with these disks. Others' machines forbid a node for a time; its own rules do so for good.
@@ -198,16 +88,20 @@ pub(crate) fn possible_owners<'s>(
     vm: VmId,
     disks: &[Disk],
 ) -> impl Iterator<Item = &'s Node> + use<'s> {
-    let owners = state.rules.values().filter_map(|rule| match rule {
-        Rule::PossibleOwners { vm: ruled, nodes } if *ruled == vm => Some(nodes),
-        _ => None,
-    });
-    let owners: Vec<_> = owners.collect();
+    let tags = state
+        .vms
+        .get(&vm)
+        .map_or(const { &BTreeSet::new() }, |vm| &vm.spec.tags);
+    let owners: Vec<_> = (state.rules.values().map(|rule| rule.terms()))
+        .filter(|terms| terms.effect == RuleEffect::Nodes && !terms.soft && terms.covers(vm, tags))
+        .collect();
     let volumes = disks.iter().map(|disk| state.volumes.get(&disk.volume));
     let volumes: Vec<_> = volumes.collect();
     state.nodes.values().filter(move |node| {
         node.role != NodeRole::Witness
-            && owners.iter().all(|owners| owners.contains(&node.id))
+            && owners
+                .iter()
+                .all(|terms| rules::selects(state, terms, node.id))
             && volumes
                 .iter()
                 .all(|volume| volume.is_some_and(|volume| volume.reaches(node.id)))
@@ -241,110 +135,83 @@ pub fn told_of_cpu(state: &ClusterState, vm: &Vm, node: &Node) -> (CpuFeatures, 
     }
 }
 
-/// What is left on a node.
-struct Room {
-    memory_mib: u64,
-    vcpus: u64,
+/// Whether an affinity rule keeps a VM from migrating away from the others.
+///
+/// The members of a group migrate one after another, so from level 3 it does not. Whoever queues a migration queues
+/// the whole group, and the scheduler reunites a group that a failure has split.
+fn binds_affinity(state: &ClusterState) -> bool {
+    state.level < SCHEDULER
 }
 
-/// The hard constraints; how each fact is looked up is the caller's.
-fn constraints<'s>(
+fn check_rule(rule: Option<&Name>, vm: &Vm, node: &Node) -> Result<(), Rejection> {
+    rule.map_or(Ok(()), |rule| {
+        Err(Rejection::RuleForbids {
+            rule: rule.clone(),
+            vm: vm.id,
+            node: node.id,
+        })
+    })
+}
+
+/// `free` returns the node's free memory and vCPUs.
+fn check_room(
     state: &ClusterState,
     vm: &Vm,
     node: &Node,
-    volume: impl Fn(VolumeId) -> Option<&'s Volume>,
-    forbidding: impl FnOnce() -> Option<&'s Name>,
-    room: impl FnOnce() -> Room,
-) -> impl Iterator<Item = Check> {
-    // One that was let in under other limits would fail on every node in turn.
-    let size = move || {
-        if state.is_level0() {
-            return Ok(());
-        }
-        let disks = vm.disks.iter().map(|disk| disk.size_bytes);
-        limits::check_spec_at(state.level, &vm.spec, disks).map_err(Rejection::from)
-    };
-    let volumes = move || {
-        let reached = |id| volume(id).is_some_and(|volume| volume.reaches(node.id));
-        let own = vm.disks.iter().map(|disk| disk.volume);
-        let images = state.filled_from(vm).map(|volume| volume.id);
-        let missing = own.chain(images).find(|volume| !reached(*volume));
-        missing.map_or(Ok(()), |volume| {
-            Err(Rejection::VolumeUnreachable {
-                node: node.id,
-                volume,
-            })
+    free: impl FnOnce() -> (u64, u64),
+) -> Result<(), Rejection> {
+    // A VM is not counted twice on its own node, unless a storage move runs a second monitor there.
+    if vm.ownership.owner == Some(node.id) && vm.disks_made() {
+        return Ok(());
+    }
+    let (memory_mib, vcpus) = free();
+    let needs = [
+        ("memory (MiB)", state.footprint_mib(vm), memory_mib),
+        ("virtual processors", u64::from(vm.spec.vcpus), vcpus),
+    ];
+    let short = needs.into_iter().find(|(_, needs, free)| needs > free);
+    short.map_or(Ok(()), |(what, needs, free)| {
+        Err(Rejection::NoRoom {
+            node: node.id,
+            what: what.into(),
+            needs,
+            free,
         })
-    };
-    let rules = move || {
-        forbidding().map_or(Ok(()), |rule| {
-            Err(Rejection::RuleForbids {
-                rule: rule.clone(),
-                vm: vm.id,
-                node: node.id,
-            })
-        })
-    };
-    let room = move || {
-        // What it owns already is not counted twice, unless it is to be there twice for a while.
-        if vm.ownership.owner == Some(node.id) && vm.disks_made() {
-            return Ok(());
-        }
-        let room = room();
-        let needs = [
-            ("memory (MiB)", state.footprint_mib(vm), room.memory_mib),
-            ("virtual processors", u64::from(vm.spec.vcpus), room.vcpus),
-        ];
-        let short = needs.into_iter().find(|(_, needs, free)| needs > free);
-        short.map_or(Ok(()), |(what, needs, free)| {
-            Err(Rejection::NoRoom {
-                node: node.id,
-                what: what.into(),
-                needs,
-                free,
-            })
-        })
-    };
-    let hypervisor = move |_| {
-        (
-            "qemu",
-            qemu::starts(state.level, node, vm).map_err(cannot_run(vm, node)),
-        )
-    };
-    let needs_kvm = state.level >= HARDWARE_REVISIONS && vm.pc().is_none() && !vm.exported;
-    let no_kvm = (needs_kvm && !node.facts.kvm).then(|| {
-        let why = "it has no /dev/kvm, which the built-in VMM needs".to_owned();
-        ("kvm", Err(cannot_run(vm, node)(why)))
-    });
-    once_with(move || ("size", size()))
-        .chain(no_kvm)
-        .chain(vm.pc().into_iter().map(hypervisor))
-        .chain(once_with(move || ("volumes", volumes())))
-        .chain(once_with(move || ("rules", rules())))
-        .chain(once_with(move || ("room", room())))
+    })
 }
 
-/// Volumes, rules and room, counting what runs there now.
-fn constraints_now(state: &ClusterState, vm: &Vm, node: &Node) -> impl Iterator<Item = Check> {
-    constraints(
-        state,
-        vm,
-        node,
-        |id| state.volumes.get(&id),
-        move || forbidding_rule(state, vm, node.id),
-        move || {
-            let (memory_mib, vcpus) = state.committed(node.id);
-            let settings = &state.settings;
-            let offered = node.facts.memory_mib;
-            let processors = u64::from(node.facts.cpus) * u64::from(settings.cpu_overcommit);
-            Room {
-                memory_mib: offered
-                    .saturating_sub(settings.memory_reserve_mib)
-                    .saturating_sub(memory_mib),
-                vcpus: processors.saturating_sub(vcpus),
-            }
-        },
-    )
+/// Requirements, rules and capacity, according to the log alone.
+fn constraints_now(
+    state: &ClusterState,
+    vm: &Vm,
+    node: &Node,
+    with_affinity: bool,
+) -> impl Iterator<Item = Check> {
+    let rule = move || {
+        check_rule(
+            rules::forbidding(state, vm, node.id, with_affinity),
+            vm,
+            node,
+        )
+    };
+    let free = move || {
+        let (memory_mib, vcpus) = state.committed(node.id);
+        let settings = &state.settings;
+        let offered_mib = node
+            .facts
+            .memory_mib
+            .saturating_sub(settings.memory_reserve_mib);
+        let offered_vcpus = u64::from(node.facts.cpus) * u64::from(settings.cpu_overcommit);
+        (
+            offered_mib.saturating_sub(memory_mib),
+            offered_vcpus.saturating_sub(vcpus),
+        )
+    };
+    requirements(state, vm, node, |_| false)
+        .chain(once_with(move || ("rules", rule())))
+        .chain(once_with(move || {
+            ("room", check_room(state, vm, node, free))
+        }))
 }
 
 /// Whether `vm` may run on `node`: duty, volumes, rules and room, counting what runs there now.
@@ -353,7 +220,7 @@ fn constraints_now(state: &ClusterState, vm: &Vm, node: &Node) -> impl Iterator<
 /// The first constraint that forbids it.
 pub fn may_run(state: &ClusterState, vm: &Vm, node: &Node) -> Result<(), Rejection> {
     takes_machines_at(state.level, node)?;
-    constraints_now(state, vm, node).try_for_each(|(_, result)| result)
+    constraints_now(state, vm, node, true).try_for_each(|(_, result)| result)
 }
 
 /// The same in a plan: counts what the plan has promised, and which volumes nodes report as unreachable.
@@ -361,76 +228,52 @@ pub fn may_run(state: &ClusterState, vm: &Vm, node: &Node) -> Result<(), Rejecti
 /// # Errors
 /// The first constraint that forbids it.
 pub fn may_run_in(fleet: &Fleet<'_>, vm: &Vm, node: &Node) -> Result<(), Rejection> {
+    constraints_in(fleet, vm, node, true)
+}
+
+/// [`may_run_in`] for a queued migration, whose affinity group was considered when it was queued.
+pub(crate) fn may_arrive_in(fleet: &Fleet<'_>, vm: &Vm, node: &Node) -> Result<(), Rejection> {
+    constraints_in(fleet, vm, node, binds_affinity(fleet.state))
+}
+
+fn constraints_in(
+    fleet: &Fleet<'_>,
+    vm: &Vm,
+    node: &Node,
+    with_affinity: bool,
+) -> Result<(), Rejection> {
     takes_machines(node)?;
-    constraints(
-        fleet.state,
+    requirements(fleet.state, vm, node, |volume| {
+        fleet.volume_down(node.id, volume)
+    })
+    .try_for_each(|(_, result)| result)?;
+    check_rule(
+        fleet.forbidding_rule(vm.id, node.id, with_affinity),
         vm,
         node,
-        |id| {
-            let volume = fleet.state.volumes.get(&id);
-            volume.filter(|_| !fleet.volume_down(node.id, id))
-        },
-        || {
-            let rules = fleet.rules_of(vm.id).iter().copied();
-            first_forbidding(rules, vm.id, node.id, |other| fleet.places(other))
-        },
-        || Room {
-            memory_mib: fleet.memory_free_mib(node),
-            vcpus: fleet.vcpus_free(node),
-        },
-    )
-    .try_for_each(|(_, result)| result)
+    )?;
+    check_room(fleet.state, vm, node, || {
+        (fleet.memory_free_mib(node), fleet.vcpus_free(node))
+    })
 }
 
-/// The rule that keeps `vm` off `node`, if there is one.
+/// The hard rule that keeps `vm` off `node`, if there is one.
 ///
-/// Preferred owners forbid nothing. An affinity rule forbids a node only while another machine of the
-/// rule runs elsewhere and none runs here.
+/// An affinity rule forbids a node only while another of its VMs runs elsewhere and none runs there.
 pub fn forbidding_rule<'s>(state: &'s ClusterState, vm: &Vm, node: NodeId) -> Option<&'s Name> {
-    first_forbidding(state.rules.iter(), vm.id, node, |other| {
-        let owner = state
-            .vms
-            .get(&other)
-            .and_then(|other| other.ownership.owner);
-        let coming = state.active_migration(other).map(|migration| migration.to);
-        (owner, coming)
-    })
+    rules::forbidding(state, vm, node, true)
 }
 
-/// `places`: where a machine is, and where it is on its way to.
-fn first_forbidding<'s>(
-    mut rules: impl Iterator<Item = (&'s Name, &'s Rule)>,
-    vm: VmId,
-    node: NodeId,
-    places: impl Fn(VmId) -> (Option<NodeId>, Option<NodeId>),
-) -> Option<&'s Name> {
-    rules.find_map(|(name, rule)| {
-        let forbids = match rule {
-            Rule::PossibleOwners { vm: ruled, nodes } => *ruled == vm && !nodes.contains(&node),
-            Rule::PreferredOwners { .. } => false,
-            Rule::AntiAffinity { vms } => {
-                vms.contains(&vm)
-                    && vms.iter().filter(|&&other| other != vm).any(|&other| {
-                        let (owner, coming) = places(other);
-                        owner == Some(node) || coming == Some(node)
-                    })
-            }
-            Rule::Affinity { vms } => {
-                let mut elsewhere = false;
-                let mut here = false;
-                for &other in vms.iter().filter(|&&other| other != vm) {
-                    let (owner, coming) = places(other);
-                    match coming.or(owner) {
-                        Some(place) if place == node => here = true,
-                        Some(_) => elsewhere = true,
-                        None => {}
-                    }
-                }
-                vms.contains(&vm) && elsewhere && !here
-            }
-        };
-        forbids.then_some(name)
-    })
+/// Orders the hosts that can take an item; smaller is better.
+pub(crate) fn rank(fleet: &Fleet<'_>, item: &Item<'_>, host: usize) -> impl Ord + use<> {
+    let score = Score::of(fleet, item, host);
+    (
+        item.wanted != Some(host),
+        item.avoided == Some(host) || fleet.hosts[host].is_silent,
+        score.failed_here,
+        fleet.soft_violations(item, host),
+        score,
+    )
 }
 
 /// How good a node is for a machine; smaller is better. The order of the fields is the policy.
@@ -457,28 +300,21 @@ pub struct Score {
 }
 
 impl Score {
-    fn of(fleet: &Fleet<'_>, vm: &Vm, node: &Node, copies_disks: bool) -> Score {
-        let used = fleet.used(node.id);
-        let own = if vm.ownership.owner == Some(node.id) {
-            0
-        } else {
-            fleet.state.footprint_mib(vm)
-        };
-        let memory_permille = permille(used.memory_mib + own, fleet.memory_offered_mib(node));
-        let fill = memory_permille.max(fleet.cpu_permille(node.id));
-        let not_preferred = fleet.rules_of(vm.id).iter().any(|(_, rule)| {
-            matches!(rule, Rule::PreferredOwners { nodes, .. } if !nodes.contains(&node.id))
-        });
+    fn of(fleet: &Fleet<'_>, item: &Item<'_>, at: usize) -> Score {
+        let host = &fleet.hosts[at];
+        let (used, node) = (host.used, host.node.id);
+        let memory_permille = permille(used.memory_mib + item.memory_mib, host.memory_mib);
+        let fill = memory_permille.max(host.cpu_permille());
         Score {
-            failed_here: vm.failed_on.contains(&node.id),
-            not_preferred,
-            copies_disks,
+            failed_here: item.vm.is_some_and(|vm| vm.failed_on.contains(&node)),
+            not_preferred: fleet.soft_violations(item, at) > 0,
+            copies_disks: fleet.copies_disks(item, at),
             crowded: fill > CROWDED_PERMILLE,
             fill_steps: fill / FILL_STEP_PERMILLE,
             migrations: used.moves_in + used.moves_out,
             memory_permille,
             machines: used.machines,
-            node: node.id,
+            node,
         }
     }
 
@@ -598,6 +434,16 @@ impl Choice {
     }
 }
 
+/// Explains a planner's choice of `node` by comparing it with the others.
+pub(crate) fn explain_choice(fleet: &Fleet<'_>, item: &Item<'_>, node: NodeId, rule: &str) -> Why {
+    let storage = item.storage();
+    let best = |vm| best_node_along(fleet, vm, &BTreeSet::new(), storage.as_ref()).ok();
+    match item.vm.and_then(best) {
+        Some(choice) => Choice { node, ..choice }.why(rule, fleet),
+        None => Why::rule(rule).with("chosen", fleet.state.node_label(node)),
+    }
+}
+
 /// The best node for a machine in a plan, other than those of `exclude`.
 ///
 /// A machine that has an owner is to move: its owner is left out, and the destination must be able to take
@@ -623,27 +469,22 @@ pub fn best_node_along(
     exclude: &BTreeSet<NodeId>,
     storage: Option<&StorageMove>,
 ) -> Result<Choice, PlacementError> {
-    let source = vm
-        .ownership
-        .owner
-        .and_then(|owner| fleet.state.nodes.get(&owner));
-    let mut considered: Vec<(NodeId, Result<Score, Rejection>)> = fleet
-        .state
-        .nodes
-        .values()
-        .filter(|node| !exclude.contains(&node.id) && vm.ownership.owner != Some(node.id))
-        .map(|node| {
-            let along = fleet.state.along(vm, node, storage, MigrationId(0));
-            let copies_disks = matches!(along, Cow::Owned(_));
-            let verdict = may_run_in(fleet, &along, node)
-                .and_then(|()| {
-                    source.map_or(Ok(()), |source| {
-                        compatible(vm, source, node)?;
-                        on_networks(fleet.state, &[node.id])
-                    })
+    let state = fleet.state;
+    let source = vm.ownership.owner.and_then(|owner| state.nodes.get(&owner));
+    let item = fleet.live_item(vm, storage.is_some());
+    let mut considered: Vec<(NodeId, Result<Score, Rejection>)> = (fleet.hosts.iter().enumerate())
+        .map(|(at, host)| (at, host.node))
+        .filter(|(_, node)| !exclude.contains(&node.id) && vm.ownership.owner != Some(node.id))
+        .map(|(at, node)| {
+            let along = state.along(vm, node, storage, MigrationId(0));
+            let verdict = may_run_in(fleet, &along, node).and_then(|()| {
+                source.map_or(Ok(()), |source| {
+                    compatible(vm, source, node)?;
+                    snapshots_can_follow(state, &along)?;
+                    on_networks(state, &[node.id])
                 })
-                .map(|()| Score::of(fleet, vm, node, copies_disks));
-            (node.id, verdict)
+            });
+            (node.id, verdict.map(|()| Score::of(fleet, &item, at)))
         })
         .collect();
     considered.sort_by(|(_, one), (_, other)| match (one, other) {

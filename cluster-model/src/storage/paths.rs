@@ -54,7 +54,7 @@ impl Paths {
             .filter(|(_, since)| steady_ms.saturating_sub(**since) >= PATIENCE_MS)
             .map(|(way, _)| way)
             .collect();
-        if late.is_empty() {
+        if late.is_empty() || state.scheduling.disarmed.is_some() {
             return Vec::new();
         }
         let stands = |vm: &&Vm| {

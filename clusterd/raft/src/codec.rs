@@ -21,6 +21,12 @@ const ENTRY_VERSION: u8 = 1;
 const KIND_BLANK: u8 = 0;
 const KIND_COMMAND: u8 = 1;
 const KIND_MEMBERSHIP: u8 = 2;
+/// A membership in zstd. Only a cluster at level 3 grows large enough to write one.
+const KIND_COMPRESSED_MEMBERSHIP: u8 = 3;
+/// A larger membership is compressed, because the store takes at most 64 KiB.
+const PLAIN_MEMBERSHIP_BYTES_MAX: usize = 63 * 1_024;
+/// Bounds what a damaged entry can expand to.
+const MEMBERSHIP_BYTES_MAX: usize = 1 << 20;
 /// Bytes of an entry besides its payload.
 pub(super) const ENTRY_OVERHEAD: usize = 1 + 1 + 8 * 3 + 4 + 8;
 
@@ -152,14 +158,20 @@ pub(super) fn take_log_id(reader: &mut Reader<'_>) -> Result<Option<LogId>, Deco
 /// When a membership cannot be written as JSON or the payload's length does not fit 32 bits.
 pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry) -> Result<(), DecodeError> {
     let start = out.len();
-    let membership_json;
+    let (membership_json, compressed);
     let (kind, payload): (u8, &[u8]) = match &entry.payload {
         EntryPayload::Blank => (KIND_BLANK, &[]),
         EntryPayload::Normal(command) => (KIND_COMMAND, &command.0),
         EntryPayload::Membership(membership) => {
             membership_json = serde_json::to_vec(membership)
                 .map_err(|error| DecodeError::new("membership", error.to_string()))?;
-            (KIND_MEMBERSHIP, &membership_json)
+            if membership_json.len() <= PLAIN_MEMBERSHIP_BYTES_MAX {
+                (KIND_MEMBERSHIP, &membership_json)
+            } else {
+                compressed = zstd::bulk::compress(&membership_json, 0)
+                    .map_err(|error| DecodeError::new("membership", error.to_string()))?;
+                (KIND_COMPRESSED_MEMBERSHIP, &compressed)
+            }
         }
     };
     let length = u32::try_from(payload.len())
@@ -204,6 +216,13 @@ pub(super) fn take_entry(reader: &mut Reader<'_>) -> Result<Entry, DecodeError> 
             serde_json::from_slice(payload)
                 .map_err(|error| DecodeError::new("membership", error.to_string()))?,
         ),
+        KIND_COMPRESSED_MEMBERSHIP => {
+            let json = zstd::bulk::decompress(payload, MEMBERSHIP_BYTES_MAX);
+            let membership = json.and_then(|json| Ok(serde_json::from_slice(&json)?));
+            EntryPayload::Membership(
+                membership.map_err(|error| DecodeError::new("membership", error.to_string()))?,
+            )
+        }
         other => return Err(DecodeError::new("entry", format!("unknown kind {other}"))),
     };
     let log_id = LogId {
@@ -305,5 +324,42 @@ mod tests {
         sealed[0] ^= 1;
         assert!(unseal("vote", &sealed).is_err());
         assert!(unseal("vote", &[1, 2]).is_err());
+    }
+
+    #[test]
+    fn a_membership_of_a_thousand_nodes_with_random_names_fits_into_the_store() {
+        let random = |node: u64| {
+            (0..5)
+                .map(|part| format!("{:016x}", xxh3_64(&(node * 5 + part).to_le_bytes())))
+                .collect::<String>()
+        };
+        let member = |node| {
+            let text = random(node);
+            (
+                node,
+                crate::types::Member {
+                    name: text[..40].into(),
+                    address: text[40..].into(),
+                },
+            )
+        };
+        let nodes: std::collections::BTreeMap<_, _> = (1..=1_000).map(member).collect();
+        let membership = openraft::Membership::new(vec![(1..=5).collect()], nodes).unwrap();
+        let entry = Entry {
+            log_id: LogId {
+                leader_id: LeaderId::new(1, 1),
+                index: 1,
+            },
+            payload: EntryPayload::Membership(membership.clone()),
+        };
+        let mut bytes = Vec::new();
+        put_entry(&mut bytes, &entry).unwrap();
+        assert!(
+            bytes.len() < crate::COMMAND_BYTES_MAX,
+            "{} bytes",
+            bytes.len()
+        );
+        let read = take_entry(&mut Reader::new("entry", &bytes)).unwrap();
+        assert!(matches!(read.payload, EntryPayload::Membership(read) if read == membership));
     }
 }

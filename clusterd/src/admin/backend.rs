@@ -63,6 +63,10 @@ pub trait Backend: Send + Sync + 'static {
     /// The nodes' soft state: the leader's, or where no leader answers what this node knows itself; then it says
     /// so ([`SoftState::unknown`]).
     async fn soft(&self) -> SoftState;
+    /// The same, which may omit all VMs but these and those that migrate or wait for storage.
+    async fn soft_of(&self, _vms: &[VmId]) -> SoftState {
+        self.soft().await
+    }
     /// What the leader's planners are fed with: a plan that is shown is the one that it would carry out.
     async fn observed(&self) -> Result<Observed, BackendError>;
     /// Hands a command to the leader and waits until it was applied here too.

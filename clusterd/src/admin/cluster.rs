@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cluster_model::{
-    ClusterState, Liveness, MigrationState, NodeId, NodeRole, cluster::alert, counted,
+    Liveness, MigrationState, NodeId, NodeRole, cluster::alert, counted, scheduling::admission,
 };
 use proto::admin::{
     Alert, ClusterInitReply, ClusterInitRequest, ClusterStatusReply, ClusterStatusRequest,
@@ -129,9 +129,11 @@ impl AdminService {
                     .count(),
             )
         };
-        let tolerates = votes_tolerate_one_loss(&members(true), &state)
-            .and_then(|()| cluster_model::scheduling::admission::tolerates_one_loss(&state));
-        let soft = self.backend.soft().await;
+        let soft = self.backend.soft_of(&[]).await;
+        let observed = soft.observed();
+        let not_tolerated = self
+            .plan(move |state| admission::assess(state, &observed).one_loss)
+            .await?;
         let suspect = |node: &NodeId| soft.nodes.get(node).is_some_and(|known| known.suspect);
         let mut alerts: Vec<Alert> = Vec::new();
         let say = |kind: &str, text: String| Alert {
@@ -148,7 +150,9 @@ impl AdminService {
         for node in state.nodes.values().filter(is_up) {
             if suspect(&node.id) {
                 let mut text = format!("node {} is suspect: it is missing heartbeats", node.name);
-                if let count @ 1.. = state.owned_by(node.id).count() {
+                if let count @ 1.. = state.owned_by(node.id).count()
+                    && state.scheduling.disarmed.is_none()
+                {
                     let vms = counted(count, "VM");
                     text += &format!("; its {vms} will restart elsewhere if it stays silent");
                 }
@@ -226,38 +230,8 @@ impl AdminService {
             vcpus_committed: owned().map(|vm| vm.spec.vcpus).sum(),
             token_last: state.token_last.0,
             alerts,
-            tolerates_one_loss: tolerates.is_ok(),
-            tolerates_why_not: tolerates.err().unwrap_or_default(),
+            tolerates_one_loss: not_tolerated.is_none(),
+            tolerates_why_not: not_tolerated.unwrap_or_default(),
         })
     }
-}
-
-/// Whether a majority of the voters would still live after the loss of one more.
-fn votes_tolerate_one_loss(voters: &[String], state: &ClusterState) -> Result<(), String> {
-    let lost: Vec<&str> = voters
-        .iter()
-        .map(String::as_str)
-        .filter(|voter| {
-            state.nodes.values().any(|node| {
-                node.name.as_str() == *voter
-                    && matches!(node.liveness, Liveness::Lost | Liveness::Quarantined)
-            })
-        })
-        .collect();
-    let left = (voters.len() - lost.len()).saturating_sub(1);
-    if left * 2 > voters.len() {
-        return Ok(());
-    }
-    Err(if lost.is_empty() {
-        format!(
-            "with {}, a single failure loses the quorum; add nodes: clusterctl node add",
-            counted(voters.len(), "voter")
-        )
-    } else {
-        format!(
-            "{} is already lost, and one more failure would leave no majority of {}",
-            lost.join(", "),
-            voters.join(" ")
-        )
-    })
 }

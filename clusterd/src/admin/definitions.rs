@@ -8,7 +8,7 @@ use tonic::Status;
 use super::error::{invalid, rejected};
 use super::principal::Principal;
 use super::service::{AdminService, asked, name, vm_named};
-use super::{mac_addresses, spec, test_guest, views};
+use super::{mac_addresses, scheduling_policy, spec, test_guest, views};
 
 impl AdminService {
     pub(super) async fn vm_set(
@@ -28,8 +28,9 @@ impl AdminService {
         let is_plain = request.spec.is_none() && rename.is_none() && !request.dry_run;
         if is_plain && (change.accept_disks || state.level < DAILY_VERBS) {
             self.fits_some_node(change.of(&vm.spec).memory_mib)?;
-            self.propose(&asked, Command::ChangeVm { vm: vm.id, change })
-                .await?;
+            let command = Command::ChangeVm { vm: vm.id, change };
+            self.admit(&asked, std::slice::from_ref(&command)).await?;
+            self.propose(&asked, command).await?;
             return self.vm_reply(vm.id).await;
         }
         if change.accept_disks {
@@ -42,7 +43,12 @@ impl AdminService {
             .as_ref()
             .map_or(vm.defined, |_| LogIndex(request.defined));
         let name = rename.map_or(Ok(vm.name.clone()), name)?;
-        let (spec, disks) = self.wanted(principal, (&state, vm), request.spec, &change)?;
+        let mut written = request.spec;
+        if let Some(spec) = written.as_mut().filter(|spec| spec.scheduling.is_none()) {
+            // An older client drops the policy, which it does not know.
+            spec.scheduling = scheduling_policy::of(&vm.spec.scheduling);
+        }
+        let (spec, disks) = self.wanted(principal, (&state, vm), written, &change)?;
         if request.dry_run {
             let would =
                 state.defined_anew(LogIndex(state.applied.0 + 1), vm.id, &name, (&spec, &disks));
@@ -51,17 +57,15 @@ impl AdminService {
                 vm: Some(views::vm(&state, &Default::default(), &would)),
             });
         }
-        self.propose(
-            &asked,
-            Command::DefineVm {
-                vm: vm.id,
-                expects,
-                name,
-                spec,
-                disks,
-            },
-        )
-        .await?;
+        let command = Command::DefineVm {
+            vm: vm.id,
+            expects,
+            name,
+            spec,
+            disks,
+        };
+        self.admit(&asked, std::slice::from_ref(&command)).await?;
+        self.propose(&asked, command).await?;
         self.vm_reply(vm.id).await
     }
 
@@ -133,7 +137,7 @@ impl AdminService {
         let change = asked(principal, request.change)?;
         let state = self.cluster_state()?;
         let vm = vm_named(principal, &state, &request.name)?;
-        let soft = self.backend.soft().await;
+        let soft = self.backend.soft_of(&[vm.id]).await;
         let monitor = vm
             .ownership
             .owner

@@ -132,6 +132,7 @@ pub fn rejected(state: &ClusterState, rejection: &Rejection) -> Status {
         Rejection::VolumeInUse { .. } => (Code::FailedPrecondition, "E-VOLUME"),
         Rejection::DrainState { .. } => (Code::FailedPrecondition, "E-DRAIN"),
         Rejection::RuleForbids { .. } => (Code::FailedPrecondition, "E-RULE"),
+        Rejection::BridgeMissing { .. } => (Code::NotFound, "E-BRIDGE"),
         Rejection::NoFence { .. } => (Code::FailedPrecondition, "E-FENCE"),
         Rejection::Exported { .. } => (Code::FailedPrecondition, "E-EXPORTED"),
         Rejection::Hypervisor { .. } => (Code::FailedPrecondition, "E-QEMU"),

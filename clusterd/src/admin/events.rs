@@ -191,7 +191,7 @@ impl AdminService {
                     .get(&id)
                     .ok_or_else(|| invalid("the VM no longer exists"))?;
                 reply.summary = vm_summary(&state, vm);
-                let soft = self.backend.soft().await;
+                let soft = self.backend.soft_of(&[id]).await;
                 if let Some(error) = soft.retrying(vm) {
                     reply.summary += &format!("; its node is retrying after an error: {error}");
                 }
@@ -254,7 +254,7 @@ impl AdminService {
                 }
             }
             Object::Migration(id) => {
-                let soft = self.backend.soft().await;
+                let soft = self.backend.soft_of(&[]).await;
                 if let Some(migration) = state.migrations.get(&id) {
                     let view = views::migration(&state, &soft, migration);
                     reply.summary = migration_summary(&view);

@@ -8,22 +8,9 @@ use proto::admin::{VmCreateRequest, VmSpec};
 
 /// Fills in missing addresses and replaces generated ones that are in use.
 pub(super) fn assign(state: &ClusterState, spec: &mut VmSpec) {
-    if spec
-        .nics
-        .iter()
-        .any(|nic| nic.mac_generated || nic.mac.is_empty())
-    {
-        let nics = state
-            .vms
-            .values()
-            .flat_map(|vm| vm.pending.iter().map(|next| &next.spec).chain([&vm.spec]))
-            .flat_map(|spec| &spec.nics);
-        assign_unused(
-            nics.map(|nic| nic.mac.to_ascii_lowercase()).collect(),
-            spec,
-            rand::random,
-        );
-    }
+    let is_used =
+        |mac: &str| cluster_model::parse_mac(mac).is_some_and(|mac| state.vms.has_mac(mac));
+    assign_unused(is_used, spec, rand::random);
 }
 
 /// The request without the addresses that its client generated, which differ each time that it is repeated.
@@ -43,7 +30,7 @@ pub(super) fn without_generated(request: &VmCreateRequest) -> VmCreateRequest {
 }
 
 fn assign_unused(
-    mut used: BTreeSet<String>,
+    is_used: impl Fn(&str) -> bool,
     spec: &mut VmSpec,
     mut random: impl FnMut() -> [u8; 3],
 ) {
@@ -51,11 +38,14 @@ fn assign_unused(
         .nics
         .iter_mut()
         .partition(|nic| nic.mac_generated || nic.mac.is_empty());
-    used.extend(chosen.iter().map(|nic| nic.mac.to_ascii_lowercase()));
+    let mut own: BTreeSet<String> = chosen
+        .iter()
+        .map(|nic| nic.mac.to_ascii_lowercase())
+        .collect();
     for nic in open {
         let proposed = nic.mac.clone();
         // The range has 16 million addresses, far more than a cluster has NICs.
-        while nic.mac.is_empty() || !used.insert(nic.mac.to_ascii_lowercase()) {
+        while nic.mac.is_empty() || is_used(&nic.mac) || !own.insert(nic.mac.to_ascii_lowercase()) {
             let [a, b, c] = random();
             nic.mac = format!("52:54:00:{a:02x}:{b:02x}:{c:02x}");
         }
@@ -85,9 +75,11 @@ mod tests {
             .unwrap()
         };
         let (mut asked, mut next) = (spec(mac(1), String::new()), 1..);
-        assign_unused([mac(1), mac(2)].into(), &mut asked, || {
-            [0, 0, next.next().unwrap()]
-        });
+        assign_unused(
+            |it| it == mac(1) || it == mac(2),
+            &mut asked,
+            || [0, 0, next.next().unwrap()],
+        );
         assert_eq!(asked, spec(mac(3), mac(4)));
     }
 }

@@ -30,7 +30,7 @@ impl AdminService {
         request: MigrationListRequest,
     ) -> Result<MigrationListReply, Status> {
         let state = self.cluster_state()?;
-        let soft = self.backend.soft().await;
+        let soft = self.backend.soft_of(&[]).await;
         let only = if request.vm.is_empty() {
             None
         } else {
@@ -103,7 +103,7 @@ impl AdminService {
     }
 
     pub(super) async fn migration_view(&self, id: MigrationId) -> Option<MigrationView> {
-        let soft = self.backend.soft().await;
+        let soft = self.backend.soft_of(&[]).await;
         let state = self.state();
         state
             .migrations

@@ -27,7 +27,7 @@ use super::soft_state::{NodeSoftState, SoftState};
 use crate::backup::Backups;
 use crate::check;
 use crate::host::broker::Broker;
-use crate::lease::report::{NodeReport, Reporter};
+use crate::lease::report::{NodeReport, Reporter, Reports};
 use crate::log::PROPOSE_TIMEOUT;
 use crate::node::{AskError, BeginError, NewCluster, NodeHandle, OldVolume};
 use crate::raft::RaftStatus;
@@ -65,65 +65,10 @@ impl NodeBackend {
         }
     }
 
-    fn begin_failed(&self, error: BeginError) -> BackendError {
-        match error {
-            BeginError::AlreadyMember { .. } => {
-                BackendError::InCluster(format!("as {}", self.name()))
-            }
-            other => BackendError::Failed(other.to_string()),
-        }
-    }
-}
-
-/// What the leader tells, or why it is not known.
-async fn in_time<T>(asked: impl Future<Output = Result<T, AskError>>) -> Result<T, String> {
-    match tokio::time::timeout(REPORTS_TIMEOUT, asked).await {
-        Ok(told) => told.map_err(|error| error.to_string()),
-        Err(_) => Err(format!(
-            "the leader did not answer within {} s",
-            REPORTS_TIMEOUT.as_secs()
-        )),
-    }
-}
-
-/// A report as views want it.
-fn soft_node(report: &NodeReport, heartbeat_ms: u64) -> NodeSoftState {
-    let age_ms = report.age_ms;
-    let left = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-    NodeSoftState {
-        monitors: report.monitors.clone(),
-        retries: report.retries.clone(),
-        lease_left_ms: Some(left(report.lease_left_ms) - left(age_ms)),
-        lease_slack_ms: report.lease_slack_ms.map(left),
-        cpu_load: f64::from(report.cpu_permille) / 1_000.0,
-        suspect: age_ms > heartbeat_ms.saturating_mul(2) + LATE_MS,
-    }
-}
-
-#[async_trait]
-impl Backend for NodeBackend {
-    fn name(&self) -> String {
-        self.node.config().name.to_string()
-    }
-
-    fn wall_ms(&self) -> u64 {
-        self.node.clock().wall_ms()
-    }
-
-    fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
-        self.node
-            .member()
-            .map_or_else(|| self.empty.subscribe(), |member| member.log.raft.state())
-    }
-
-    fn raft(&self) -> Option<RaftStatus> {
-        self.node.member().map(|member| member.log.raft.metrics())
-    }
-
-    async fn soft(&self) -> SoftState {
+    fn soft_from(&self, reports: Result<Reports, String>) -> SoftState {
         let heartbeat_ms = u64::from(self.node.state().settings.heartbeat_ms);
         let mut soft = SoftState::default();
-        match in_time(self.node.reports()).await {
+        match reports {
             Ok(reports) => {
                 soft.nodes = reports
                     .iter()
@@ -158,10 +103,79 @@ impl Backend for NodeBackend {
             let mut own = soft_node(&report, heartbeat_ms);
             if let Some(told) = soft.nodes.get(&member.me.node) {
                 own.cpu_load = told.cpu_load;
+                own.vm_cpu_milli = told.vm_cpu_milli.clone();
             }
             soft.nodes.insert(member.me.node, own);
         }
         soft
+    }
+
+    fn begin_failed(&self, error: BeginError) -> BackendError {
+        match error {
+            BeginError::AlreadyMember { .. } => {
+                BackendError::InCluster(format!("as {}", self.name()))
+            }
+            other => BackendError::Failed(other.to_string()),
+        }
+    }
+}
+
+/// What the leader tells, or why it is not known.
+async fn in_time<T>(asked: impl Future<Output = Result<T, AskError>>) -> Result<T, String> {
+    match tokio::time::timeout(REPORTS_TIMEOUT, asked).await {
+        Ok(told) => told.map_err(|error| error.to_string()),
+        Err(_) => Err(format!(
+            "the leader did not answer within {} s",
+            REPORTS_TIMEOUT.as_secs()
+        )),
+    }
+}
+
+/// A report as views want it.
+fn soft_node(report: &NodeReport, heartbeat_ms: u64) -> NodeSoftState {
+    let age_ms = report.age_ms;
+    let left = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
+    NodeSoftState {
+        monitors: report.monitors.clone(),
+        vm_cpu_milli: report.vm_cpu_milli.clone(),
+        vm_memory_mib: report.vm_memory_mib.clone(),
+        volumes_down: report.volumes_down.clone(),
+        disarmed_since: report.disarmed_since,
+        retries: report.retries.clone(),
+        lease_left_ms: Some(left(report.lease_left_ms) - left(age_ms)),
+        lease_slack_ms: report.lease_slack_ms.map(left),
+        cpu_load: f64::from(report.cpu_permille) / 1_000.0,
+        suspect: age_ms > heartbeat_ms.saturating_mul(2) + LATE_MS,
+    }
+}
+
+#[async_trait]
+impl Backend for NodeBackend {
+    fn name(&self) -> String {
+        self.node.config().name.to_string()
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.node.clock().wall_ms()
+    }
+
+    fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
+        self.node
+            .member()
+            .map_or_else(|| self.empty.subscribe(), |member| member.log.raft.state())
+    }
+
+    fn raft(&self) -> Option<RaftStatus> {
+        self.node.member().map(|member| member.log.raft.metrics())
+    }
+
+    async fn soft(&self) -> SoftState {
+        self.soft_from(in_time(self.node.reports()).await)
+    }
+
+    async fn soft_of(&self, vms: &[VmId]) -> SoftState {
+        let vms = vms.iter().copied().collect();
+        self.soft_from(in_time(self.node.reports_of(&vms)).await)
     }
 
     async fn observed(&self) -> Result<Observed, BackendError> {
@@ -244,7 +258,8 @@ impl Backend for NodeBackend {
             Settings::fast()
         } else {
             Settings::default()
-        };
+        }
+        .for_new_cluster();
         self.node
             .init_cluster(actor, name, settings, takes_over.as_ref())
             .await
@@ -264,7 +279,7 @@ impl Backend for NodeBackend {
     }
 
     async fn certificate_generations(&self) -> Vec<(NodeId, u64)> {
-        match in_time(self.node.reports()).await {
+        match in_time(self.node.reports_of(&Default::default())).await {
             Ok(reports) => reports
                 .iter()
                 .map(|(node, report)| (*node, report.trust.generation))
@@ -294,12 +309,9 @@ impl Backend for NodeBackend {
     }
 
     fn has_bridge(&self, name: &str) -> bool {
-        let config = self.node.config();
-        let here = config.bridges.get(name).map_or(name, String::as_str);
-        // Not in /sys: that shows the interfaces of whoever mounted it, and this daemon may have a network of its own.
-        let all = std::fs::read_to_string("/proc/self/net/dev").unwrap_or_default();
-        let mut names = all.lines().filter_map(|line| line.trim().split_once(':'));
-        names.any(|(known, _)| known == here)
+        crate::host::bridges::missing(self.node.config(), [name])
+            .next()
+            .is_none()
     }
 
     fn majority_heard_ms(&self) -> u64 {

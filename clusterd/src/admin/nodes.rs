@@ -1,24 +1,22 @@
 //! API calls that list, add, remove and drain nodes.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_model::scheduling::fleet::{Count, Fleet, Observed};
-use cluster_model::storage::migration::StorageMove;
+use cluster_model::scheduling::failback;
+use cluster_model::scheduling::forecast::Forecast;
 use cluster_model::{
-    ClusterState, Command, Duty, Liveness, MigrationCause, MigrationState, NodeId, Rejection, Vm,
-    Why, scheduling::failback, scheduling::placement,
+    Command, Duty, Liveness, MigrationCause, MigrationState, Observed, Rejection,
+    SchedulingCommand, Vm,
 };
 use proto::admin::{
     DrainMove, DrainState, DrainStatus, NodeCheckReply, NodeCheckRequest, NodeConfirmOffRequest,
-    NodeDrainStatusRequest, NodeListReply, NodeListRequest, NodeRemoveRequest, NodeUncordonReply,
-    NodeUncordonRequest,
+    NodeDrainStatusRequest, NodeLabelRequest, NodeListReply, NodeListRequest, NodeRemoveRequest,
+    NodeUncordonReply, NodeUncordonRequest,
 };
 use tonic::{Code, Status};
 
 use super::error::{rejected, status};
-use super::plans::{planned, stranded_warning};
-use super::predict::Basis;
+use super::plans::stranded_warning;
 use super::principal::Principal;
 use super::service::{AdminService, asked, node_named};
 use super::views;
@@ -33,7 +31,7 @@ impl AdminService {
         _: NodeListRequest,
     ) -> Result<NodeListReply, Status> {
         let state = self.cluster_state()?;
-        let soft = self.backend.soft().await;
+        let soft = self.backend.soft_of(&[]).await;
         let leader = self.backend.raft().and_then(|raft| raft.leadership.leader);
         let nodes = state
             .nodes
@@ -74,6 +72,21 @@ impl AdminService {
         }
         let state = self.cluster_state()?;
         let known = node_named(&state, &request.node)?;
+        // The log accepts this for a node with an announced absence, but cannot tell whether the node still answers.
+        if known.liveness == Liveness::Up {
+            let soft = self.backend.soft_of(&[]).await;
+            if !soft.nodes.get(&known.id).is_some_and(|node| node.suspect) {
+                let reason =
+                    "is not lost: it still responds, so its host is not powered off".into();
+                return Err(rejected(
+                    &state,
+                    &Rejection::NodeInUse {
+                        node: known.id,
+                        reason,
+                    },
+                ));
+            }
+        }
         let command = Command::HostOff {
             node: known.id,
             incarnation: known.incarnation,
@@ -132,10 +145,16 @@ impl AdminService {
             node: node.name.to_string(),
             ..DrainStatus::default()
         };
+        let returning = state
+            .failbacks
+            .get(&node.id)
+            .into_iter()
+            .flat_map(|record| failback::away(&state, record));
+        status.returning = returning.map(|vm| vm.name.to_string()).collect();
         let Some(drain) = state.drains.get(&node.id) else {
             return Ok(status);
         };
-        let soft = self.backend.soft().await;
+        let soft = self.backend.soft_of(&[]).await;
         status.power_off = cluster_model::cluster::quorum::may_power_off(&state, node.id)
             .err()
             .unwrap_or_default();
@@ -157,6 +176,18 @@ impl AdminService {
             .filter(|vm| !left.iter().any(|left| left.id == **vm))
             .count();
         status.gone = u32::try_from(gone).unwrap_or(u32::MAX);
+        let restarts = state
+            .events
+            .iter()
+            .filter(|event| event.index > drain.since && event.kind == "vm.displaced");
+        let restarts = restarts.filter(|event| {
+            event
+                .objects
+                .contains(&cluster_model::Object::Node(node.id))
+        });
+        status.shut_down = u32::try_from(restarts.count())
+            .unwrap_or(u32::MAX)
+            .min(status.gone);
         let now_ms = if drain.ended_at_ms == 0 {
             self.backend.wall_ms()
         } else {
@@ -213,38 +244,31 @@ impl AdminService {
             failback: request.failback,
         };
         self.propose(&change, command).await?;
-        let state = self.state();
-        let rate = Basis::of(&state, None).bytes_s();
-        let failback = failback::plan(&state, node.id, &observed, rate)
-            .iter()
-            .filter_map(|machine| planned(&state, machine.vm, &machine.step))
-            .collect();
-        Ok(NodeUncordonReply { failback })
+        let failback = self.plan(move |state| {
+            let forecast = Forecast::of(state);
+            let planned = failback::preview(state, &observed, node.id, &forecast);
+            planned
+                .iter()
+                .filter_map(|vm| proto::plans::drain_move(state, &observed, &forecast, vm))
+                .collect()
+        });
+        Ok(NodeUncordonReply {
+            failback: failback.await?,
+        })
     }
-}
 
-/// The best node for a machine to move to, and why; or every node's refusal in words.
-pub(super) fn choose(
-    state: &ClusterState,
-    vm: &Vm,
-    from: NodeId,
-    observed: &Observed,
-    storage: Option<&StorageMove>,
-) -> Result<(NodeId, Why), String> {
-    let fleet = Fleet::new(state, observed, Count::Open);
-    match placement::best_node_along(&fleet, vm, &BTreeSet::from([from]), storage) {
-        Ok(choice) => Ok((
-            choice.node,
-            choice.why("the best other node with enough capacity", &fleet),
-        )),
-        Err(nowhere) if nowhere.considered.is_empty() => {
-            Err("there is no other node; add one: clusterctl node add NAME".into())
-        }
-        Err(nowhere) => Err(nowhere
-            .considered
-            .iter()
-            .map(|(_, rejection)| rejection.in_words(state))
-            .collect::<Vec<_>>()
-            .join("; ")),
+    pub(super) async fn node_label(
+        &self,
+        principal: &Principal,
+        request: NodeLabelRequest,
+    ) -> Result<proto::admin::Done, Status> {
+        let change = asked(principal, request.change)?;
+        let command = Command::Scheduling(SchedulingCommand::SetLabels {
+            node: node_named(&*self.cluster_state()?, &request.node)?.id,
+            set: request.set,
+            remove: request.remove.into_iter().collect(),
+        });
+        let (index, _) = self.propose(&change, command).await?;
+        Ok(proto::admin::Done { log_index: index.0 })
     }
 }

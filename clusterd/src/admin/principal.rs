@@ -4,6 +4,7 @@
 //! the VM is looked up ([`Principal::may_touch`]), because only then are its tags known.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 
 use cluster_model::trust::{self, Call, Sha256, Who};
 use cluster_model::{ClusterState, DiskSpec, Name, Vm, VmId, VmSpec};
@@ -30,6 +31,8 @@ pub struct Principal {
     credential: Option<String>,
     /// A digest of all that is asked.
     content: u64,
+    /// Goes back to the caller with the reply.
+    pub(super) warning: Arc<OnceLock<String>>,
 }
 
 impl Principal {
@@ -55,6 +58,7 @@ impl Principal {
             from: caller.from,
             credential,
             content: 0,
+            warning: Arc::default(),
         };
         // What narrowed tokens may do to a machine is looked at where the machine is known.
         if !(principal.who.narrowed_to().is_some() && call.concerns_machine()) {
@@ -72,6 +76,7 @@ impl Principal {
             from: "test".into(),
             credential: None,
             content: 0,
+            warning: Arc::default(),
         }
     }
 

@@ -1,17 +1,21 @@
 //! API calls for placement rules: affinity, anti-affinity, and possible and preferred owners.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_model::{ClusterState, Command, NodeId, Rule, VmId};
+use cluster_model::replicated::limits::check_labels;
+use cluster_model::scheduling::rules::{check_conflicts, violations};
+use cluster_model::{ClusterState, Command, GeneralRule, Name, NodeId, Rule, RuleEffect, VmId};
 use proto::admin::{self as wire, Done, RuleKind, RuleListReply, RuleListRequest, RuleSetRequest};
-use tonic::Status;
+use tonic::{Code, Status};
 
-use super::error::invalid;
+use super::error::{invalid, status};
 use super::principal::Principal;
 use super::service::{AdminService, asked, name, node_named, vm_named};
 
-/// Machines and nodes that one rule names at most.
+/// The VMs, tags, nodes and labels that one rule names at most.
 const NAMED_MAX: usize = 1_000;
+/// The violations that are listed for one rule.
+const VIOLATIONS_MAX: usize = 16;
 
 impl AdminService {
     pub(super) async fn rule_set(
@@ -20,14 +24,28 @@ impl AdminService {
         request: RuleSetRequest,
     ) -> Result<Done, Status> {
         let change = asked(principal, request.change)?;
+        if let Some((index, _)) = self.answered(&change)? {
+            return Ok(Done { log_index: index.0 });
+        }
         let written = request.rule.unwrap_or_default();
-        let command = Command::SetRule {
-            name: name(&written.name)?,
-            rule: match request.remove {
-                true => None,
-                false => Some(parse(principal, &*self.cluster_state()?, &written)?),
-            },
+        let name = name(&written.name)?;
+        let rule = match request.remove {
+            true => None,
+            false => Some(parse(principal, &*self.cluster_state()?, &written)?),
         };
+        let command = Command::SetRule {
+            name: name.clone(),
+            rule: rule.clone(),
+        };
+        if let Some(rule) = rule {
+            let checked = self
+                .plan(move |state| check_conflicts(state, &name, &rule))
+                .await?;
+            checked.map_err(|conflict| {
+                status(Code::FailedPrecondition, "E-RULE", conflict.to_string())
+            })?;
+            self.admit(&change, std::slice::from_ref(&command)).await?;
+        }
         let (index, _) = self.propose(&change, command).await?;
         Ok(Done { log_index: index.0 })
     }
@@ -37,40 +55,56 @@ impl AdminService {
         _: &Principal,
         _: RuleListRequest,
     ) -> Result<RuleListReply, Status> {
-        let state = self.cluster_state()?;
-        let rules = state.rules.iter().map(|(name, rule)| {
-            let vms = |vms: &BTreeSet<VmId>| vms.iter().map(|vm| state.vm_label(*vm)).collect();
-            let nodes = |nodes: &BTreeSet<NodeId>| {
-                let labels = nodes.iter().map(|node| state.node_label(*node));
-                labels.collect()
-            };
-            let one = |vm: &VmId| vec![state.vm_label(*vm)];
-            let (kind, vms, nodes) = match rule {
-                Rule::Affinity { vms: all } => (RuleKind::Affinity, vms(all), Vec::new()),
-                Rule::AntiAffinity { vms: all } => (RuleKind::AntiAffinity, vms(all), Vec::new()),
-                Rule::PossibleOwners { vm, nodes: on } => {
-                    (RuleKind::PossibleOwners, one(vm), nodes(on))
+        self.plan(|state| {
+            let mut rules: BTreeMap<&Name, wire::Rule> = state
+                .rules
+                .iter()
+                .map(|(name, rule)| (name, view(state, name, rule)))
+                .collect();
+            for violation in violations(state) {
+                if let Some(rule) = rules
+                    .get_mut(&violation.rule)
+                    .filter(|rule| rule.violations.len() < VIOLATIONS_MAX)
+                {
+                    rule.violations.push(violation.describe(state));
                 }
-                Rule::PreferredOwners { vm, nodes: on } => {
-                    (RuleKind::PreferredOwners, one(vm), nodes(on))
-                }
-            };
-            wire::Rule {
-                name: name.to_string(),
-                kind: kind.into(),
-                vms,
-                nodes,
             }
-        });
-        Ok(RuleListReply {
-            rules: rules.collect(),
+            RuleListReply {
+                rules: rules.into_values().collect(),
+            }
         })
+        .await
     }
 }
 
-/// A rule as people write it, with names, into the log's, with numbers.
+fn view(state: &ClusterState, name: &Name, rule: &Rule) -> wire::Rule {
+    let terms = rule.terms();
+    let kind = match terms.effect {
+        RuleEffect::Affinity => RuleKind::Affinity,
+        RuleEffect::AntiAffinity | RuleEffect::DomainAntiAffinity => RuleKind::AntiAffinity,
+        RuleEffect::Nodes if terms.soft => RuleKind::PreferredOwners,
+        RuleEffect::Nodes => RuleKind::PossibleOwners,
+    };
+    wire::Rule {
+        name: name.to_string(),
+        kind: kind.into(),
+        vms: terms.named_vms().map(|vm| state.vm_label(vm)).collect(),
+        nodes: terms
+            .nodes
+            .iter()
+            .map(|node| state.node_label(*node))
+            .collect(),
+        soft: terms.soft,
+        tags: terms.tags.iter().map(Name::to_string).collect(),
+        labels: terms.labels.clone(),
+        by_domain: terms.effect == RuleEffect::DomainAntiAffinity,
+        violations: Vec::new(),
+    }
+}
+
+/// Resolves the names of a written rule.
 fn parse(principal: &Principal, state: &ClusterState, rule: &wire::Rule) -> Result<Rule, Status> {
-    if rule.vms.len() + rule.nodes.len() > NAMED_MAX {
+    if rule.vms.len() + rule.tags.len() + rule.nodes.len() + rule.labels.len() > NAMED_MAX {
         return Err(invalid(format!(
             "a rule can name at most {NAMED_MAX} VMs and nodes"
         )));
@@ -85,23 +119,50 @@ fn parse(principal: &Principal, state: &ClusterState, rule: &wire::Rule) -> Resu
         .iter()
         .map(|node| Ok(node_named(state, node)?.id))
         .collect();
-    let (vms, nodes) = (vms?, nodes?);
-    let several = |vms: BTreeSet<VmId>| match vms.len() {
-        ..2 => Err(invalid("an affinity rule needs at least two VMs: --vm a,b")),
-        _ => Ok(vms),
+    let tags: Result<BTreeSet<Name>, Status> = rule.tags.iter().map(|tag| name(tag)).collect();
+    let (vms, mut nodes, tags) = (vms?, nodes?, tags?);
+    check_labels(&rule.labels).map_err(|error| invalid(error.to_string()))?;
+    let effect = match (rule.kind(), rule.by_domain) {
+        (RuleKind::Unknown, _) => {
+            return Err(invalid(
+                "kind: expected affinity, anti-affinity, possible-owners or preferred-owners",
+            ));
+        }
+        (RuleKind::AntiAffinity, true) => RuleEffect::DomainAntiAffinity,
+        (_, true) => return Err(invalid("--by-domain is for anti-affinity rules")),
+        (RuleKind::AntiAffinity, _) => RuleEffect::AntiAffinity,
+        (RuleKind::Affinity, _) => RuleEffect::Affinity,
+        (RuleKind::PossibleOwners | RuleKind::PreferredOwners, _) => RuleEffect::Nodes,
     };
-    let owned = || match (vms.first(), nodes.is_empty()) {
-        (None, _) => Err(invalid("the rule needs a VM: --vm NAME")),
-        (_, true) => Err(invalid("the rule needs a node: --node NAME")),
-        (Some(vm), false) => Ok((*vm, nodes.clone())),
-    };
-    match rule.kind() {
-        RuleKind::Affinity => several(vms).map(|vms| Rule::Affinity { vms }),
-        RuleKind::AntiAffinity => several(vms).map(|vms| Rule::AntiAffinity { vms }),
-        RuleKind::PossibleOwners => owned().map(|(vm, nodes)| Rule::PossibleOwners { vm, nodes }),
-        RuleKind::PreferredOwners => owned().map(|(vm, nodes)| Rule::PreferredOwners { vm, nodes }),
-        RuleKind::Unknown => Err(invalid(
-            "kind: expected affinity, anti-affinity, possible-owners or preferred-owners",
-        )),
+    if effect == RuleEffect::Nodes {
+        if vms.is_empty() && tags.is_empty() {
+            return Err(invalid("the rule needs a VM: --vm NAME, or --tag TAG"));
+        }
+        if nodes.is_empty() && rule.labels.is_empty() {
+            return Err(invalid(
+                "the rule needs a node: --node NAME, or --label KEY=VALUE",
+            ));
+        }
+    } else if vms.len() < 2 && tags.is_empty() {
+        return Err(invalid(
+            "the rule needs at least two VMs: --vm a,b, or --tag TAG",
+        ));
+    } else if !rule.labels.is_empty() {
+        return Err(invalid(
+            "--label is for possible-owners and preferred-owners rules",
+        ));
+    } else {
+        // Earlier releases accept and ignore them.
+        nodes.clear();
     }
+    let soft = rule.soft || rule.kind() == RuleKind::PreferredOwners;
+    Ok(GeneralRule {
+        effect,
+        soft,
+        vms,
+        tags,
+        nodes,
+        labels: rule.labels.clone(),
+    }
+    .into())
 }

@@ -5,8 +5,10 @@ mod streams;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use cluster_model::scheduling::admission;
 use cluster_model::{
-    Call, ClusterState, Command, Envelope, LogIndex, Node, Outcome, Reply, RequestId, Volume, trust,
+    AdmissionPolicy, Call, ClusterState, Command, Envelope, LogIndex, Node, Observed, Outcome,
+    Reply, RequestId, Volume, trust,
 };
 use futures::Stream;
 use futures::future::BoxFuture;
@@ -30,6 +32,9 @@ const ACTOR_BYTES_MAX: usize = 128;
 /// Concurrent quorum reads for unknown tokens. Anyone who reaches the port can cause one.
 const TOKEN_CHECKS_MAX: usize = 4;
 
+/// Planners that run for API calls at once. Each may copy the state.
+const PLANNERS_MAX: usize = 2;
+
 /// A stream of answers.
 pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -38,6 +43,7 @@ pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 pub struct AdminService {
     pub(super) backend: Arc<dyn Backend>,
     token_checks: Arc<Semaphore>,
+    planners: Arc<Semaphore>,
     /// Background tasks, which end when the service is dropped.
     _tasks: Arc<JoinSet<()>>,
 }
@@ -48,6 +54,7 @@ impl AdminService {
         AdminService {
             backend,
             token_checks: Arc::new(Semaphore::new(TOKEN_CHECKS_MAX)),
+            planners: Arc::new(Semaphore::new(PLANNERS_MAX)),
             _tasks: Arc::default(),
         }
     }
@@ -76,6 +83,55 @@ impl AdminService {
         } else {
             Err(super::BackendError::NoCluster.into())
         }
+    }
+
+    /// Runs a planner on the current state, off the async runtime. Anyone with a token can ask for one, so few run at once.
+    pub(super) async fn plan<T: Send + 'static>(
+        &self,
+        planner: impl FnOnce(&ClusterState) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let permit = self.planners.clone().acquire_owned().await;
+        let state = self.cluster_state()?;
+        let planning = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            planner(&state)
+        });
+        planning
+            .await
+            .map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// Applies admission control to the commands of a request: refuses them, or adds a warning to the reply.
+    pub(super) async fn admit(
+        &self,
+        change: &ChangeRequest<'_>,
+        commands: &[Command],
+    ) -> Result<(), Status> {
+        if !admission::reviews_changes(&self.state()) || self.answered(change)?.is_some() {
+            return Ok(());
+        }
+        let commands = commands.to_vec();
+        let Some(problem) = self
+            .plan(move |state| admission::review(state, &Observed::default(), &commands))
+            .await?
+        else {
+            return Ok(());
+        };
+        if self.state().settings.admission_policy == AdmissionPolicy::Enforce {
+            let message = format!(
+                "{problem}, and admission_policy is enforce; add capacity or stop VMs; see: clusterctl ha status"
+            );
+            return Err(super::error::status(
+                tonic::Code::ResourceExhausted,
+                "E-ADMISSION",
+                message,
+            ));
+        }
+        change
+            .principal
+            .warning
+            .get_or_init(|| format!("{problem}; see: clusterctl ha status"));
+        Ok(())
     }
 
     /// Authenticates and authorizes a call. A node that has just restarted, or lags, may not know a valid token yet,
@@ -291,7 +347,11 @@ macro_rules! hand_on {
                     let principal = self.principal(name, &request).await?.with_content(request.get_ref());
                     let since = self.unconfirmed(name, &request).await;
                     let reply = AdminService::$method(self, &principal, request.into_inner()).await?;
-                    Ok(answer(reply, since))
+                    let mut response = answer(reply, since);
+                    if let Some(warning) = principal.warning.get().and_then(|text| text.parse().ok()) {
+                        response.metadata_mut().insert(proto::WARNING_KEY, warning);
+                    }
+                    Ok(response)
                 }
             )*
 
@@ -425,6 +485,13 @@ hand_on! {
     balance_status(BalanceStatusRequest) -> BalancePlan;
     rule_set(RuleSetRequest) -> Done;
     rule_list(RuleListRequest) -> RuleListReply;
+    node_label(NodeLabelRequest) -> Done;
+    ha_status(HaStatusRequest) -> HaStatusReply;
+    ha_simulate(HaSimulateRequest) -> HaSimulateReply;
+    ha_disarm(HaDisarmRequest) -> Done;
+    ha_arm(HaArmRequest) -> Done;
+    capacity(CapacityRequest) -> CapacityReply;
+    plan_export(PlanExportRequest) -> PlanExportReply;
     token_create(TokenCreateRequest) -> TokenCreateReply;
     token_list(TokenListRequest) -> TokenListReply;
     token_revoke(TokenRevokeRequest) -> Done;

@@ -67,6 +67,7 @@ fn wrong(setting: &str, value: &Value, error: &serde_json::Error) -> String {
 }
 
 fn reply(settings: &Settings) -> Result<SettingsReply, Status> {
+    let stored = settings;
     let settings = serde_json::to_value(settings).and_then(serde_json::from_value);
     let mut settings: wire::Settings =
         settings.map_err(|error| Status::internal(error.to_string()))?;
@@ -78,6 +79,14 @@ fn reply(settings: &Settings) -> Result<SettingsReply, Status> {
         .get_or_insert_with(|| "compression".into());
     settings.migration_bandwidth_mib_s.get_or_insert_default();
     settings.migration_networks.get_or_insert_default();
+    settings
+        .admission_policy
+        .get_or_insert_with(|| "warn".into());
+    settings.admission_nodes = Some(stored.admission_nodes);
+    settings.admission_domain = Some(stored.admission_domain);
+    settings.balance_hold_s = Some(stored.balance_hold_s);
+    settings.starts_max = Some(stored.starts_max);
+    settings.quarantine_s = Some(stored.quarantine_s);
     Ok(SettingsReply {
         settings: Some(settings),
     })

@@ -1,8 +1,8 @@
 //! The nodes' soft state from their heartbeats, which API views add to the replicated state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_model::{ClusterState, NodeId, Vm, VmId};
+use cluster_model::{ClusterState, LogIndex, NodeId, NodeLoad, Observed, Vm, VmId, VolumeId};
 use proto::monitor::{MonitorStatus, Phase};
 
 use crate::host::retries::Retry;
@@ -35,9 +35,54 @@ pub struct NodeSoftState {
     pub suspect: bool,
     /// Operations that keep failing.
     pub retries: Vec<Retry>,
+    /// The CPU demand of each VM in `monitors`, in thousandths of one CPU.
+    pub vm_cpu_milli: BTreeMap<VmId, u32>,
+    /// The host memory that each VM in `monitors` uses.
+    pub vm_memory_mib: BTreeMap<VmId, u32>,
+    /// The volumes that it does not reach.
+    pub volumes_down: BTreeSet<VolumeId>,
+    /// The disarming of failover that it has followed.
+    pub disarmed_since: Option<LogIndex>,
 }
 
 impl SoftState {
+    /// The part of the planners' input that needs no further request to the leader.
+    pub fn observed(&self) -> Observed {
+        let load = |node: &NodeSoftState| NodeLoad {
+            volumes_down: node.volumes_down.clone(),
+            ..NodeLoad::default()
+        };
+        Observed {
+            nodes: self
+                .nodes
+                .iter()
+                .map(|(id, node)| (*id, load(node)))
+                .collect(),
+            vm_memory_mib: self
+                .nodes
+                .values()
+                .flat_map(|node| node.vm_memory_mib.clone())
+                .collect(),
+            silent: self
+                .nodes
+                .iter()
+                .filter(|(_, node)| node.suspect)
+                .map(|(id, _)| *id)
+                .collect(),
+            ..Observed::default()
+        }
+    }
+
+    /// A VM's CPU demand, where 1 is all its vCPUs.
+    pub fn cpu_load(&self, vm: &Vm) -> f64 {
+        let node = vm.ownership.owner.and_then(|owner| self.nodes.get(&owner));
+        let milli = node
+            .and_then(|node| node.vm_cpu_milli.get(&vm.id))
+            .copied()
+            .unwrap_or(0);
+        f64::from(milli) / 1_000.0 / f64::from(vm.spec.vcpus.max(1))
+    }
+
     /// The monitor of a machine on a node.
     pub fn monitor(&self, node: NodeId, vm: VmId) -> Option<&MonitorStatus> {
         self.nodes

@@ -84,6 +84,7 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         witness: spec.witness,
         tags: tags?,
         uuid,
+        scheduling: super::scheduling_policy::parse(spec.scheduling)?,
     };
     Ok((spec, disks?))
 }
@@ -418,6 +419,7 @@ pub(super) fn describe(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> w
         witness: spec.witness.clone(),
         tags: spec.tags.iter().map(Name::to_string).collect(),
         uuid: spec.uuid.map(String::from),
+        scheduling: super::scheduling_policy::of(&spec.scheduling),
         nic_slots,
         os_defaults: None,
     }

@@ -271,6 +271,7 @@ fn cluster() -> ClusterState {
                 witness: None,
                 tags: BTreeSet::from([name("web")]),
                 uuid: None,
+                scheduling: Default::default(),
             },
             disks: vec![DiskSpec {
                 volume: name("shared"),

@@ -11,7 +11,7 @@ use super::views;
 
 impl AdminService {
     async fn levels(&self) -> Result<UpgradeStatusReply, Status> {
-        let (state, soft) = (self.cluster_state()?, self.backend.soft().await);
+        let (state, soft) = (self.cluster_state()?, self.backend.soft_of(&[]).await);
         let is_suspect = |node| soft.nodes.get(&node).is_some_and(|known| known.suspect);
         let nodes = state.nodes.values().map(|node| NodeLevels {
             node: node.name.to_string(),

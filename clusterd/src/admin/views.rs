@@ -63,7 +63,8 @@ pub fn node(
         cpu_vendor: node.facts.cpu_vendor.clone(),
         incarnation: node.incarnation.0,
         cpu_load: known.map_or(0.0, |known| known.cpu_load),
-        note: note(soft, known, node),
+        note: note(state, soft, known, node),
+        labels: state.scheduling.labels_of(node.id).clone(),
         qemu: node
             .facts
             .qemu
@@ -79,8 +80,14 @@ pub fn node(
 }
 
 /// What is to be said of a node besides: an absence, and that nothing is known of it beyond the log.
-fn note(soft: &SoftState, known: Option<&NodeSoftState>, node: &Node) -> String {
-    let absent = node.absence.map(|absence| {
+fn note(
+    state: &ClusterState,
+    soft: &SoftState,
+    known: Option<&NodeSoftState>,
+    node: &Node,
+) -> String {
+    let is_armed = state.scheduling.disarmed.is_none();
+    let absent = node.absence.filter(|_| is_armed).map(|absence| {
         format!(
             "planned absence of up to {} s",
             absence.duration_ms.div_ceil(1_000)
@@ -179,7 +186,7 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
         freeze_timeout_s: vm.freeze_timeout_s().unwrap_or(0),
         balloon_mib: vm.wishes.balloon_mib.unwrap_or(0),
         monitor_pid: monitor.map_or(0, |monitor| monitor.pid),
-        cpu_load: 0.0,
+        cpu_load: soft.cpu_load(vm),
         retrying: soft.retrying(vm).unwrap_or_default().to_owned(),
         storage_says: soft.storage_says(state, vm).unwrap_or_default(),
         snapshots: snapshots(vm),
@@ -378,6 +385,8 @@ pub fn migration(state: &ClusterState, soft: &SoftState, migration: &Migration) 
             MigrationCause::Asked => "by hand".to_owned(),
             MigrationCause::Drain(node) => format!("drain of {}", state.node_label(node)),
             MigrationCause::Balance => "balance".to_owned(),
+            MigrationCause::MakeRoom(vm) => format!("room for {}", state.vm_label(vm)),
+            MigrationCause::Repair => "rule repair".to_owned(),
             MigrationCause::Failback(node) => format!("fail-back to {}", state.node_label(node)),
         },
         actor: migration.actor.clone(),

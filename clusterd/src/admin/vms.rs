@@ -2,12 +2,14 @@
 
 use cluster_model::migration::support::ignored_options;
 use cluster_model::replicated::level::{GUEST_TIMEOUTS, IDENTITY};
+use cluster_model::scheduling::forecast::{Forecast, Work};
+use cluster_model::scheduling::moves::{GroupMove, group_move};
 use cluster_model::scheduling::placement::on_networks;
-use cluster_model::storage::migration::{StorageMove, bytes_moved};
+use cluster_model::storage::migration::StorageMove;
 use cluster_model::{
     Boot, ClusterState, Command, Desired, DiskSource, DiskSpec, Leftover, Liveness, MigrationCause,
-    MigrationId, MigrationOptions, NicSpec, Node, NodeId, NodeRole, Outcome, VmId, VmSpec, VmUuid,
-    Why,
+    MigrationId, MigrationOptions, NicSpec, Node, NodeId, NodeRole, Outcome, PlacementError, VmId,
+    VmSpec, VmUuid, Why,
 };
 use proto::admin::{
     Check, Done, VmConsoleInput, VmConsoleOutput, VmCreateRequest, VmDeleteRequest, VmListReply,
@@ -18,7 +20,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use super::error::{invalid, rejected, status};
-use super::predict::Basis;
 use super::principal::Principal;
 use super::service::{
     AdminService, Answers, ChangeRequest, asked, name, node_named, vm_named, volume_named,
@@ -34,6 +35,17 @@ fn hosts(state: &ClusterState) -> impl Iterator<Item = &Node> {
         .nodes
         .values()
         .filter(|node| node.role != NodeRole::Witness && node.liveness != Liveness::Joining)
+}
+
+/// A request to start or stop a VM.
+enum Desire {
+    Start {
+        on: Option<NodeId>,
+        skip_admission: bool,
+    },
+    Stop {
+        forced: bool,
+    },
 }
 
 impl AdminService {
@@ -63,6 +75,9 @@ impl AdminService {
             disks,
             desired,
         };
+        if request.start {
+            self.admit(&change, std::slice::from_ref(&command)).await?;
+        }
         let (_, outcome) = self.propose(&change, command).await?;
         match outcome {
             Outcome::Vm(id) => self.vm_reply(id).await,
@@ -257,7 +272,7 @@ impl AdminService {
     }
 
     pub(super) async fn vm_reply(&self, id: VmId) -> Result<VmReply, Status> {
-        let soft = self.backend.soft().await;
+        let soft = self.backend.soft_of(&[id]).await;
         let state = self.state();
         Ok(VmReply {
             vm: state.vms.get(&id).map(|vm| views::vm(&state, &soft, vm)),
@@ -270,7 +285,6 @@ impl AdminService {
         request: VmListRequest,
     ) -> Result<VmListReply, Status> {
         let state = self.cluster_state()?;
-        let soft = self.backend.soft().await;
         let (vms, next_page) = match request.name.as_str() {
             "" => {
                 let seen = state.vms.values().filter(|vm| principal.sees(vm));
@@ -282,6 +296,10 @@ impl AdminService {
             }
             text => (vec![vm_named(principal, &state, text)?], String::new()),
         };
+        let soft = self
+            .backend
+            .soft_of(&vms.iter().map(|vm| vm.id).collect::<Vec<_>>())
+            .await;
         let views = vms.into_iter().map(|vm| views::vm(&state, &soft, vm));
         Ok(VmListReply {
             vms: views.collect(),
@@ -299,8 +317,24 @@ impl AdminService {
             "" => None,
             text => Some(node_named(&*self.cluster_state()?, text)?.id),
         };
-        self.desire(change, &request.name, Desired::Running, false, on)
-            .await
+        if request.skip_admission
+            && principal.who().role() < Some(cluster_model::access::Role::Admin)
+        {
+            return Err(super::error::status(
+                tonic::Code::PermissionDenied,
+                "E-DENIED",
+                "only an admin may skip admission control",
+            ));
+        }
+        self.desire(
+            change,
+            &request.name,
+            Desire::Start {
+                on,
+                skip_admission: request.skip_admission,
+            },
+        )
+        .await
     }
 
     pub(super) async fn vm_stop(
@@ -322,18 +356,26 @@ impl AdminService {
                 .await?;
             return self.vm_reply(vm).await;
         }
-        self.desire(change, &request.name, Desired::Stopped, request.force, None)
-            .await
+        self.desire(
+            change,
+            &request.name,
+            Desire::Stop {
+                forced: request.force,
+            },
+        )
+        .await
     }
 
     async fn desire(
         &self,
         change: ChangeRequest<'_>,
         text: &str,
-        desired: Desired,
-        forced: bool,
-        on: Option<NodeId>,
+        desire: Desire,
     ) -> Result<VmReply, Status> {
+        let (desired, forced, on, skip_admission) = match desire {
+            Desire::Start { on, skip_admission } => (Desired::Running, false, on, skip_admission),
+            Desire::Stop { forced } => (Desired::Stopped, forced, None, false),
+        };
         if self.answered(&change)?.is_some() {
             let state = self.cluster_state()?;
             return match vm_named(change.principal, &state, text) {
@@ -347,6 +389,7 @@ impl AdminService {
         if desired == Desired::Running && !vm.goes_on() {
             self.has_qemu(&vm.wanted().spec)?;
         }
+        let is_new_start = desired == Desired::Running && vm.desired == Desired::Stopped;
         let vm = vm.id;
         let command = Command::SetDesired {
             vm,
@@ -354,7 +397,15 @@ impl AdminService {
             forced,
             on,
         };
+        drop(state);
+        if is_new_start && !skip_admission {
+            self.admit(&change, std::slice::from_ref(&command)).await?;
+        }
         self.propose(&change, command).await?;
+        if skip_admission && self.state().scheduling.requested.contains(&vm) {
+            let admit = Command::Scheduling(cluster_model::SchedulingCommand::Admit { vm });
+            self.propose_part(&change, "admit", admit).await?;
+        }
         self.vm_reply(vm).await
     }
 
@@ -413,12 +464,33 @@ impl AdminService {
                 volume: Some(volume_named(&state, text)?.id),
             }),
         };
-        let (to, why) = match request.to.as_str() {
-            "" => {
-                self.best_destination(&state, &vm, from, storage.as_ref())
-                    .await?
-            }
-            text => (node_named(&state, text)?.id, Why::rule("requested by name")),
+        let named = match request.to.as_str() {
+            "" => None,
+            text => Some(node_named(&state, text)?.id),
+        };
+        // A named destination needs no leader: without one, only the prediction is less exact.
+        let observed = match named {
+            None => self.backend.observed().await?,
+            Some(_) => self.backend.soft_of(&[vm.id]).await.observed(),
+        };
+        let (moved, along) = (vm.clone(), storage.clone());
+        let (group, observed) = self
+            .plan(move |state| {
+                (
+                    group_move(state, &observed, &moved, named, along.as_ref()),
+                    observed,
+                )
+            })
+            .await?;
+        let (to, why) = destination(&state, &vm, named, &group)?;
+        // A refusal of the VM itself is left to the preflight, which lists every check.
+        let followers = match group {
+            Ok(group) => Ok(group.followers),
+            Err(mut error) if state.is_in_affinity_group(&vm) => error
+                .considered
+                .pop()
+                .map_or(Ok(Vec::new()), |(_, rejection)| Err(rejection)),
+            Err(_) => Ok(Vec::new()),
         };
         let preflight = state
             .may_migrate(vm.id, from, to, storage.as_ref())
@@ -434,14 +506,15 @@ impl AdminService {
             storage,
         };
         let storage = options.storage.as_ref();
-        let basis = Basis::of(&state, Some(vm.id)).capped(options.bandwidth_max_bytes_s);
+        let forecast = Forecast::of(&state);
+        let mut work = Work::of(&state, &observed, &vm, to, storage);
+        work.limit_bytes_s = options.bandwidth_max_bytes_s;
         let mut reply = VmMigrateReply {
             migration: None,
             checks: checks(&state, &vm, (from, to), storage, sends),
-            predicted_ms: basis
-                .predicted_ms(vm.spec.memory_mib + disks_mib(&state, &vm, to, storage)),
+            predicted_ms: forecast.migration_ms(&state, from, &work),
             predicted_blackout_ms: u64::from(options.in_force(&vm, &state).blackout_max_ms()),
-            predicted_from: basis.words(),
+            predicted_from: forecast.basis(),
             warnings: ignored_options(&state, &vm, to, &options),
         };
         reply
@@ -461,18 +534,52 @@ impl AdminService {
                 ));
             }
         }
+        match &followers {
+            Ok(followers) if followers.is_empty() => {}
+            Ok(followers) => {
+                let names: Vec<String> = followers.iter().map(|vm| state.vm_label(*vm)).collect();
+                reply.warnings.push(format!(
+                    "its affinity group migrates too: {}",
+                    names.join(", ")
+                ));
+            }
+            Err(rejection) => reply.checks.push(Check {
+                name: "affinity group".into(),
+                passed: false,
+                detail: rejection.in_words(&state),
+            }),
+        }
         if request.dry_run {
             return Ok(reply);
         }
-        preflight.map_err(|rejection| rejected(&state, &rejection))?;
-        let command = Command::QueueMigration {
-            vm: vm.id,
+        let followers = preflight
+            .and(followers)
+            .map_err(|rejection| rejected(&state, &rejection))?;
+        let queue = |vm, why| Command::QueueMigration {
+            vm,
             to,
-            options,
+            options: options.clone(),
             cause: MigrationCause::Asked,
             why,
         };
-        let (_, outcome) = self.propose(&change, command).await?;
+        let mut commands = vec![queue(vm.id, why)];
+        for follower in &followers {
+            principal.may_touch(state.vms.get(follower))?;
+            state
+                .may_migrate(*follower, from, to, storage)
+                .map_err(|rejection| rejected(&state, &rejection))?;
+            commands.push(queue(
+                *follower,
+                Why::rule(format!("affinity: it follows {}", vm.name)),
+            ));
+        }
+        drop(state);
+        self.admit(&change, &commands).await?;
+        let (_, outcome) = self.propose(&change, commands.remove(0)).await?;
+        for (follower, command) in followers.iter().zip(commands) {
+            self.propose_part(&change, &follower.to_string(), command)
+                .await?;
+        }
         if let Outcome::Migration(id) = outcome {
             reply.migration = self.migration_view(id).await;
         }
@@ -486,7 +593,7 @@ impl AdminService {
         (from, to): (NodeId, NodeId),
     ) -> Option<Result<(), cluster_model::Rejection>> {
         vm.pc()?;
-        let soft = self.backend.soft().await;
+        let soft = self.backend.soft_of(&[vm.id]).await;
         let blocked = soft
             .monitor(from, vm.id)
             .map(|monitor| monitor.move_blocked.clone());
@@ -536,23 +643,27 @@ impl AdminService {
             Box::pin(ReceiverStream::new(output)),
         ))
     }
+}
 
-    /// The node that the planner would choose, and why.
-    async fn best_destination(
-        &self,
-        state: &cluster_model::ClusterState,
-        vm: &cluster_model::Vm,
-        from: NodeId,
-        storage: Option<&StorageMove>,
-    ) -> Result<(NodeId, Why), Status> {
-        let observed = self.backend.observed().await?;
-        super::nodes::choose(state, vm, from, &observed, storage).map_err(|reasons| {
-            status(
-                Code::FailedPrecondition,
-                "E-NOPLACE",
-                format!("no other node can run {}: {reasons}", vm.name),
-            )
-        })
+/// The named node or the planner's choice, and why.
+fn destination(
+    state: &ClusterState,
+    vm: &cluster_model::Vm,
+    named: Option<NodeId>,
+    group: &Result<GroupMove, PlacementError>,
+) -> Result<(NodeId, Why), Status> {
+    match (named, group) {
+        (Some(node), _) => Ok((node, Why::rule("requested by name"))),
+        (None, Ok(group)) => Ok((group.choice.node, group.why.clone())),
+        (None, Err(error)) => Err(status(
+            Code::FailedPrecondition,
+            "E-NOPLACE",
+            format!(
+                "no other node can run {}: {}",
+                vm.name,
+                error.reasons(state)
+            ),
+        )),
     }
 }
 
@@ -565,19 +676,6 @@ fn kernels(spec: &VmSpec) -> Vec<&str> {
             .map(String::as_str)
             .collect(),
     }
-}
-
-/// How much of its disks goes along, MiB.
-fn disks_mib(
-    state: &cluster_model::ClusterState,
-    vm: &cluster_model::Vm,
-    to: NodeId,
-    storage: Option<&StorageMove>,
-) -> u64 {
-    let Some(node) = state.nodes.get(&to) else {
-        return 0;
-    };
-    bytes_moved(&state.along(vm, node, storage, MigrationId(0))) >> 20
 }
 
 /// All that has to be so for a move, as it is shown.

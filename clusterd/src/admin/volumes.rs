@@ -379,7 +379,7 @@ impl AdminService {
         request: LeaseListRequest,
     ) -> Result<LeaseListReply, Status> {
         let state = self.cluster_state()?;
-        let soft = self.backend.soft().await;
+        let soft = self.backend.soft_of(&[]).await;
         let only = if request.vm.is_empty() {
             None
         } else {

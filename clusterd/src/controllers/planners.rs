@@ -1,121 +1,105 @@
-//! Runs the planners for VM starts, queued and overdue migrations, drains, failback and balancing.
+//! Runs the planners that react to changes of the state: VM starts, migrations, drains, storage paths and operations.
 
 use std::time::Duration;
 
-use cluster_model::migration::queue::Next;
+use cluster_model::cluster::alert;
+use cluster_model::migration::queue::{self, Next};
 use cluster_model::migration::supervisor::Supervisor;
 use cluster_model::operations::control::Controller;
+use cluster_model::scheduling::controller::{Proposals, Scheduler};
 use cluster_model::storage::paths::Paths;
 use cluster_model::storage::paths::redirects::Redirects;
-use cluster_model::{
-    ClusterState, Command, Desired, MigrationState, Observed, cluster::alert, migration::queue,
-    scheduling::balance, scheduling::drain, scheduling::failback, scheduling::failover,
-};
+use cluster_model::{ClusterState, Command, Observed};
 
-use super::{leads, propose};
+use super::leads;
+use super::proposals::Proposer;
 use crate::clock::Clock;
 use crate::lease::leader::Leader;
-use crate::lease::report;
 use crate::log::Log;
 
 /// Time alone makes some plans due.
 const LOOK: Duration = Duration::from_millis(500);
-/// Proposals of one plan that are under way at once.
-const TOGETHER: usize = 16;
+/// A pass that takes longer is followed by an equal pause, so that entries are handled in batches.
+const QUICK: Duration = Duration::from_millis(2);
+
+#[derive(Default)]
+struct Planners {
+    scheduler: Scheduler,
+    supervisor: Supervisor,
+    operations: Controller,
+    paths: Paths,
+    redirects: Redirects,
+}
 
 /// Plans and proposes while this node leads.
 pub async fn run(log: Log, leader: Leader, clock: Clock) {
     let mut state = log.raft.state();
     let mut leadership = log.raft.leadership();
-    let mut led = 0;
-    let mut supervisor = Supervisor::default();
-    let mut operations = Controller::default();
-    let mut paths = Paths::default();
-    let mut redirects = Redirects::default();
-    // The first balance comes an interval after this node began to lead.
-    let mut balanced_at = tokio::time::Instant::now();
+    let (mut proposer, mut led) = (Proposer::<Planners>::default(), 0);
     loop {
         tokio::select! {
             changed = state.changed() => if changed.is_err() { return },
-            changed = leadership.changed() => {
-                if changed.is_err() { return }
-                balanced_at = tokio::time::Instant::now();
-            }
+            changed = leadership.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(LOOK) => {}
         }
-        if !leads(&log, &mut led).await {
-            state.mark_unchanged();
+        let is_leader = leads(&log, &mut led).await;
+        state.mark_unchanged();
+        if !is_leader {
             leadership.mark_unchanged();
-            operations = Controller::default();
+            proposer = Proposer::default();
             continue;
         }
-        let now = state.borrow_and_update().clone();
-        let observed = report::observed(&now, &leader.reports().borrow());
-        let mut due = plans(&now, &observed);
-        let (wall_ms, steady_ms) = (clock.wall_ms(), clock.boottime_ns() / 1_000_000);
-        due.extend(
-            supervisor
-                .aborts(&now, wall_ms, steady_ms)
-                .into_iter()
-                .map(|command| ("supervision", command)),
-        );
-        let leave = paths.look(&now, &observed, steady_ms);
-        due.extend(leave.into_iter().map(|command| ("paths", command)));
-        let changes = redirects.look(&now, &observed, steady_ms);
-        let changes = changes.into_iter().map(|change| change.command(ticket));
-        let leave = redirects.leave(&now, &observed, steady_ms);
-        due.extend(changes.chain(leave).map(|command| ("paths", command)));
-        let steps = operations.look(&now, &observed, wall_ms, steady_ms);
-        due.extend(steps.into_iter().map(|command| ("operations", command)));
-        let alerts = alert::due(&now, &observed, wall_ms);
-        due.extend(alerts.into_iter().map(|command| ("alerts", command)));
-        let interval = Duration::from_secs(u64::from(now.settings.balance_interval_s));
-        if now.settings.balance_auto && balanced_at.elapsed() >= interval {
-            balanced_at = tokio::time::Instant::now();
-            let plan = balance::plan(&now, &observed, clock.wall_ms());
-            due.extend(plan.moves.iter().map(|one| ("balance", one.command())));
-        }
-        carry_out(&log, led, &now, due).await;
-    }
-}
-
-type Due = Vec<(&'static str, Command)>;
-
-fn plans(state: &ClusterState, observed: &Observed) -> Due {
-    let mut due = Due::new();
-    if state
-        .vms
-        .values()
-        .any(|vm| vm.desired == Desired::Running && vm.ownership.owner.is_none())
-    {
-        let commands = failover::plan(state, observed);
-        due.extend(commands.into_iter().map(|command| ("failover", command)));
-    }
-    due.extend(queue::next(state, observed).into_iter().map(|next| {
-        let command = match next {
-            Next::Start { migration, expects } => Command::StartMigration {
-                migration,
-                expects,
-                ticket: ticket(),
-            },
-            Next::Abort { migration, reason } => Command::AbortMigration { migration, reason },
-        };
-        ("migrations", command)
-    }));
-    let drains = drain::next(state, observed);
-    due.extend(drains.into_iter().map(|command| ("drain", command)));
-    let returns = failback::next(state, observed);
-    due.extend(returns.into_iter().map(|command| ("failback", command)));
-    due
-}
-
-async fn carry_out(log: &Log, term: u64, state: &ClusterState, due: Due) {
-    for batch in due.chunks(TOGETHER) {
-        let proposals = batch.iter().map(|(controller, command)| {
-            count(state, command);
-            propose(log, term, state, controller, command.clone())
+        let (leader, own_clock) = (leader.clone(), clock.clone());
+        let pass = proposer.pass((&log, led, &clock), move |planners, state, steady_ms| {
+            let observed = leader.observed(state, &own_clock, Scheduler::has_placements(state));
+            planners.look(state, &observed, steady_ms)
         });
-        futures::future::join_all(proposals).await;
+        let took;
+        (proposer, took) = pass.await;
+        if took > QUICK {
+            tokio::time::sleep(took.min(LOOK)).await;
+        }
+    }
+}
+
+impl Planners {
+    fn look(&mut self, state: &ClusterState, observed: &Observed, steady_ms: u64) -> Proposals {
+        let wall_ms = observed.at_ms;
+        let mut due = self.scheduler.look(state, observed);
+        let mut add = |controller, commands: Vec<Command>| {
+            due.extend(commands.into_iter().map(|command| (controller, command)))
+        };
+        let queued = queue::next(state, observed)
+            .into_iter()
+            .map(|next| match next {
+                Next::Start { migration, expects } => Command::StartMigration {
+                    migration,
+                    expects,
+                    ticket: ticket(),
+                },
+                Next::Abort { migration, reason } => Command::AbortMigration { migration, reason },
+            });
+        add("migrations", queued.collect());
+        add(
+            "supervision",
+            self.supervisor.aborts(state, wall_ms, steady_ms),
+        );
+        add("paths", self.paths.look(state, observed, steady_ms));
+        let changes = self.redirects.look(state, observed, steady_ms);
+        add(
+            "paths",
+            changes
+                .into_iter()
+                .map(|change| change.command(ticket))
+                .collect(),
+        );
+        add("paths", self.redirects.leave(state, observed, steady_ms));
+        add(
+            "operations",
+            self.operations.look(state, observed, wall_ms, steady_ms),
+        );
+        add("alerts", alert::due(state, observed, wall_ms));
+        due
     }
 }
 
@@ -123,23 +107,6 @@ async fn carry_out(log: &Log, term: u64, state: &ClusterState, due: Due) {
 fn ticket() -> String {
     let bytes: [u8; 32] = rand::random();
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn count(state: &ClusterState, command: &Command) {
-    match command {
-        Command::StartMigration { .. } => {
-            metrics::counter!("clusterd_migration_started_total").increment(1);
-        }
-        Command::AbortMigration { migration, .. } => {
-            let queued = state
-                .migrations
-                .get(migration)
-                .is_some_and(|known| known.state == MigrationState::Queued);
-            let phase = if queued { "queued" } else { "active" };
-            metrics::counter!("clusterd_migration_failed_total", "phase" => phase).increment(1);
-        }
-        _ => {}
-    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cluster_model::ownership::lease::is_renewed;
-use cluster_model::{ClusterState, Command, Grant, Node, NodeId, VmId};
+use cluster_model::{ClusterState, Command, Grant, LogIndex, Node, NodeId, VmId};
 use tokio::task::JoinSet;
 
 use super::Lease;
@@ -65,6 +65,8 @@ pub(super) struct Deadlines {
     extensions: JoinSet<()>,
     /// Deadlines that are being moved back; those that were, by nonce.
     shortenings: JoinSet<Option<u64>>,
+    /// The absence that the shortenings are for.
+    absence: Option<LogIndex>,
 }
 
 impl Deadlines {
@@ -73,6 +75,7 @@ impl Deadlines {
             lease,
             extensions: JoinSet::new(),
             shortenings: JoinSet::new(),
+            absence: None,
         }
     }
 
@@ -128,8 +131,20 @@ impl Deadlines {
         monitors: &BTreeMap<u64, M>,
         now_ns: u64,
     ) -> Option<Command> {
-        let session = self.lease.session_since()?;
+        self.lease.session_since()?;
         let mut lease = self.lease.held();
+        if let Some(absence) = known.absence
+            && self
+                .absence
+                .replace(absence.since)
+                .is_some_and(|earlier| earlier != absence.since)
+        {
+            // A disarming has extended the deadlines again since they were last shortened.
+            self.shortenings = JoinSet::new();
+            lease.retain(|_| false);
+        }
+        self.lease.return_from(self.absence.unwrap_or_default());
+        let session = self.lease.session();
         lease.retain(|nonce| monitors.contains_key(&nonce));
         if let Some(deadline_ns) = lease.shorten_to(known, now_ns) {
             for (&nonce, monitor) in monitors
@@ -141,7 +156,7 @@ impl Deadlines {
                 }
                 let monitor = monitor.clone();
                 self.shortenings.spawn(async move {
-                    match monitor.shorten(deadline_ns, session.0).await {
+                    match monitor.shorten(deadline_ns, session).await {
                         Ok(()) => Some(nonce),
                         Err(error) => {
                             tracing::info!(%error, "cannot shorten a monitor's lease deadline yet");

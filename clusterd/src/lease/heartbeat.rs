@@ -149,7 +149,10 @@ pub async fn renew(renewal: Renewal, mut report: impl FnMut() -> Vec<u8>) {
         tokio::select! {
             () = tokio::time::sleep_until(next) => {}
             // A new leader is asked at once: it knows nothing of this node's lease.
-            changed = leadership.changed() => if changed.is_err() { return },
+            changed = leadership.changed() => {
+                if changed.is_err() { return }
+                lease.acknowledge_digest(0);
+            }
             // Granted anew as soon as the log counts this node as living.
             changed = state.changed() => {
                 if changed.is_err() { return }
@@ -215,6 +218,7 @@ pub async fn renew(renewal: Renewal, mut report: impl FnMut() -> Vec<u8>) {
                 Ok(Some(reply)) => {
                     // At once: what it grants may have to wait for the log.
                     held.held().answered(sequence);
+                    held.acknowledge_digest(reply.monitors_digest);
                     metrics::histogram!(RENEWALS).record(begun.elapsed().as_secs_f64());
                     usable(&log, reply).await
                 }
@@ -295,7 +299,8 @@ fn come_back(
     returning: &mut JoinSet<()>,
 ) {
     let state = log.state();
-    let Some(known) = state.nodes.get(&me.node) else {
+    let known = state.nodes.get(&me.node);
+    let Some(known) = known.filter(|_| state.scheduling.disarmed.is_none()) else {
         return;
     };
     let table = host.monitors.table().borrow().clone();

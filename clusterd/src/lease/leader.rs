@@ -1,14 +1,14 @@
 //! The leader's side of leases: answers heartbeats, stores their reports and proposes node losses.
 //! [`cluster_model::Term`] decides what to grant and which nodes are lost.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster_model::ownership::lease::ANSWER_NS;
 use cluster_model::{
     ClusterState, Command, Envelope, Heartbeat, Incarnation, LogIndex, Loss, LossOutcome, NodeId,
-    Reply, Term, scheduling::decision,
+    Observed, Reply, Term, VmId, scheduling::decision,
 };
 use proto::peer::{HeartbeatReply, HeartbeatRequest};
 use tokio::sync::watch;
@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 
 use crate::clock::Clock;
 use crate::lease::report::{NodeReport, Reports};
+use crate::lease::report_store::ReportStore;
 use crate::log::Log;
 use crate::raft::{Confirmed, ProposeError, ReadError, WaitError};
 
@@ -27,10 +28,10 @@ const ANSWER: Duration = Duration::from_nanos(ANSWER_NS);
 const LOOK: Duration = Duration::from_millis(100);
 
 /// What a node keeps for when it leads. Clones are the same.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Leader {
     term: Arc<Mutex<Option<Term>>>,
-    reports: Arc<watch::Sender<Reports>>,
+    reports: Arc<ReportStore>,
 }
 
 /// What the leader asks of the log before it grants.
@@ -69,19 +70,20 @@ impl Quorum for Log {
     }
 }
 
-impl Default for Leader {
-    fn default() -> Leader {
-        Leader {
-            term: Arc::default(),
-            reports: Arc::new(watch::channel(Arc::new(BTreeMap::new())).0),
-        }
-    }
-}
-
 impl Leader {
-    /// What nodes reported to this one while it led.
+    /// What nodes reported while this one led, without the parts that describe single VMs.
     pub fn reports(&self) -> watch::Receiver<Reports> {
-        self.reports.subscribe()
+        self.reports.summaries()
+    }
+
+    /// The reports with their ages, and with the given VMs or all. VMs that migrate or wait for storage are always included.
+    pub fn detailed_reports(&self, now_ns: u64, vms: Option<&BTreeSet<VmId>>) -> Reports {
+        self.reports.detailed(now_ns, vms)
+    }
+
+    /// The planners' input. `with_vms` adds the load of each VM, which takes time in a large cluster.
+    pub fn observed(&self, state: &ClusterState, clock: &Clock, with_vms: bool) -> Observed {
+        self.reports.observed(state, clock, with_vms)
     }
 
     /// Works on what is known in a term, made anew for a newer term than before; `None` for an older one.
@@ -110,18 +112,18 @@ pub async fn answer(
 ) -> HeartbeatReply {
     let received_ns = clock.boottime_ns();
     let node = NodeId(request.node_id);
+    let mut monitors_digest = 0;
     match serde_json::from_slice::<NodeReport>(&request.report) {
         Ok(mut report) if log.state().nodes.contains_key(&node) => {
             report.received_ns = received_ns;
-            leader.reports.send_modify(|reports| {
-                Arc::make_mut(reports).insert(node, report);
-            });
+            monitors_digest = leader.reports.insert(node, report);
         }
         Ok(_) => {}
         Err(error) => tracing::debug!(%node, %error, "received a malformed node report"),
     }
     let refuse = |why: String| HeartbeatReply {
         refused: why,
+        monitors_digest,
         leader_id: log.leader().map_or(0, |leader| leader.0),
         ..HeartbeatReply::default()
     };
@@ -154,6 +156,7 @@ pub async fn answer(
             refused: String::new(),
             leader_id: log.me().0,
             read_index: confirmed.index,
+            monitors_digest,
         },
         Some(Err(refusal)) => refuse(refusal.to_string()),
         None => refuse("this node has since become the leader of a newer term".to_owned()),

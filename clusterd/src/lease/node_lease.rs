@@ -1,5 +1,6 @@
 //! The lease that this node holds, and the incarnation of `clusterd` that holds it.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cluster_model::{HeldLease, LogIndex};
@@ -28,6 +29,11 @@ struct Inner {
     view: watch::Sender<LeaseView>,
     /// The entry by which this life registered, once it is applied here.
     session_since: watch::Sender<Option<LogIndex>>,
+    /// The absence that this life last began to return from.
+    returned_from: AtomicU64,
+    /// See [`Lease::disarmed_since`]; 0: none.
+    disarmed_since: AtomicU64,
+    acknowledged_digest: AtomicU64,
 }
 
 impl Default for Lease {
@@ -37,6 +43,9 @@ impl Default for Lease {
                 held: Mutex::default(),
                 view: watch::channel(LeaseView::default()).0,
                 session_since: watch::channel(None).0,
+                returned_from: AtomicU64::new(0),
+                disarmed_since: AtomicU64::new(0),
+                acknowledged_digest: AtomicU64::new(0),
             }),
         }
     }
@@ -74,9 +83,42 @@ impl Lease {
         self.inner.session_since.subscribe()
     }
 
-    /// Which life of `clusterd` this is, for monitors: the entry by which it registered, 0 before that.
+    /// The number by which monitors tell this life of `clusterd` from earlier ones: the entry by which it registered, 0
+    /// before that. It grows when the life returns from an absence of its own.
     pub fn session(&self) -> u64 {
-        self.session_since().map_or(0, |since| since.0)
+        let returned_from = self.inner.returned_from.load(Ordering::SeqCst);
+        self.session_since()
+            .map_or(0, |since| since.0.max(returned_from))
+    }
+
+    /// Makes monitors refuse the extensions that were sent for an absence, once their deadlines have been shortened.
+    pub(super) fn return_from(&self, absence: LogIndex) {
+        self.inner
+            .returned_from
+            .fetch_max(absence.0, Ordering::SeqCst);
+    }
+
+    /// The disarming of failover for which all monitors have extended their deadlines.
+    pub fn disarmed_since(&self) -> Option<LogIndex> {
+        Some(LogIndex(self.inner.disarmed_since.load(Ordering::Relaxed)))
+            .filter(|since| since.0 > 0)
+    }
+
+    pub(super) fn set_disarmed_since(&self, since: Option<LogIndex>) {
+        self.inner
+            .disarmed_since
+            .store(since.unwrap_or_default().0, Ordering::Relaxed);
+    }
+
+    /// The digest of this node's monitors that the leader last acknowledged.
+    pub fn acknowledged_digest(&self) -> u64 {
+        self.inner.acknowledged_digest.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn acknowledge_digest(&self, digest: u64) {
+        self.inner
+            .acknowledged_digest
+            .store(digest, Ordering::Relaxed);
     }
 
     /// This life registered. The first time counts: what lies before it an earlier life may have begun.

@@ -5,12 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_model::access::Sha256;
+use cluster_model::scheduling::demand::Average;
 use cluster_model::scheduling::fleet::Reported;
-use cluster_model::{ClusterState, NodeId, Observed, VmId, VolumeId};
+use cluster_model::{ClusterState, LogIndex, NodeId, Observed, VmId, VolumeId};
+use prost::Message;
 use proto::monitor::{MonitorStatus, Phase};
 use serde::{Deserialize, Serialize};
 
 use super::LeaseView;
+use crate::host::pressure::Pressure;
 use crate::host::retries::Retry;
 
 /// Processor use is averaged over at least this long.
@@ -28,8 +31,12 @@ pub struct NodeReport {
     pub lease_slack_ms: Option<u64>,
     /// The lease's time left when the report was made, ms.
     pub lease_left_ms: u64,
-    /// Processor time its machines use, thousandths of what the node offers.
+    /// The smoothed CPU demand of its VMs, in thousandths of what the node offers.
     pub cpu_permille: u16,
+    /// The same for the host's other programs.
+    pub other_cpu_permille: u16,
+    /// The share of time in which tasks on the host wait for memory, in thousandths.
+    pub memory_pressure_permille: u16,
     /// Volumes that it does not reach at the moment.
     pub volumes_down: BTreeSet<VolumeId>,
     /// How full the disk is that its log lies on, thousandths.
@@ -38,10 +45,18 @@ pub struct NodeReport {
     pub served: BTreeSet<VmId>,
     /// Whether it has no address on the networks that memory moves over.
     pub off_networks: bool,
-    /// Processor time that each machine uses, thousandths of one processor.
+    /// Each VM's smoothed run time plus wait time, in thousandths of one CPU.
     pub vm_cpu_milli: BTreeMap<VmId, u32>,
+    /// The host memory that each VM uses.
+    pub vm_memory_mib: BTreeMap<VmId, u32>,
     /// Its monitors.
     pub monitors: Vec<MonitorStatus>,
+    /// Identifies `monitors`, apart from their counters and deadlines; 0 in the reports of older releases.
+    pub monitors_digest: u64,
+    /// Whether `monitors` is left out because the leader has acknowledged the digest.
+    pub monitors_omitted: bool,
+    /// The disarming of failover for which all its monitors have extended their deadlines.
+    pub disarmed_since: Option<LogIndex>,
     /// How far its trust is.
     pub trust: TrustReport,
     /// Operations that keep failing.
@@ -83,7 +98,12 @@ pub fn observed(state: &ClusterState, reports: &Reports) -> Observed {
         };
         (*node, report)
     });
-    Observed::of(state, reported)
+    let mut observed = Observed::of(state, reported);
+    for (node, load) in &mut observed.nodes {
+        load.other_cpu_permille = reports[node].other_cpu_permille;
+        load.memory_pressure_permille = reports[node].memory_pressure_permille;
+    }
+    observed
 }
 
 /// Makes a node's reports; remembers processor counters between them.
@@ -91,7 +111,8 @@ pub fn observed(state: &ClusterState, reports: &Reports) -> Observed {
 pub struct Reporter {
     counted_at_ns: u64,
     cpu_ns: BTreeMap<u64, u64>,
-    milli: BTreeMap<VmId, u32>,
+    demand: BTreeMap<VmId, Average>,
+    other: Average,
 }
 
 /// What a node sees of itself when it makes a report.
@@ -117,23 +138,57 @@ pub struct Seen {
     pub trust: TrustReport,
     /// Operations that keep failing.
     pub retries: Vec<Retry>,
+    /// The latest sample of the host's contention.
+    pub pressure: Arc<Pressure>,
+    /// The vCPUs of its VMs, which bound their demand.
+    pub vcpus: BTreeMap<VmId, u32>,
+    /// The time over which demand is smoothed.
+    pub window_ms: u64,
+    /// See [`NodeReport::disarmed_since`].
+    pub disarmed_since: Option<LogIndex>,
+    /// The digest of monitors that the leader last acknowledged.
+    pub acknowledged_digest: u64,
 }
 
 impl Reporter {
     /// The report of what is seen.
     pub fn report(&mut self, seen: Seen) -> NodeReport {
         if seen.monotonic_ns.saturating_sub(self.counted_at_ns) >= CPU_WINDOW_NS {
-            self.count(seen.monotonic_ns, &seen.monitors);
+            self.count(&seen);
         }
-        let used: u64 = self.milli.values().map(|&milli| u64::from(milli)).sum();
-        let permille = used / u64::from(seen.cpus.max(1));
+        let vm_cpu_milli: BTreeMap<VmId, u32> = self
+            .demand
+            .iter()
+            .map(|(vm, demand)| (*vm, demand.value()))
+            .collect();
+        let permille =
+            |milli: u64| u16::try_from(milli / u64::from(seen.cpus.max(1))).unwrap_or(u16::MAX);
+        let resident = seen
+            .monitors
+            .iter()
+            .filter(|status| !is_arriving(status))
+            .filter_map(|status| {
+                let mib = status.usage.as_ref()?.memory_resident_bytes >> 20;
+                (mib > 0).then(|| (VmId(status.vm_id), u32::try_from(mib).unwrap_or(u32::MAX)))
+            });
+        let monitors = seen.monitors.iter().map(|status| MonitorStatus {
+            // They are half of a status and never change; `node check` asks the node for them.
+            measures: Vec::new(),
+            ..(**status).clone()
+        });
+        let monitors: Vec<MonitorStatus> = monitors.collect();
+        let monitors_digest = digest(&monitors);
+        let monitors_omitted = monitors_digest == seen.acknowledged_digest;
         let left_ns = seen.lease.deadline_ns.saturating_sub(seen.boottime_ns);
         NodeReport {
             received_ns: 0,
             age_ms: 0,
             lease_slack_ms: seen.lease.slack_ms,
             lease_left_ms: left_ns / 1_000_000,
-            cpu_permille: u16::try_from(permille).unwrap_or(u16::MAX),
+            cpu_permille: permille(vm_cpu_milli.values().map(|milli| u64::from(*milli)).sum()),
+            other_cpu_permille: permille(self.other.value().into()),
+            memory_pressure_permille: seen.pressure.memory_permille,
+            vm_memory_mib: resident.collect(),
             served: match seen.volumes_down.is_empty() {
                 true => BTreeSet::new(),
                 false => seen.monitors.iter().filter_map(served).collect(),
@@ -141,40 +196,95 @@ impl Reporter {
             volumes_down: seen.volumes_down,
             disk_permille: seen.disk_permille,
             off_networks: seen.off_networks,
-            vm_cpu_milli: self.milli.clone(),
-            monitors: seen
-                .monitors
-                .iter()
-                .map(|status| MonitorStatus {
-                    // Half of it all, and never another: who wants to know asks the node (`node check`).
-                    measures: Vec::new(),
-                    ..(**status).clone()
-                })
-                .collect(),
+            vm_cpu_milli,
+            monitors: if monitors_omitted {
+                Vec::new()
+            } else {
+                monitors
+            },
+            monitors_digest,
+            monitors_omitted,
+            disarmed_since: seen.disarmed_since,
             trust: seen.trust,
             retries: seen.retries,
         }
     }
 
-    fn count(&mut self, now_ns: u64, monitors: &[Arc<MonitorStatus>]) {
-        let passed_ns = now_ns.saturating_sub(self.counted_at_ns).max(1);
-        let mut counters = BTreeMap::new();
-        self.milli.clear();
-        for status in monitors {
+    fn count(&mut self, seen: &Seen) {
+        let passed_ns = seen.monotonic_ns.saturating_sub(self.counted_at_ns).max(1);
+        let passed_ms = passed_ns / 1_000_000;
+        let (counters, averages) = (
+            std::mem::take(&mut self.cpu_ns),
+            std::mem::take(&mut self.demand),
+        );
+        let mut running_milli = 0u32;
+        for status in &seen.monitors {
             let Some(usage) = &status.usage else {
                 continue;
             };
-            counters.insert(status.nonce, usage.cpu_ns);
-            if let Some(before) = self.cpu_ns.get(&status.nonce) {
-                let spent = usage.cpu_ns.saturating_sub(*before);
-                let milli = u128::from(spent) * 1_000 / u128::from(passed_ns);
-                self.milli
-                    .insert(VmId(status.vm_id), u32::try_from(milli).unwrap_or(u32::MAX));
+            self.cpu_ns.insert(status.nonce, usage.cpu_ns);
+            let Some(before) = counters.get(&status.nonce) else {
+                continue;
+            };
+            let run =
+                u128::from(usage.cpu_ns.saturating_sub(*before)) * 1_000 / u128::from(passed_ns);
+            let (vm, run) = (VmId(status.vm_id), u32::try_from(run).unwrap_or(u32::MAX));
+            running_milli = running_milli.saturating_add(run);
+            if !is_arriving(status) {
+                // Several threads can wait at once, but the guest could use no more than its vCPUs.
+                let most = seen
+                    .vcpus
+                    .get(&vm)
+                    .map_or(run, |vcpus| run.max(vcpus.saturating_mul(1_000)));
+                let wait = seen
+                    .pressure
+                    .wait_milli
+                    .get(&status.nonce)
+                    .copied()
+                    .unwrap_or(0);
+                let mut average = averages.get(&vm).copied().unwrap_or_default();
+                average.record(
+                    run.saturating_add(wait).min(most),
+                    passed_ms,
+                    seen.window_ms,
+                );
+                self.demand.insert(vm, average);
             }
         }
-        self.cpu_ns = counters;
-        self.counted_at_ns = now_ns;
+        if self.counted_at_ns > 0 {
+            // CPUs that the node does not offer are there for the other programs.
+            let reserved_milli = seen
+                .pressure
+                .cpus
+                .saturating_sub(seen.cpus)
+                .saturating_mul(1_000);
+            let other = seen
+                .pressure
+                .busy_milli
+                .saturating_sub(running_milli)
+                .saturating_sub(reserved_milli);
+            self.other.record(other, passed_ms, seen.window_ms);
+        }
+        self.counted_at_ns = seen.monotonic_ns;
     }
+}
+
+/// Whether a monitor is still receiving its VM, whose demand it does not show yet.
+fn is_arriving(status: &MonitorStatus) -> bool {
+    matches!(status.phase(), Phase::Incoming | Phase::Complete)
+}
+
+fn digest(monitors: &[MonitorStatus]) -> u64 {
+    let mut bytes = Vec::new();
+    for status in monitors {
+        let stable = MonitorStatus {
+            usage: None,
+            lease_deadline_ns: 0,
+            ..status.clone()
+        };
+        bytes.extend(stable.encode_length_delimited_to_vec());
+    }
+    xxhash_rust::xxh3::xxh3_64(&bytes).max(1)
 }
 
 /// The machine of a monitor that runs and whose disks answer.
@@ -225,6 +335,32 @@ mod tests {
         // Too soon to be counted anew: the same as before.
         let third = reporter.report(seen(12 * S + S / 2, vec![monitor(1, 7, 7 * S)]));
         assert_eq!(third.cpu_permille, 250);
+    }
+
+    #[test]
+    fn demand_includes_waiting_up_to_the_vcpus_and_is_smoothed() {
+        let mut reporter = Reporter::default();
+        let mut report = |second: u64, cpu_ns, wait_milli| {
+            let pressure = Pressure {
+                wait_milli: [(1, wait_milli)].into(),
+                busy_milli: 2_250,
+                cpus: 4,
+                memory_permille: 0,
+            };
+            reporter.report(Seen {
+                pressure: Arc::new(pressure),
+                vcpus: [(VmId(7), 1)].into(),
+                window_ms: 180_000,
+                ..seen(second * S, vec![monitor(1, 7, cpu_ns)])
+            })
+        };
+        report(1, 0, 0);
+        let starved = report(2, S / 4, 3_000);
+        assert_eq!(
+            (starved.vm_cpu_milli[&VmId(7)], starved.other_cpu_permille),
+            (1_000, 500)
+        );
+        assert_eq!(report(3, S / 4, 0).vm_cpu_milli[&VmId(7)], 500);
     }
 
     #[test]

@@ -83,6 +83,7 @@ fn cluster() -> (ClusterState, VmId) {
         witness: None,
         tags: Default::default(),
         uuid: None,
+        scheduling: Default::default(),
     };
     let create = Command::CreateVm {
         name: name("web"),

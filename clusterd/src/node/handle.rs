@@ -1,5 +1,6 @@
 //! The handle through which the admin API and the peer service use the node.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use super::{BeginError, Member};
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::host::monitors::Monitor;
-use crate::lease::report::{self, Reports};
+use crate::lease::report::Reports;
 use crate::log::{CommandError, Log};
 use crate::net::{self, Dialer};
 use crate::raft::RaftService;
@@ -117,13 +118,32 @@ impl NodeHandle {
     /// # Errors
     /// See [`AskError`].
     pub async fn reports(&self) -> Result<Reports, AskError> {
+        self.filtered_reports(None).await
+    }
+
+    /// The same, describing only these VMs and those that migrate or wait for storage.
+    ///
+    /// # Errors
+    /// See [`AskError`].
+    pub async fn reports_of(&self, vms: &BTreeSet<VmId>) -> Result<Reports, AskError> {
+        self.filtered_reports(Some(vms)).await
+    }
+
+    async fn filtered_reports(&self, vms: Option<&BTreeSet<VmId>>) -> Result<Reports, AskError> {
         let member = self.member().ok_or(AskError::NotMember)?;
         if member.log.raft.leadership().borrow().is_me {
-            let now_ns = member.host.clock.boottime_ns();
-            return Ok(report::aged(&member.leader.reports().borrow(), now_ns));
+            return Ok(member
+                .leader
+                .detailed_reports(member.host.clock.boottime_ns(), vms));
         }
-        let reports = self.told_by_leader(&member.log, ObservedRequest { for_plans: false });
-        reports.await.map(Arc::new)
+        let request = ObservedRequest {
+            for_plans: false,
+            filtered: vms.is_some(),
+            vms: vms.into_iter().flatten().map(|vm| vm.0).collect(),
+        };
+        self.told_by_leader(&member.log, request)
+            .await
+            .map(Arc::new)
     }
 
     /// What the leader's planners are fed with at the moment.
@@ -133,11 +153,15 @@ impl NodeHandle {
     pub async fn observed(&self) -> Result<Observed, AskError> {
         let member = self.member().ok_or(AskError::NotMember)?;
         if member.log.raft.leadership().borrow().is_me {
-            let reports = member.leader.reports().borrow().clone();
-            return Ok(report::observed(&member.state(), &reports));
+            return Ok(member
+                .leader
+                .observed(&member.state(), &member.host.clock, true));
         }
-        self.told_by_leader(&member.log, ObservedRequest { for_plans: true })
-            .await
+        let request = ObservedRequest {
+            for_plans: true,
+            ..ObservedRequest::default()
+        };
+        self.told_by_leader(&member.log, request).await
     }
 
     async fn told_by_leader<T: DeserializeOwned>(

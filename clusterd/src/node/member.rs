@@ -58,7 +58,16 @@ impl Member {
     /// What it sees of itself now, for a report.
     pub fn seen(&self) -> Seen {
         let table = self.host.monitors.table().borrow().clone();
+        let state = self.state();
         Seen {
+            pressure: Arc::default(),
+            vcpus: state
+                .owned_by(self.me.node)
+                .map(|vm| (vm.id, vm.spec.vcpus))
+                .collect(),
+            window_ms: u64::from(state.settings.balance_hold_s) * 1_000,
+            disarmed_since: self.lease.disarmed_since(),
+            acknowledged_digest: 0,
             monotonic_ns: self.host.clock.monotonic_ns(),
             boottime_ns: self.host.clock.boottime_ns(),
             lease: self.lease.view(),

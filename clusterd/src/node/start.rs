@@ -233,7 +233,7 @@ impl NodeHandle {
             self.shared.tls_listener.clone(),
             move || {
                 let node = node.clone();
-                async move { node.reports().await.ok() }
+                async move { node.reports_of(&Default::default()).await.ok() }
             },
         ));
         self.spawn(heartbeat::register(me.clone(), log.clone(), lease.clone()));
@@ -247,9 +247,35 @@ impl NodeHandle {
             removed: self.shared.removed.clone(),
         };
         let (reported, mut reporter) = (member.clone(), Reporter::default());
+        let (sampled, pressure) = watch::channel(Arc::default());
+        self.spawn(crate::host::pressure::sample(
+            host.monitors.clone(),
+            sampled,
+        ));
         self.spawn(heartbeat::renew(renewal, move || {
-            serde_json::to_vec(&reporter.report(reported.seen())).unwrap_or_default()
+            let seen = crate::lease::report::Seen {
+                pressure: pressure.borrow().clone(),
+                acknowledged_digest: reported.lease.acknowledged_digest(),
+                ..reported.seen()
+            };
+            serde_json::to_vec(&reporter.report(seen)).unwrap_or_default()
         }));
+        self.spawn(crate::lease::disarm::follow(
+            me.clone(),
+            log.clone(),
+            host.clone(),
+            lease.clone(),
+        ));
+        self.spawn(crate::host::bridges::report(
+            me.node,
+            me.config.clone(),
+            log.clone(),
+        ));
+        self.spawn(controllers::optimizer(
+            log.clone(),
+            leader.clone(),
+            clock.clone(),
+        ));
         self.spawn(leader::declare_lost(
             log.clone(),
             leader.clone(),

@@ -48,6 +48,7 @@ pub fn spec(disk: &str) -> VmSpec {
         witness: None,
         tags: BTreeSet::new(),
         uuid: None,
+        scheduling: Default::default(),
     }
 }
 
@@ -190,8 +191,10 @@ pub fn decide_everything(state: &ClusterState) {
     let observed = Observed {
         nodes: state.nodes.keys().map(load).collect(),
         vm_cpu_milli: state.vms.keys().map(|vm| (*vm, 500)).collect(),
+        ..Observed::default()
     };
     failover::plan(state, &observed);
+    cluster_model::scheduling::controller::Optimizer::default().look(state, &observed, 0);
     queue::next(state, &observed);
     drain::next(state, &observed);
     failback::next(state, &observed);

@@ -107,6 +107,8 @@ impl World {
             election_at,
             heard_at: None,
             planned_at: 0,
+            scheduler: Default::default(),
+            optimizer: Default::default(),
             supervisor: Supervisor::default(),
             paths: Paths::default(),
             redirects: Default::default(),

@@ -373,6 +373,7 @@ impl World {
             });
         }
         self.set_leases(LEASES[0]);
+        self.clear_rules();
         for (vm, known) in state.vms.iter() {
             // Whoever has its disks has done with them; it is to run when it is asked next.
             self.ask_for(match known.exported {
@@ -422,6 +423,9 @@ impl World {
         if self.sets_leases && self.rng.random_ratio(1, 6) {
             let times = LEASES[self.rng.random_range(0..LEASES.len())];
             self.set_leases(times);
+        }
+        if self.has_rules && self.rng.random_ratio(1, 3) {
+            self.change_rules();
         }
         if vms.is_empty() {
             return;

@@ -14,6 +14,7 @@ mod log_grows;
 mod one_end;
 mod one_log;
 mod one_runner;
+mod promised;
 mod reasons;
 mod removed;
 mod renewals;
@@ -78,6 +79,8 @@ pub struct Truth {
     pub to_end: BTreeSet<(VmId, Token)>,
     /// The vote and the count of committed entries that each node had last.
     pub promised: BTreeMap<usize, (Vote, usize)>,
+    /// The VMs of the node that was just lost, if the cluster had promised to tolerate that.
+    pub promised_restarts: BTreeSet<VmId>,
     /// Machines whose deletion was forgotten with the majority: their disks may be gone.
     pub undeleted: BTreeSet<VmId>,
 }
@@ -103,6 +106,7 @@ impl Truth {
             kept: BTreeMap::new(),
             to_end: BTreeSet::new(),
             promised: BTreeMap::new(),
+            promised_restarts: BTreeSet::new(),
             undeleted: BTreeSet::new(),
         };
         for entry in log {
@@ -159,6 +163,7 @@ pub fn commit(world: &mut World, entry: Entry) {
     leases::check(world, &before, &envelope.command, reply.as_ref());
     one_end::check(world, &before);
     fit::check(world, &before, &envelope.command, reply.as_ref());
+    promised::committed(world, &before, &envelope.command);
     reasons::check(world, &before, &envelope);
     asked::check(world, &before, &envelope.command);
     requests::check(world, &envelope, reply.as_ref());
@@ -210,6 +215,7 @@ pub fn forgotten(world: &mut World, node: usize) {
     truth.terms.retain(|term, _| terms.contains(term));
     truth.steady = None;
     truth.without.clear();
+    truth.promised_restarts.clear();
     truth.log = before.log;
     truth.state = before.state;
     truth.holders = before.holders;
@@ -250,8 +256,11 @@ pub fn planned<'a>(
     world: &mut World,
     state: &ClusterState,
     told: &BTreeMap<NodeId, BTreeSet<VolumeId>>,
-    planned: impl Iterator<Item = &'a Command>,
+    planned: impl Iterator<Item = &'a Command> + Clone,
 ) {
+    for command in planned.clone() {
+        promised::planned(world, state, told, command);
+    }
     storm::check(world, state, told, planned);
 }
 

@@ -7,8 +7,7 @@ use cluster_model::migration::queue::Next;
 use cluster_model::scheduling::fleet::Reported;
 use cluster_model::{
     ClusterState, Command, Envelope, Loss, LossOutcome, NodeId, Observed, Reply, RequestId, VmId,
-    VolumeId, migration::queue, scheduling::decision, scheduling::drain, scheduling::failback,
-    scheduling::failover,
+    VolumeId, migration::queue, scheduling::decision,
 };
 use rand::Rng;
 
@@ -29,7 +28,7 @@ impl World {
         let (leads, knows, number) = (raft.role == Role::Leader, raft.knows(), raft.vote.term);
         let safeguards = mutants::safeguards(self.mutant);
         let unheard = self.mutant == Some(Mutant::VolumesUnheard);
-        let now = self.now;
+        let (now, has_rules) = (self.now, self.has_rules);
         let wall_ms = self.wall_ms(node);
         let Some(daemon) = self.daemon(node).filter(|daemon| daemon.leaving.is_none()) else {
             return;
@@ -69,7 +68,8 @@ impl World {
             let served = daemon.served.clone();
             let aborts = daemon.supervisor.aborts(&state, wall_ms, clock / MS);
             let nothing = BTreeMap::new();
-            let observed = observed(&state, if unheard { &nothing } else { &told }, &served);
+            let mut observed = observed(&state, if unheard { &nothing } else { &told }, &served);
+            observed.at_ms = wall_ms;
             let mut leave = daemon.paths.look(&state, &observed, clock / MS);
             let changes = daemon.redirects.look(&state, &observed, clock / MS);
             leave.extend(
@@ -78,7 +78,11 @@ impl World {
                     .map(|change| change.command(|| "0".repeat(64))),
             );
             leave.extend(daemon.redirects.leave(&state, &observed, clock / MS));
-            let mut planned = plans(&state, &observed);
+            let mut planned = daemon.scheduler.look(&state, &observed);
+            planned.extend(queued(&state, &observed));
+            if has_rules {
+                planned.extend(daemon.optimizer.look(&state, &observed, clock / MS));
+            }
             planned.extend(leave.into_iter().map(|command| ("paths", command)));
             planned.extend(aborts.into_iter().map(|command| ("supervision", command)));
             let commands = planned.iter().map(|(_, command)| command);
@@ -205,11 +209,11 @@ fn observed(
     Observed::of(state, reports)
 }
 
-fn plans(state: &ClusterState, observed: &Observed) -> Vec<(&'static str, Command)> {
-    let starts = failover::plan(state, observed)
-        .into_iter()
-        .map(|command| ("failover", command));
-    let moves = queue::next(state, observed).into_iter().map(|next| {
+fn queued(
+    state: &ClusterState,
+    observed: &Observed,
+) -> impl Iterator<Item = (&'static str, Command)> + use<> {
+    queue::next(state, observed).into_iter().map(|next| {
         let command = match next {
             Next::Start { migration, expects } => Command::StartMigration {
                 migration,
@@ -219,12 +223,5 @@ fn plans(state: &ClusterState, observed: &Observed) -> Vec<(&'static str, Comman
             Next::Abort { migration, reason } => Command::AbortMigration { migration, reason },
         };
         ("migrations", command)
-    });
-    let drains = drain::next(state, observed)
-        .into_iter()
-        .map(|command| ("drain", command));
-    let returns = failback::next(state, observed)
-        .into_iter()
-        .map(|command| ("failback", command));
-    starts.chain(moves).chain(drains).chain(returns).collect()
+    })
 }

@@ -32,6 +32,7 @@ mod mutants;
 mod queue;
 pub mod raft;
 mod recovery;
+mod rules;
 mod setup;
 mod snapshots;
 mod storage;

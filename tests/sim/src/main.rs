@@ -49,7 +49,10 @@ fn mutant(name: &str) -> Option<Mutant> {
 fn main() -> ExitCode {
     let args = Args::parse();
     // An assertion of the code under test is a violation like any other, and is reported as one.
-    std::panic::set_hook(Box::new(|_| {}));
+    // A replay also prints where it failed.
+    if args.seed.is_none() {
+        std::panic::set_hook(Box::new(|_| {}));
+    }
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     if let Some(seed) = args.seed {
         return replay(seed, &args);

@@ -170,6 +170,7 @@ pub fn create(called: &str, disks: Vec<DiskSpec>, on_isolation: OnIsolation) -> 
             witness: None,
             tags: BTreeSet::new(),
             uuid: None,
+            scheduling: Default::default(),
         },
         disks,
         desired: Desired::Running,

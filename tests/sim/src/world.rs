@@ -127,6 +127,10 @@ pub struct Daemon {
     pub heard_at: Option<u64>,
     /// When the controllers planned last.
     pub planned_at: u64,
+    /// The memory of its planners.
+    pub scheduler: cluster_model::scheduling::controller::Scheduler,
+    /// The memory of its rule repair and load balancing.
+    pub optimizer: cluster_model::scheduling::controller::Optimizer,
     /// What it has seen of open migrations.
     pub supervisor: cluster_model::migration::supervisor::Supervisor,
     /// The ways to volumes that it has heard are cut.
@@ -215,6 +219,8 @@ pub struct Counts {
     pub aborts: u64,
     /// Nodes declared lost.
     pub losses: u64,
+    /// Restarts that the failure tolerance had promised.
+    pub promises_kept: u64,
     /// Guests that were let run.
     pub runs: u64,
     /// Flushes that guests were told of.
@@ -296,6 +302,8 @@ pub struct World {
     pub end_at: u64,
     /// Somebody sets the lease times again and again: elsewhere they rest, so that what takes long has the time.
     pub sets_leases: bool,
+    /// Whether an administrator changes the placement rules, and the leader repairs and balances.
+    pub has_rules: bool,
     /// A majority that was lost for good.
     pub recovery: Recovery,
     /// The one fault of the crash matrix, where there is no other.
@@ -319,6 +327,7 @@ impl World {
         let machines = rng.random_range(2..=4);
         let mut world = World::with(rng, [members, count], machines, mutant, verbose);
         world.sets_leases = seed.is_multiple_of(4);
+        world.has_rules = seed.is_multiple_of(3);
         world.calm_at = world.now + world.rng.random_range(20..50) * S;
         world.end_at = world.calm_at + 60 * S;
         let first = world.now + 6 * S;
@@ -384,6 +393,7 @@ impl World {
             asleep: None,
             end_at: 0,
             sets_leases: false,
+            has_rules: false,
             recovery: Recovery::default(),
             scene: None,
             drill: None,

@@ -34,7 +34,7 @@ fn a_seed_is_a_history() {
 #[test]
 fn much_happens_in_them() {
     let mut cutovers = 0;
-    let mut losses = 0;
+    let (mut losses, mut promises_kept) = (0, 0);
     let mut flushes = 0;
     let (mut in_part, mut replaced, mut failed) = (0, 0, 0);
     let (mut left, mut let_in, mut voters, mut installs, mut restarts) = (0, 0, 0, 0, 0);
@@ -46,6 +46,7 @@ fn much_happens_in_them() {
         merges += world.counts.merges;
         cutovers += world.counts.cutovers;
         losses += world.counts.losses;
+        promises_kept += world.counts.promises_kept;
         flushes += world.counts.flushes;
         in_part += world.counts.claims_in_part;
         replaced += world.counts.creates.min(world.counts.deletes);
@@ -56,7 +57,7 @@ fn much_happens_in_them() {
         installs += world.counts.installs;
         restarts += world.counts.from_snapshot;
     }
-    assert!(cutovers > 10 && losses > 5 && flushes > 1_000);
+    assert!(cutovers > 10 && losses > 5 && promises_kept > 0 && flushes > 1_000);
     assert!(reverts > 0 && merges > 0);
     assert!(in_part > 0 && replaced > 0 && failed > 0);
     assert!(left > 0 && let_in > 0 && voters > 10 && installs > 0 && restarts > 0);

@@ -1,4 +1,4 @@
-//! From the kill of a node (daemon, broker, monitors) to its machine running elsewhere, default timing.
+//! From the kill of a node (daemon, broker, monitors) to its machine running elsewhere.
 
 use std::time::Instant;
 
@@ -16,6 +16,9 @@ struct Args {
     /// Kills of each kind.
     #[arg(long, default_value_t = 5)]
     rounds: u32,
+    /// Use the timing of `cluster init --fast`.
+    #[arg(long)]
+    fast: bool,
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
@@ -23,7 +26,7 @@ async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     let mut result = figures::Result::new("failover");
     let mut cluster = TestCluster::start(Setup {
-        fast: false,
+        fast: args.fast,
         relay: false,
         ..Setup::default()
     })
@@ -34,6 +37,7 @@ async fn main() -> anyhow::Result<()> {
         change: Some(clusterctl::client::change(None, "bench")),
         settings: Some(Settings {
             losses_max: Some(200),
+            balance_auto: Some(false),
             ..Settings::default()
         }),
     };

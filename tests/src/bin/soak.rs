@@ -53,6 +53,7 @@ async fn soak(cluster: &mut TestCluster, args: &Args) -> anyhow::Result<String> 
         change: Some(clusterctl::client::change(None, "soak")),
         settings: Some(Settings {
             losses_max: Some(200),
+            balance_auto: Some(false),
             ..Settings::default()
         }),
     };

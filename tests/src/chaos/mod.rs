@@ -436,6 +436,7 @@ impl World {
                     let vm = self.cluster.vm(name).await?;
                     if vm.desired != "running" || !vm.held.is_empty() {
                         let request = VmStartRequest {
+                            skip_admission: false,
                             change: Some(change(None, "chaos")),
                             name: name.into(),
                             node: String::new(),

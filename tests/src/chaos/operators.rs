@@ -167,6 +167,7 @@ impl Workplace {
                     Ok(format!("stop {name}"))
                 } else {
                     let request = VmStartRequest {
+                        skip_admission: false,
                         change: change(),
                         name: name.clone(),
                         node: String::new(),

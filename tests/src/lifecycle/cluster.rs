@@ -55,6 +55,8 @@ impl Cluster {
             let key = key.expose().to_owned();
             client.variables.push(("BATON_RECOVERY_KEY", key));
         }
+        // An automatic migration would make the next step's refusals unpredictable.
+        client.query("cluster set balance_auto=false")?;
         for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
             runtime.spawn(async move {
                 if let Ok(mut signals) = signal(kind) {

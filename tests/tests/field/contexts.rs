@@ -35,7 +35,7 @@ async fn a_context_made_from_one_node_survives_the_loss_of_that_node() -> anyhow
         .ended(0)?
         .json()?;
     ensure!(plan["node"] == "n1", "{plan}");
-    ctl(home, "drain n2 n1").await?.ended(2)?;
+    ctl(home, "uncordon n2 n1").await?.ended(2)?;
 
     cluster.isolate(&followers[0], false);
     ctl(home, "status").await?.ended(0)?;

@@ -47,6 +47,18 @@ pub(crate) const ERROR_CODES: &[ErrorCode] = &[
         manual: Some("operations.md#connect-to-a-cluster"),
     },
     ErrorCode {
+        name: "E-ADMISSION",
+        meaning: "The change would leave too little capacity for failover.",
+        causes: &[
+            "`admission_policy` is `enforce`, and after the change some VM could not restart. The message gives an example.",
+        ],
+        next_steps: &[
+            "See `clusterctl ha status` and `clusterctl capacity`. Add a node, or stop or shrink VMs.",
+            "To accept the risk, use `vm start --skip-admission`, or set `admission_policy` to `warn`.",
+        ],
+        manual: Some("high-availability.md#admission-control"),
+    },
+    ErrorCode {
         name: "E-BACKUP",
         meaning: "A backup of the cluster state cannot be read or written.",
         causes: &[
@@ -595,9 +607,10 @@ pub(crate) const ERROR_CODES: &[ErrorCode] = &[
     },
     ErrorCode {
         name: "E-RULE",
-        meaning: "A placement rule forbids this node for the VM.",
+        meaning: "A placement rule forbids the request.",
         causes: &[
             "An affinity, anti-affinity or possible-owners rule excludes the node. The message names the rule.",
+            "A new rule contradicts other hard rules. The message names them.",
         ],
         next_steps: &[
             "Choose another node, or change or remove the rule (`clusterctl rule list`).",

@@ -20,7 +20,7 @@ pub(crate) struct Setting {
 impl Setting {
     /// The value in a new cluster.
     pub fn default_value(&self) -> Value {
-        (self.read)(&Settings::default())
+        (self.read)(&Settings::default().for_new_cluster())
     }
 
     /// The same, as `cluster set` accepts it.
@@ -177,15 +177,16 @@ pub(crate) const SETTINGS: &[Setting] = &[
     Setting {
         name: "balance_auto",
         meaning: "Whether the load balancer runs automatically.",
-        details: "If not, it runs only on `clusterctl balance run`.",
+        details: "If not, it runs only on `clusterctl balance run`. In a cluster created by an earlier release, it is \
+ off until you set it.",
         allowed: Allowed::OneOf(&["true", "false"]),
         read: |settings| json!(settings.balance_auto),
     },
     Setting {
         name: "balance_level",
         meaning: "The load above which the balancer moves VMs off a node.",
-        details: "`low` is 80%, and `medium` is 70%. `high` is 60%, or 5 percentage points above the cluster's \
-                  average.",
+        details: "`low` is 80%, `medium` 70% and `high` 60%. The balancer also acts when two nodes' loads differ by \
+                  more than 40, 20 or 5 percentage points, respectively.",
         allowed: Allowed::OneOf(&["low", "medium", "high"]),
         read: |settings| json!(settings.balance_level),
     },
@@ -202,6 +203,41 @@ pub(crate) const SETTINGS: &[Setting] = &[
         details: "",
         allowed: Allowed::Range(0, u32::MAX as u64),
         read: |settings| json!(settings.balance_cooldown_s),
+    },
+    Setting {
+        name: "balance_hold_s",
+        meaning: "How long an overload or a new node must last before the balancer reacts.",
+        details: "CPU demand is averaged over the same time.",
+        allowed: Allowed::Range(1, 86_400),
+        read: |settings| json!(settings.balance_hold_s),
+    },
+    Setting {
+        name: "admission_policy",
+        meaning: "What happens when a change would leave too little capacity for failover.",
+        details: "`warn` makes the change, with a warning and an alert. `enforce` refuses it. Failovers and drains are never refused.",
+        allowed: Allowed::OneOf(&["off", "warn", "enforce"]),
+        read: |settings| json!(settings.admission_policy),
+    },
+    Setting {
+        name: "admission_nodes",
+        meaning: "The number of simultaneous node failures to keep capacity for.",
+        details: "",
+        allowed: Allowed::Range(1, 4),
+        read: |settings| json!(settings.admission_nodes),
+    },
+    Setting {
+        name: "admission_domain",
+        meaning: "Whether to keep capacity for the loss of a whole fault domain too.",
+        details: "The node label `fault-domain` defines the domains.",
+        allowed: Allowed::OneOf(&["true", "false"]),
+        read: |settings| json!(settings.admission_domain),
+    },
+    Setting {
+        name: "starts_max",
+        meaning: "The number of VMs that start at once on a node.",
+        details: "0 is unlimited.",
+        allowed: Allowed::Range(0, 1_000),
+        read: |settings| json!(settings.starts_max),
     },
     Setting {
         name: "settle_ms_min",
@@ -221,9 +257,16 @@ pub(crate) const SETTINGS: &[Setting] = &[
     Setting {
         name: "losses_max",
         meaning: "The number of losses within an hour after which a node is quarantined.",
-        details: "A quarantined node runs no VMs until `clusterctl uncordon`.",
+        details: "A quarantined node runs no VMs until `quarantine_s` has passed, or until `clusterctl uncordon`.",
         allowed: Allowed::Range(1, 255),
         read: |settings| json!(settings.losses_max),
+    },
+    Setting {
+        name: "quarantine_s",
+        meaning: "How long a quarantine lasts after the node's last loss.",
+        details: "With 0, it lasts until `clusterctl uncordon`.",
+        allowed: Allowed::Range(0, 2_592_000),
+        read: |settings| json!(settings.quarantine_s),
     },
     Setting {
         name: "backup_every_h",

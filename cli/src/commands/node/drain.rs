@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use proto::admin::{
-    DrainMove, DrainPlan, DrainState, DrainStatus, NodeDrainRequest, NodeDrainStatusRequest,
-    NodeState, NodeUncordonRequest,
+    DrainPlan, DrainState, DrainStatus, NodeDrainRequest, NodeDrainStatusRequest, NodeState,
+    NodeUncordonRequest,
 };
 
-use crate::Context;
+use super::drain_text::{drain_line, each_plan, moves_table, moving_words, plan_text};
 use crate::client::{CliError, Connection, exit};
 use crate::output::{self, Format};
+use crate::{Context, span};
 
 /// How often a running drain is looked at.
 const DRAIN_LOOK: Duration = Duration::from_millis(250);
@@ -24,19 +25,66 @@ const SUMMARY_PATIENCE: Duration = Duration::from_secs(2);
 #[command(after_help = "\
 Examples:
   clusterctl drain n1 --dry-run
-  clusterctl drain n1 --with-storage")]
+  clusterctl drain n1 --with-storage
+  clusterctl drain n1 n2 --deadline 20m --on-deadline shutdown")]
 pub struct DrainArgs {
-    /// The node to drain. `drain node NAME` is accepted too.
-    node: String,
-    /// The name, in `drain node NAME`.
-    #[arg(hide = true)]
-    name: Option<String>,
-    /// Also migrate disks that no other node can access.
-    #[arg(long)]
-    with_storage: bool,
+    /// The nodes to drain in one plan. `drain node NAME` is accepted too.
+    #[arg(value_name = "NODE", value_delimiter = ',', required = true)]
+    nodes: Vec<String>,
+    #[command(flatten)]
+    options: DrainOptions,
     /// Show the plan without running it.
     #[arg(long)]
     dry_run: bool,
+}
+
+/// The options that `drain` and `node maintain` share.
+#[derive(Debug, clap::Args)]
+pub(super) struct DrainOptions {
+    /// Also migrate disks that no other node can access.
+    #[arg(long)]
+    with_storage: bool,
+    /// Stop waiting for migrations after this time, such as 20m.
+    #[arg(long, value_name = "DURATION", value_parser = span::timeout_s)]
+    deadline: Option<u32>,
+    /// What happens to the VMs that are still on the node at the deadline.
+    #[arg(
+        long,
+        value_enum,
+        value_name = "ACTION",
+        default_value = "stay",
+        requires = "deadline"
+    )]
+    on_deadline: OnDeadline,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum OnDeadline {
+    /// They keep running there, and the drain is incomplete.
+    Stay,
+    /// They shut down and restart on other nodes.
+    Shutdown,
+}
+
+impl DrainOptions {
+    /// The request for a dry run, without its change record.
+    pub(super) fn request(&self, node: &str, other_nodes: &[String]) -> NodeDrainRequest {
+        NodeDrainRequest {
+            change: None,
+            node: node.to_owned(),
+            other_nodes: other_nodes.to_vec(),
+            with_storage: self.with_storage,
+            dry_run: true,
+            deadline_s: self.deadline.unwrap_or(0),
+            shutdown_at_deadline: self.on_deadline == OnDeadline::Shutdown,
+        }
+    }
+
+    /// How long to follow the drain. Unless --timeout is given, that includes the deadline.
+    pub(super) fn timeout(&self, c: &Context) -> Duration {
+        let deadline_s = self.deadline.filter(|_| !c.timeout_given).unwrap_or(0);
+        c.timeout + Duration::from_secs(deadline_s.into())
+    }
 }
 
 /// `uncordon`.
@@ -75,59 +123,100 @@ fn node_name(first: &str, second: Option<String>) -> Result<String, CliError> {
 /// # Errors
 /// If the request fails.
 pub async fn drain(c: &Context, mut args: DrainArgs) -> Result<ExitCode, CliError> {
-    args.node = node_name(&args.node, args.name.take())?;
-    let mut connection = c.connect().await?;
-    let ask = |dry_run| NodeDrainRequest {
-        change: c.change(),
-        node: args.node.clone(),
-        with_storage: args.with_storage,
-        dry_run,
-    };
-    let plan = connection.api.node_drain(ask(true)).await?.into_inner();
-    for warning in plan.warnings.iter().filter(|_| c.output == Format::Table) {
-        eprintln!("warning: {warning}");
+    if args.nodes.len() > 1 && args.nodes[0] == "node" {
+        args.nodes.remove(0);
     }
+    let mut connection = c.connect().await?;
+    let request = NodeDrainRequest {
+        change: c.change(),
+        ..args.options.request(&args.nodes[0], &args.nodes[1..])
+    };
+    let plan = preview(&mut connection, &request).await?;
     if args.dry_run {
-        match c.output {
-            Format::Json => output::json(&plan)?,
-            Format::Table => output::text(plan_text(&plan))?,
-        }
-        return Ok(if plan.cannot_move > 0 {
-            ExitCode::from(exit::IN_PART)
-        } else {
-            ExitCode::SUCCESS
-        });
+        return tell_plan(c, &plan);
     }
     if c.output == Format::Table {
+        warn(&plan);
         eprintln!("{}", plan_text(&plan));
     }
-    if plan.cannot_move > 0
-        && !output::confirm(
-            c.yes,
-            &format!(
-                "{} of its VMs cannot move. Drain {} anyway?",
-                plan.cannot_move, args.node
-            ),
-        )?
-    {
-        return Ok(ExitCode::FAILURE);
+    for plan in each_plan(&plan).filter(|plan| plan.cannot_move > 0) {
+        let question = format!(
+            "{} of its VMs cannot move. Drain {} anyway?",
+            plan.cannot_move, plan.node
+        );
+        if !output::confirm(c.yes, &question)? {
+            return Ok(ExitCode::FAILURE);
+        }
     }
-    let plan = connection.api.node_drain(ask(false)).await?.into_inner();
+    let request = NodeDrainRequest {
+        dry_run: false,
+        ..request
+    };
+    let plan = connection.api.node_drain(request).await?.into_inner();
     if c.no_wait {
         if c.output == Format::Json {
             output::json(&plan)?;
         }
         return Ok(ExitCode::SUCCESS);
     }
-    let status = watch_drain(&mut connection, &args.node, c.timeout).await?;
-    match c.output {
-        Format::Json => output::json(&status)?,
-        Format::Table => output::text(drain_line(&status))?,
+    let mut statuses = Vec::new();
+    for plan in each_plan(&plan) {
+        statuses.push(watch_drain(&mut connection, &plan.node, args.options.timeout(c)).await?);
     }
-    Ok(match status.state() {
-        DrainState::Drained => ExitCode::SUCCESS,
-        DrainState::Incomplete => ExitCode::from(exit::IN_PART),
-        _ => ExitCode::FAILURE,
+    let text = statuses
+        .iter()
+        .map(drain_line)
+        .collect::<Vec<_>>()
+        .join("\n");
+    match &statuses[..] {
+        [only] if args.nodes.len() == 1 => c.tell(only, text)?,
+        all => c.tell(&all, text)?,
+    };
+    let count = |state: DrainState| {
+        statuses
+            .iter()
+            .filter(|status| status.state() == state)
+            .count()
+    };
+    Ok(
+        match (count(DrainState::Drained), count(DrainState::Incomplete)) {
+            (drained, incomplete) if drained + incomplete < statuses.len() => ExitCode::FAILURE,
+            (_, 0) => ExitCode::SUCCESS,
+            _ => ExitCode::from(exit::IN_PART),
+        },
+    )
+}
+
+/// Sends the request for a dry run.
+pub(super) async fn preview(
+    connection: &mut Connection,
+    request: &NodeDrainRequest,
+) -> Result<DrainPlan, CliError> {
+    if request.deadline_s > 0 || !request.other_nodes.is_empty() {
+        connection.require_scheduler().await?;
+    }
+    Ok(connection
+        .api
+        .node_drain(request.clone())
+        .await?
+        .into_inner())
+}
+
+pub(super) fn warn(plan: &DrainPlan) {
+    for warning in each_plan(plan).flat_map(|plan| &plan.warnings) {
+        eprintln!("warning: {warning}");
+    }
+}
+
+/// Prints the plan of a dry run.
+pub(crate) fn tell_plan(c: &Context, plan: &DrainPlan) -> Result<ExitCode, CliError> {
+    if c.output == Format::Table {
+        warn(plan);
+    }
+    c.tell(plan, plan_text(plan))?;
+    Ok(match each_plan(plan).any(|plan| plan.cannot_move > 0) {
+        true => ExitCode::from(exit::IN_PART),
+        false => ExitCode::SUCCESS,
     })
 }
 
@@ -186,7 +275,7 @@ pub async fn watch_drain(
             if status.state() != DrainState::Draining {
                 // What the last move measured comes a moment after it.
                 let ended = *ended.get_or_insert_with(Instant::now);
-                let told = status.gone == 0 || status.longest_blackout_us > 0;
+                let told = status.gone <= status.shut_down || status.longest_blackout_us > 0;
                 if told || ended.elapsed() > SUMMARY_PATIENCE {
                     return Ok(status);
                 }
@@ -207,134 +296,6 @@ pub async fn watch_drain(
             timeout.as_secs()
         )))
     })
-}
-
-fn moving_words(status: &DrainStatus) -> String {
-    let mut words: Vec<String> = status
-        .moving
-        .iter()
-        .map(|migration| {
-            let percent = match migration.memory_total_bytes {
-                0 => 0,
-                all => 100 - 100 * migration.remaining_bytes.min(all) / all,
-            };
-            format!("{} → {} {percent}%", migration.vm, migration.to)
-        })
-        .collect();
-    if !status.waiting.is_empty() {
-        words.push(format!("{} waiting", status.waiting.len()));
-    }
-    words.join(", ")
-}
-
-/// The plan as a table.
-pub fn plan_text(plan: &DrainPlan) -> String {
-    match plan.power_off.as_str() {
-        "" => moves_text(plan),
-        why => format!("{}\n! {why}", moves_text(plan).trim_end()),
-    }
-}
-
-fn moves_text(plan: &DrainPlan) -> String {
-    let moves = plan.moves.len() - plan.cannot_move as usize;
-    if plan.moves.is_empty() {
-        return format!("Plan for {}: no VM is running on it", plan.node);
-    }
-    let leave = output::counted(moves as u64, "VM");
-    let mut text = format!(
-        "Plan for {}: {leave} to migrate, {} cannot move · predicted {} ({})",
-        plan.node,
-        plan.cannot_move,
-        output::millis(plan.predicted_ms),
-        plan.predicted_from,
-    );
-    text.push('\n');
-    text.push_str(&moves_table(&plan.moves));
-    text
-}
-
-fn moves_table(moves: &[DrainMove]) -> String {
-    let rows = moves
-        .iter()
-        .map(|m| {
-            let cannot = m.how == "none";
-            vec![
-                m.vm.clone(),
-                if cannot {
-                    "cannot move".into()
-                } else {
-                    m.how.clone()
-                },
-                m.to.clone(),
-                if cannot {
-                    String::new()
-                } else {
-                    output::millis(m.predicted_ms)
-                },
-                if cannot {
-                    String::new()
-                } else {
-                    format!("{} ms", m.predicted_blackout_ms)
-                },
-                m.why.clone(),
-            ]
-        })
-        .collect();
-    output::table_string(
-        &["VM", "HOW", "TO", "PREDICTED", "DOWNTIME TARGET", "WHY"],
-        rows,
-    )
-}
-
-pub(super) fn drain_line(status: &DrainStatus) -> String {
-    let summary = drain_summary(status);
-    if status.stranded.is_empty() {
-        return summary;
-    }
-    format!(
-        "{}\n! stopped VMs cannot start without {} ({}); move each one: clusterctl vm move-storage VM --to-volume VOLUME",
-        summary.trim_end(),
-        status.node,
-        status.stranded.join(", ")
-    )
-}
-
-fn drain_summary(status: &DrainStatus) -> String {
-    let node = &status.node;
-    match status.state() {
-        DrainState::Drained => format!(
-            "✔ {node} is drained{} · {} migrated{}{}\n  to return it to service: clusterctl uncordon {node} --failback",
-            match status.power_off.is_empty() {
-                true => " and safe to power off",
-                false => "",
-            },
-            output::counted(status.gone, "VM"),
-            match status.gone {
-                0 => String::new(),
-                _ => format!(
-                    " in {} · longest downtime {}",
-                    output::millis(status.elapsed_ms),
-                    output::micros(status.longest_blackout_us)
-                ),
-            },
-            match status.power_off.as_str() {
-                "" => String::new(),
-                why => format!("\n! {why}"),
-            }
-        ),
-        DrainState::Incomplete => format!(
-            "✘ {node} still runs {}; it accepts no others until you run: clusterctl uncordon {node}\n{}",
-            output::counted(status.stuck.len() as u64, "VM"),
-            moves_table(&status.stuck)
-        ),
-        DrainState::Draining => format!(
-            "drain        {} of {} moved, {}",
-            status.gone,
-            status.machines,
-            moving_words(status)
-        ),
-        DrainState::NotDraining => format!("{node}: not-draining"),
-    }
 }
 
 /// `clusterctl uncordon`.

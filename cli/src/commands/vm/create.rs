@@ -10,6 +10,7 @@ use proto::admin::{
 
 use super::cloud_init::CloudInitArgs;
 use super::devices::{self, Disk, Nic, PcArgs, Profile, random_mac};
+use super::scheduling::SchedulingArgs;
 use super::sizes::parse_mib;
 use super::{disk_files, settle};
 use crate::Context;
@@ -77,7 +78,7 @@ pub struct CreateArgs {
     /// first.
     #[arg(long, default_value_t = 500)]
     priority: u16,
-    /// Add a tag. Access tokens can be limited to VMs with a tag. Can be repeated.
+    /// Add a tag. Placement rules, backup schedules and access tokens can select VMs by tag. Can be repeated.
     #[arg(long)]
     tag: Vec<String>,
     /// Disable high availability: do not restart the VM on another node when its node is lost.
@@ -122,6 +123,8 @@ pub struct CreateArgs {
     /// Create the VM without starting it.
     #[arg(long)]
     no_start: bool,
+    #[command(flatten)]
+    scheduling: SchedulingArgs,
 }
 
 /// Has a machine's description be another machine's: what tells it from others is new.
@@ -210,6 +213,7 @@ fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
         ..VmSpec::default()
     };
     devices::set_cpu_model(&mut spec, &args.cpu_model)?;
+    args.scheduling.apply(&mut spec);
     Ok(spec)
 }
 
@@ -342,6 +346,9 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
     equip(c, &mut connection, args, &mut spec).await?;
     if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
         super::is_understood(&mut connection).await?;
+    }
+    if spec.scheduling.is_some() {
+        connection.require_scheduler().await?;
     }
     let request = VmCreateRequest {
         change: c.change(),

@@ -6,6 +6,7 @@ use proto::admin::{Bus, HotGuest, OnEnd, OnIsolation, Transport, VmChange, VmSet
 
 use super::create::{hot_guest, on_end, transport};
 use super::devices::{self, Disk, Nic, PcArgs, Profile, pc_of};
+use super::scheduling::SchedulingArgs;
 use super::sizes::parse_mib;
 use super::{changes, find, is_understood, power};
 use crate::Context;
@@ -94,6 +95,8 @@ pub struct SetArgs {
     /// other.
     #[arg(long)]
     accept_disks: bool,
+    #[command(flatten)]
+    scheduling: SchedulingArgs,
 }
 
 fn disk_bus(text: &str) -> Result<(String, Bus), String> {
@@ -151,6 +154,10 @@ impl SetArgs {
         spec.on_isolation = self.on_isolation.map_or(spec.on_isolation, i32::from);
         spec.tags.retain(|tag| !self.remove_tag.contains(tag));
         spec.tags.extend(self.add_tag.iter().cloned());
+        if self.scheduling.are_given() {
+            connection.require_scheduler().await?;
+            self.scheduling.apply(spec);
+        }
         self.edit_devices(now, spec)
     }
 

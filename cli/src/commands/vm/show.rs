@@ -56,6 +56,12 @@ pub(super) fn describe(vm: &VmView) -> String {
     if !tags.is_empty() {
         lines.push(format!("tags         {}", tags.join(", ")));
     }
+    if let Some(policy) = vm.spec.as_ref().and_then(|spec| spec.scheduling.as_ref()) {
+        lines.push(format!(
+            "scheduling   {}",
+            super::scheduling::describe(policy)
+        ));
+    }
     if !vm.held.is_empty() {
         lines.push(format!("held         {}", vm.held));
     }

@@ -45,6 +45,10 @@ const VIEWER: &[&str] = &[
     "Events",
     "Why",
     "BalanceStatus",
+    "Capacity",
+    "HaStatus",
+    "HaSimulate",
+    "PlanExport",
     "RuleList",
     "CaShow",
     "UpgradeStatus",
@@ -90,12 +94,15 @@ const OPERATOR: &[&str] = &[
     "MigrationCancel",
     "MigrationLimit",
     "BalanceRun",
+    "HaArm",
+    "NodeLabel",
     "RuleSet",
     "VolumeFiles",
 ];
 const ADMIN: &[&str] = &[
     "ClusterInit",
     "SettingsSet",
+    "HaDisarm",
     "NodeAdd",
     "NodeJoin",
     "NodeRemove",
@@ -202,7 +209,9 @@ fn a_narrowed_token_touches_its_own_machines_and_only_looks_at_the_rest() {
                     || call.as_str().starts_with("Operation")
                     || [Call::MigrationCancel, Call::MigrationLimit].contains(&call))
                 && ![Call::VmBackupVerify, Call::VmBackupPrune].contains(&call);
-            let looks = VIEWER.contains(&call.as_str());
+            // These name the VMs of the whole cluster.
+            let names_all = [Call::HaStatus, Call::HaSimulate, Call::PlanExport].contains(&call);
+            let looks = VIEWER.contains(&call.as_str()) && !names_all;
             let may = |who: &Who, on| authorise(who, call, on).is_ok();
             let touches = role_will_do && (of_machine || looks);
             assert_eq!(may(&mine, Some(vm)), touches, "{call} on its own");

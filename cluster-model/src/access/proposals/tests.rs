@@ -100,6 +100,18 @@ fn rule(command: &Command) -> Rule {
         | Command::VolumeMeasured { .. }
         | Command::Note { .. } => Rule::Own,
         // The listed command is a user's; reports are tested with the operations.
+        Command::Scheduling(command) => match command {
+            SchedulingCommand::MissingBridges { .. } => Rule::Own,
+            SchedulingCommand::StartDrains { .. }
+            | SchedulingCommand::SetLabels { .. }
+            | SchedulingCommand::Arm { .. } => Rule::Cluster(Role::Operator),
+            SchedulingCommand::Disarm { .. } | SchedulingCommand::Admit { .. } => {
+                Rule::Cluster(Role::Admin)
+            }
+            SchedulingCommand::Restart { .. }
+            | SchedulingCommand::ReleaseQuarantine { .. }
+            | SchedulingCommand::CloseFailover { .. } => Rule::Never,
+        },
         Command::Operation(_) => Rule::Machine(Role::Operator),
         Command::AbortMigration { .. } => Rule::OwnOrMachine(Role::Operator),
         Command::Snapshot { change, .. } => match change {
@@ -133,9 +145,11 @@ fn rule(command: &Command) -> Rule {
         | Command::SetDesired { .. } => Rule::Machine(Role::Operator),
         Command::QueueMigration { cause, .. } => match cause {
             MigrationCause::Asked => Rule::Machine(Role::Operator),
-            MigrationCause::Drain(_) | MigrationCause::Balance | MigrationCause::Failback(_) => {
-                Rule::Cluster(Role::Operator)
-            }
+            MigrationCause::Drain(_)
+            | MigrationCause::Balance
+            | MigrationCause::Failback(_)
+            | MigrationCause::MakeRoom(_)
+            | MigrationCause::Repair => Rule::Cluster(Role::Operator),
         },
         Command::StartDrain { .. }
         | Command::HostOff { .. }

@@ -26,7 +26,7 @@ fn heard(reaches: &[(u64, bool)]) -> Observed {
         nodes: nodes
             .map(|(node, reaches)| (NodeId(*node), load(*reaches)))
             .collect(),
-        vm_cpu_milli: BTreeMap::new(),
+        ..Observed::default()
     }
 }
 

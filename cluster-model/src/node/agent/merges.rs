@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use super::act::Act;
 use super::view::Sight;
 use crate::ids::VmId;
-use crate::replicated::state::{ClusterState, Vm};
+use crate::replicated::state::{ClusterState, Key, Vm};
 
 /// Concurrent steps on one node. Each competes with guests for storage bandwidth.
 const RUNNING_MAX: usize = 2;
-/// The interval between searches for work, ns. A search visits every VM of the cluster.
+/// The interval between searches for work, ns.
 const SEARCH_INTERVAL_NS: u64 = 250_000_000;
 /// The pause after a failed step, ns.
 const RETRY_PAUSE_NS: u64 = 2_000_000_000;
@@ -39,7 +39,7 @@ impl Merges {
         }
         self.next_search_ns = now_ns + SEARCH_INTERVAL_NS;
         let is_mine = |vm: &Vm| state.merging_node(vm) == Some(sight.me);
-        let mut steps: BTreeMap<VmId, Act> = (state.vms.values())
+        let mut steps: BTreeMap<VmId, Act> = (state.vms.with(Key::Merging))
             .filter_map(|vm| Some((vm.id, next_step(state, vm).filter(|_| is_mine(vm))?)))
             .collect();
         self.turns

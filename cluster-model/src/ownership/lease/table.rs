@@ -305,6 +305,9 @@ impl LeaseTable {
     /// the next look on.
     pub(super) fn lost(&mut self, state: &ClusterState, now_ns: u64) -> Vec<(NodeId, Command)> {
         self.seat_newcomers(state, now_ns);
+        if state.scheduling.disarmed.is_some() {
+            return Vec::new();
+        }
         state
             .nodes
             .values()

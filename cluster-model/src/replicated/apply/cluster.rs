@@ -168,6 +168,8 @@ impl ClusterState {
             return;
         };
         self.drains.remove(&node);
+        self.scheduling.labels.remove(&node);
+        self.scheduling.missing_bridges.remove(&node);
         for volume in self.volumes.values_mut() {
             volume
                 .redirected
@@ -366,7 +368,12 @@ impl ClusterState {
         duration_ms: u32,
     ) -> Applied {
         let level = self.level;
-        if duration_ms > ABSENT_MS_MAX {
+        let disarmed_ms = self
+            .scheduling
+            .disarmed
+            .as_ref()
+            .map_or(0, |it| it.duration_ms);
+        if duration_ms > ABSENT_MS_MAX.max(disarmed_ms) {
             return Err(Rejection::TooLarge {
                 what: "announced absence (ms)".into(),
                 max: u64::from(ABSENT_MS_MAX),
@@ -389,6 +396,10 @@ impl ClusterState {
             duration_ms: duration_ms.max(earlier_ms),
         });
         let name = known.name.clone();
+        // The event of the disarming stands for the announcements of all nodes.
+        if disarmed_ms > 0 {
+            return Ok(Outcome::Nothing);
+        }
         self.note(
             entry,
             Severity::Info,
@@ -499,12 +510,13 @@ impl ClusterState {
         cause: OwnershipCause,
     ) -> Result<(), Rejection> {
         let owned: Vec<VmId> = self.owned_by(node).map(|vm| vm.id).collect();
-        for vm in owned {
+        for &vm in &owned {
             self.change_owner(entry, vm, None, cause, true)?;
             if cause == OwnershipCause::NodeLost {
                 self.hold_after_loss(entry, vm, node)?;
             }
         }
+        self.open_failover(entry, node, cause, &owned);
         Ok(())
     }
 

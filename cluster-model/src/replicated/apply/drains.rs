@@ -15,13 +15,7 @@ use crate::replicated::text::text;
 use crate::safeguards::Safeguard;
 
 impl ClusterState {
-    pub(super) fn start_drain(
-        &mut self,
-        entry: &mut Entry<'_>,
-        node: NodeId,
-        reason: &str,
-        with_storage: bool,
-    ) -> Applied {
+    pub(super) fn check_drain(&self, node: NodeId, reason: &str) -> Result<(), Rejection> {
         let level = self.level;
         if reason.len() > REASON_BYTES_MAX {
             return Err(Rejection::TooLarge {
@@ -29,8 +23,7 @@ impl ClusterState {
                 max: REASON_BYTES_MAX as u64,
             });
         }
-        let known = self.node(node)?;
-        let name = known.name.clone();
+        self.node(node)?;
         let running = self
             .drains
             .get(&node)
@@ -43,6 +36,19 @@ impl ClusterState {
                 hint: text!(level, "to follow the progress: clusterctl node show").into(),
             });
         }
+        Ok(())
+    }
+
+    pub(super) fn start_drain(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        reason: &str,
+        with_storage: bool,
+    ) -> Applied {
+        let level = self.level;
+        self.check_drain(node, reason)?;
+        let name = self.node(node)?.name.clone();
         self.failbacks.remove(&node);
         let machines: BTreeSet<VmId> = self.owned_by(node).map(|vm| vm.id).collect();
         for &vm in &machines {
@@ -64,6 +70,7 @@ impl ClusterState {
                 stuck: BTreeMap::new(),
                 machines,
                 with_storage,
+                deadline: None,
             },
         );
         // What was on its way there stays where it is.

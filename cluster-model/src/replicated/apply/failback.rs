@@ -7,7 +7,7 @@ use crate::ids::{NodeId, VmId};
 use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
-use crate::replicated::state::{ClusterState, Failback};
+use crate::replicated::state::{ClusterState, Failback, Key};
 use crate::replicated::text::text;
 use crate::scheduling::failback::away;
 
@@ -46,9 +46,7 @@ impl ClusterState {
     /// Nothing returns to that node any more.
     pub(super) fn forget_home(&mut self, node: NodeId) {
         self.failbacks.remove(&node);
-        for vm in self.vms.values_mut().filter(|vm| vm.home == Some(node)) {
-            vm.home = None;
-        }
+        self.vms.update(Key::Home(node), |vm| vm.home = None);
     }
 
     /// Counts a return that failed; one that failed too often is not tried again.
@@ -126,11 +124,11 @@ impl ClusterState {
         let stays = failback.stays.len();
         self.failbacks.remove(&node);
         // Who came back by another way than a move is at home, too.
-        for vm in self.vms.values_mut() {
-            if vm.home == Some(node) && vm.ownership.owner == Some(node) {
+        self.vms.update(Key::Home(node), |vm| {
+            if vm.ownership.owner == Some(node) {
                 vm.home = None;
             }
-        }
+        });
         let name = self.node_label(node);
         let (severity, detail) = match stays {
             0 => (

@@ -3,10 +3,12 @@
 use super::{Applied, Entry};
 use crate::ids::{Incarnation, NodeId, VmId};
 use crate::ownership::fencing::Unfenced;
+use crate::replicated::event::Why;
 use crate::replicated::event::{Object, Severity, counted};
+use crate::replicated::level::SCHEDULER;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
-use crate::replicated::state::{ClusterState, Liveness};
+use crate::replicated::state::{ClusterState, Key, Liveness};
 use crate::replicated::text::text;
 
 impl ClusterState {
@@ -21,6 +23,16 @@ impl ClusterState {
         if known.incarnation != incarnation {
             return Err(Rejection::OtherIncarnation { node });
         }
+        if known.liveness == Liveness::Up && known.absence.is_some() && self.level >= SCHEDULER {
+            // No monitor is left that could use the absence's late deadline, so the loss need not wait for it.
+            self.node_lost(
+                entry,
+                node,
+                incarnation,
+                &Why::rule(format!("its host is off: {says}")),
+            )?;
+        }
+        let known = self.node(node)?;
         if !matches!(known.liveness, Liveness::Lost | Liveness::Quarantined) {
             return Err(Rejection::NodeInUse {
                 node,
@@ -52,13 +64,13 @@ impl ClusterState {
     pub(super) fn free_unfenced(&mut self, node: NodeId, incarnation: Incarnation) -> Vec<VmId> {
         let ended = Unfenced { node, incarnation };
         let mut freed = Vec::new();
-        for vm in self.vms.values_mut() {
+        self.vms.update(Key::Unfenced, |vm| {
             if vm.unfenced == Some(ended) {
                 vm.unfenced = None;
                 vm.held = None;
                 freed.push(vm.id);
             }
-        }
+        });
         freed
     }
 }

@@ -13,7 +13,7 @@ use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
-    ClusterState, Disk, DiskSpec, LEFTOVERS_MAX, Leftover, Liveness, NodeRole, Vm, Volume,
+    ClusterState, Disk, DiskSpec, Key, LEFTOVERS_MAX, Leftover, Liveness, NodeRole, Vm, Volume,
 };
 use crate::replicated::text::text;
 
@@ -270,7 +270,7 @@ impl ClusterState {
     pub fn disk_user(&self, volume: VolumeId, path: &str) -> Option<&Vm> {
         let is_it = |disk: &Disk| disk.volume == volume && disk.path == path;
         let was_it = |left: &Leftover| left.volume == volume && left.path == path;
-        let mut vms = self.vms.values();
+        let mut vms = self.vms.with(Key::file(volume, path));
         let user = vms.find(|vm| {
             let mut snapshots = vm.snapshots.iter().flat_map(|known| &known.files);
             vm.disks_spoken_for().any(is_it)

@@ -4,8 +4,11 @@ use crate::replicated::event::Object;
 use crate::replicated::level::RETAINED_EVENTS;
 use crate::replicated::state::{ClusterState, EVENTS_MAX};
 
+/// The decisions that a VM retains. Each takes about 1 KiB in every replica and snapshot.
+const DECISIONS_MAX: usize = 3;
+
 impl ClusterState {
-    /// Drops the oldest events. Each VM retains at most two of its own.
+    /// Drops the oldest events. Each VM retains its latest event and its last few decisions.
     pub(super) fn trim_events(&mut self) {
         while self.events.len() > EVENTS_MAX
             && let Some(event) = self.events.pop_front()
@@ -15,8 +18,11 @@ impl ClusterState {
                     && self.level >= RETAINED_EVENTS
                     && let Some(vm) = self.vms.get_mut(id)
                 {
-                    vm.retained_events
-                        .retain(|older| older.why.is_some() && event.why.is_none());
+                    let retained = &mut vm.retained_events;
+                    retained.retain(|older| older.why.is_some());
+                    if event.why.is_some() && retained.len() >= DECISIONS_MAX {
+                        retained.remove(0);
+                    }
                     vm.retained_events.push(event.clone());
                 }
             }
@@ -46,7 +52,7 @@ mod tests {
                 .iter()
                 .any(|event| event.why.is_some());
             assert_eq!(decision, level == RETAINED_EVENTS);
-            assert!(world.vm(busy).retained_events.len() <= 2);
+            assert!(world.vm(busy).retained_events.len() <= DECISIONS_MAX + 1);
         }
     }
 }

@@ -6,7 +6,7 @@ use super::specs::bad;
 use crate::ids::VmId;
 use crate::replicated::limits::NICS_MAX;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{Bus, ClusterState, Definition, DiskSpec, VmSpec};
+use crate::replicated::state::{Bus, ClusterState, Definition, DiskSpec, Key, VmSpec};
 
 impl ClusterState {
     /// Checks the UUID and slots that a definition states, and records them in it.
@@ -47,7 +47,10 @@ impl ClusterState {
             }
             spec.uuid = known.spec.uuid;
         } else if let Some(uuid) = spec.uuid
-            && let Some(other) = self.vms.values().find(|other| other.uuid() == uuid)
+            && let Some(other) = self
+                .vms
+                .with(Key::uuid(uuid))
+                .find(|other| other.uuid() == uuid)
         {
             return bad(
                 "uuid",

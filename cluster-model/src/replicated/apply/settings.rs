@@ -72,18 +72,12 @@ impl ClusterState {
                         max: RULES_MAX as u64,
                     });
                 }
-                match rule {
-                    Rule::Affinity { vms } | Rule::AntiAffinity { vms } => {
-                        for vm in vms {
-                            self.vm(*vm)?;
-                        }
-                    }
-                    Rule::PossibleOwners { vm, nodes } | Rule::PreferredOwners { vm, nodes } => {
-                        self.vm(*vm)?;
-                        for node in nodes {
-                            self.node(*node)?;
-                        }
-                    }
+                let terms = rule.terms();
+                for vm in terms.named_vms() {
+                    self.vm(vm)?;
+                }
+                for node in terms.nodes {
+                    self.node(*node)?;
                 }
                 self.rules.insert(name.clone(), rule.clone());
                 self.note(

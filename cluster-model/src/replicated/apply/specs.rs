@@ -7,8 +7,8 @@ use crate::replicated::limits::{self, NVRAM_BYTES, VLANS};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{
     Boot, Bus, ClusterState, DEVICE_DISK, Definition, Disk, DiskSource, DiskSpec, FenceClass,
-    HardwareRevision, ImageKind, Leftover, NicModel, NicSpec, OnIsolation, Pc, Vm, VmSpec, Volume,
-    own_file,
+    HardwareRevision, ImageKind, Key, Leftover, NicModel, NicSpec, OnIsolation, Pc, Vm, VmSpec,
+    Volume, own_file,
 };
 use crate::replicated::text::text;
 use crate::scheduling::{placement, qemu};
@@ -275,7 +275,8 @@ impl ClusterState {
             |other: &NicSpec| other.bridge == nic.bridge && limits::parse_mac(&other.mac) == mac;
         let has_it =
             |other: &&Vm| other.id != vm && other.specs().flat_map(|spec| &spec.nics).any(same);
-        let others = self.vms.values().filter(has_it);
+        let others = mac.into_iter().flat_map(|mac| self.vms.with(Key::Mac(mac)));
+        let others = others.filter(has_it);
         let taken = match others.map(|vm| vm.name.to_string()).next() {
             None if spec.nics[..number].iter().any(same) => {
                 text!(self.level, "another NIC of this VM").to_owned()
@@ -489,6 +490,17 @@ pub(super) fn check_policy(spec: &VmSpec) -> Result<(), Rejection> {
         .is_some_and(|ms| ms == 0 || ms > 60_000)
     {
         return bad("downtime_max_ms", "use 1 to 60000");
+    }
+    let policy = &spec.scheduling;
+    if !(1..=3_600).contains(&policy.ready_timeout_s) {
+        return bad("scheduling.ready_timeout_s", "use 1 to 3600");
+    }
+    if policy.ready_delay_s > policy.ready_timeout_s {
+        let timeout_s = policy.ready_timeout_s;
+        return bad(
+            "scheduling.ready_delay_s",
+            format!("use at most the ready timeout ({timeout_s} s), or raise that too"),
+        );
     }
     if spec.tags.len() > TAGS_MAX {
         return bad(

@@ -116,6 +116,7 @@ impl ClusterState {
                 shutdown_timed_out: false,
             },
         );
+        self.record_request(id, desired, true);
         self.note(
             entry,
             Severity::Info,
@@ -205,15 +206,8 @@ impl ClusterState {
         if let Some(gone) = self.vms.remove(&vm) {
             self.leave_disks(entry, &gone, keep_disks);
         }
-        self.rules.retain(|_, rule| match rule {
-            crate::replicated::state::Rule::Affinity { vms }
-            | crate::replicated::state::Rule::AntiAffinity { vms } => {
-                vms.remove(&vm);
-                vms.len() > 1
-            }
-            crate::replicated::state::Rule::PossibleOwners { vm: ruled, .. }
-            | crate::replicated::state::Rule::PreferredOwners { vm: ruled, .. } => *ruled != vm,
-        });
+        self.rules.retain(|_, rule| rule.forget(vm));
+        self.scheduling.requested.remove(&vm);
         self.note(
             entry,
             Severity::Info,
@@ -264,6 +258,7 @@ impl ClusterState {
         } else if known.ownership.owner.is_none() {
             known.is_released();
         }
+        self.record_request(vm, desired, changed);
         if desired == Desired::Stopped
             && let Some(migration) = self.open_migration(vm).map(|migration| migration.id)
         {
@@ -348,6 +343,7 @@ impl ClusterState {
         }
         known.home = known.home.filter(|home| *home != node);
         let token = self.change_owner(entry, vm, Some(node), OwnershipCause::Start, settle)?;
+        self.record_placement(entry, vm);
         let has_generations = self.level >= IDENTITY;
         let known = self.vm_mut(vm)?;
         if has_generations && known.reverts_to.or(known.resumes_from).is_some() {
@@ -426,6 +422,7 @@ impl ClusterState {
             known.wishes = Default::default();
             known.stop_timeout_s = None;
             self.rest_snapshots(entry.at_ms, vm);
+            self.record_release(vm);
         }
         let ownership = Ownership {
             owner,
@@ -476,6 +473,7 @@ impl ClusterState {
             false => format!("{} runs on", known.name),
         };
         self.leave_old_disks(vm);
+        self.record_running(entry, vm, node);
         self.note(
             entry,
             Severity::Info,

@@ -83,6 +83,7 @@ impl Command {
             Command::SetRule { name, .. } => format!("rule/{name}"),
             Command::SetAlert { kind, .. } => named(state, kind.objects().first()),
             Command::Operation(command) => command.object(state),
+            Command::Scheduling(command) => named(state, command.object().as_ref()),
             Command::Note { objects, .. } => named(state, objects.first()),
         }
     }

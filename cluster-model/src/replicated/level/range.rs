@@ -44,6 +44,12 @@ pub const RETAINED_EVENTS: u32 = 3;
 /// Events, hold reasons and rejections are stored in their revised wording.
 pub const REVISED_WORDING: u32 = 3;
 
+/// The scheduler keeps [records](crate::replicated::state::Scheduling), moves affinity groups, and may move VMs to make room.
+pub const SCHEDULER: u32 = 3;
+
+/// The Raft membership may be larger than 64 KiB before compression.
+pub const LARGE_MEMBERSHIP: u32 = 3;
+
 /// Nodes report which optional migration features they support.
 pub const MIGRATION_SUPPORT: u32 = 3;
 

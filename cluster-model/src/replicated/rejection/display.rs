@@ -74,6 +74,7 @@ impl Rejection {
             Rejection::NodeUnfit { node, .. }
             | Rejection::NoRoom { node, .. }
             | Rejection::VolumeUnreachable { node, .. }
+            | Rejection::BridgeMissing { node, .. }
             | Rejection::TooManyMigrations { node, .. }
             | Rejection::OtherIncarnation { node }
             | Rejection::NodeInUse { node, .. }

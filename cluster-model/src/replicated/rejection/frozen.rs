@@ -21,6 +21,8 @@ pub(super) fn message(rejection: &Rejection) -> String {
             format!("there is no {kind} {what}; try: clusterctl {kind} list")
         }
         Rejection::BadSpec { field, problem } => format!("{field}: {problem}"),
+        // Does not occur below level 3.
+        Rejection::BridgeMissing { .. } => rejection.to_string(),
         Rejection::BadSettings(error) => settings(error),
         Rejection::Stale {
             vm,

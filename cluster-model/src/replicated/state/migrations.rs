@@ -157,6 +157,10 @@ pub enum MigrationCause {
     Balance,
     /// Going home after a drain.
     Failback(NodeId),
+    /// It makes room for that VM.
+    MakeRoom(VmId),
+    /// It repairs the violation of a hard rule.
+    Repair,
 }
 
 /// How a migration stands. Ended is for ever.
@@ -271,6 +275,18 @@ pub struct Drain {
     /// Whether disks that no other node reaches go along.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_storage: bool,
+    /// When it stops waiting for migrations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<DrainDeadline>,
+}
+
+/// A drain's time limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainDeadline {
+    /// The time from the start of the drain.
+    pub after_s: u32,
+    /// Whether the remaining VMs are then shut down and restarted elsewhere. Otherwise they stay.
+    pub shutdown: bool,
 }
 
 /// Machines return to a node that a drain took them from: those whose [`Vm::home`] it is.

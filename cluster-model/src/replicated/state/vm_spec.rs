@@ -10,6 +10,7 @@ use super::hardware::CpuExtras;
 use super::identity::VmUuid;
 use super::pc::{NicModel, Pc, is_default};
 use super::power_actions::PowerRequests;
+use super::scheduling::SchedulingPolicy;
 use super::{Leftover, Snapshot};
 use crate::cluster::recovery::UnknownTokens;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, SnapshotId, Token, VmId, VolumeId};
@@ -145,6 +146,9 @@ pub struct VmSpec {
     /// Its identity, which never changes. `None`: see [`Vm::uuid`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uuid: Option<VmUuid>,
+    /// How drains, the balancer and failover treat it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub scheduling: SchedulingPolicy,
 }
 
 impl VmSpec {
@@ -166,6 +170,7 @@ impl VmSpec {
             hot_guest: wanted.hot_guest,
             migration_transport: wanted.migration_transport,
             tags: wanted.tags.clone(),
+            scheduling: wanted.scheduling,
             ..self.clone()
         }
     }
@@ -381,7 +386,7 @@ pub struct Vm {
     /// Its next start goes on with the memory of that snapshot, and boots nothing.
     #[serde(default, skip_serializing_if = "is_default")]
     pub resumes_from: Option<SnapshotId>,
-    /// Of its events that left the cluster's history, the latest and the latest decision, oldest first.
+    /// Of its events that left the cluster's history, the latest and the last few decisions, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub retained_events: Vec<Arc<Event>>,
     /// What it is to be from its next start on, where that is otherwise.

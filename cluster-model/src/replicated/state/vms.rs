@@ -1,10 +1,15 @@
-//! Stores the VMs with indexes by owner and by name, so that a lookup does not scan up to 100,000 records.
+//! Stores the VMs with indexes, so that a lookup does not scan up to 100,000 records.
+
+mod indexing;
+mod keys;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use self::indexing::keys_of;
+pub(crate) use self::keys::Key;
 use super::{Ownership, Vm};
 use crate::ids::{Name, NodeId, VmId};
 
@@ -14,6 +19,10 @@ pub struct Vms {
     all: BTreeMap<VmId, Vm>,
     owned: BTreeMap<NodeId, BTreeSet<VmId>>,
     named: BTreeMap<Name, VmId>,
+    /// The keys of every VM that is not in `borrowed`.
+    index: BTreeSet<(Key, VmId)>,
+    /// VMs that were borrowed mutably since the last [`Vms::reindex`]. Lookups compute their keys.
+    borrowed: BTreeSet<VmId>,
 }
 
 impl Vms {
@@ -24,11 +33,14 @@ impl Vms {
             self.owned.entry(owner).or_default().insert(id);
         }
         self.named.insert(vm.name.clone(), id);
+        self.index.extend(keys_of(&vm).map(|key| (key, id)));
         self.all.insert(id, vm);
     }
 
     /// Takes a machine out.
     pub fn remove(&mut self, id: &VmId) -> Option<Vm> {
+        self.unindex(*id);
+        self.borrowed.remove(id);
         let vm = self.all.remove(id)?;
         self.forget_owner(*id, vm.ownership.owner);
         self.named.remove(&vm.name);
@@ -37,17 +49,91 @@ impl Vms {
 
     /// A machine, to change anything but its name and whose it is: that is [`Vms::give`]'s.
     pub fn get_mut(&mut self, id: &VmId) -> Option<&mut Vm> {
+        self.unindex(*id);
         self.all.get_mut(id)
     }
 
     /// All of them, as [`Vms::get_mut`] gives one.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Vm> {
+        self.index.clear();
+        self.borrowed = self.all.keys().copied().collect();
         self.all.values_mut()
+    }
+
+    /// Changes the VMs that [`Vms::with`] returns.
+    pub(crate) fn update(&mut self, key: Key, mut change: impl FnMut(&mut Vm)) {
+        let ids: Vec<VmId> = self.with(key).map(|vm| vm.id).collect();
+        for id in ids {
+            if let Some(vm) = self.get_mut(&id) {
+                change(vm);
+            }
+        }
+    }
+
+    fn unindex(&mut self, id: VmId) {
+        if let Some(vm) = self.all.get(&id)
+            && self.borrowed.insert(id)
+        {
+            for key in keys_of(vm) {
+                self.index.remove(&(key, id));
+            }
+        }
+    }
+
+    /// Indexes the VMs that may have changed. Lookups are correct without it, but slower.
+    pub(crate) fn reindex(&mut self) {
+        for id in std::mem::take(&mut self.borrowed) {
+            let keys = self.all.get(&id).into_iter().flat_map(keys_of);
+            self.index.extend(keys.map(|key| (key, id)));
+        }
+    }
+
+    /// The VMs that have a key, by ID. Keys that hold a digest can collide, so their callers check the result.
+    pub(crate) fn with(&self, key: Key) -> impl Iterator<Item = &Vm> + '_ {
+        let indexed = self.index.range((key, VmId(0))..=(key, VmId(u64::MAX)));
+        let mut indexed = indexed.map(|(_, id)| *id).peekable();
+        let has_key = move |id: &VmId| {
+            let vm = self.all.get(id);
+            vm.is_some_and(|vm| keys_of(vm).any(|other| other == key))
+        };
+        let mut borrowed = self.borrowed.iter().copied().filter(has_key).peekable();
+        let merged = std::iter::from_fn(move || match (indexed.peek(), borrowed.peek()) {
+            (Some(one), Some(other)) if other < one => borrowed.next(),
+            (Some(_), _) => indexed.next(),
+            (None, _) => borrowed.next(),
+        });
+        merged.filter_map(|id| self.all.get(&id))
+    }
+
+    /// VMs that should run and have no owner, including held ones.
+    pub fn unowned(&self) -> impl Iterator<Item = &Vm> + '_ {
+        self.with(Key::Unowned)
+    }
+
+    /// Whether a NIC of any VM, present or pending, has this address.
+    pub fn has_mac(&self, mac: [u8; 6]) -> bool {
+        self.with(Key::Mac(mac)).next().is_some()
+    }
+
+    /// The names of the networks and bridges that NICs are connected to.
+    pub fn bridges(&self) -> BTreeSet<&str> {
+        let mut users = self.borrowed.clone();
+        let mut from = Some(0);
+        while let Some(digest) = from
+            && let Some((Key::Bridge(digest), id)) =
+                self.index.range((Key::Bridge(digest), VmId(0))..).next()
+        {
+            users.insert(*id);
+            from = digest.checked_add(1);
+        }
+        let users = users.iter().filter_map(|id| self.all.get(id));
+        let nics = users.flat_map(Vm::specs).flat_map(|spec| &spec.nics);
+        nics.map(|nic| nic.bridge.as_str()).collect()
     }
 
     /// Writes down whose a machine is; says whether it is there.
     pub fn give(&mut self, id: VmId, ownership: Ownership) -> bool {
-        let Some(vm) = self.all.get_mut(&id) else {
+        let Some(vm) = self.get_mut(&id) else {
             return false;
         };
         let owner = ownership.owner;
@@ -71,8 +157,12 @@ impl Vms {
 
     /// Those that a node owns.
     pub fn owned_by(&self, node: NodeId) -> impl Iterator<Item = &Vm> + '_ {
-        let owned = self.owned.get(&node).into_iter().flatten();
-        owned.filter_map(|id| self.all.get(id))
+        self.ids_owned_by(node).filter_map(|id| self.all.get(&id))
+    }
+
+    /// The IDs of the VMs that a node owns.
+    pub fn ids_owned_by(&self, node: NodeId) -> impl Iterator<Item = VmId> + '_ {
+        self.owned.get(&node).into_iter().flatten().copied()
     }
 
     /// The one of that name.
@@ -133,6 +223,25 @@ mod tests {
             }
             assert_eq!(vms.named(&name("a")).map(|vm| vm.id), Some(a));
         }
+        let unowned = |vms: &Vms| {
+            vms.unowned()
+                .map(|vm| vm.name.to_string())
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(unowned(&world.state.vms), ["b", "c"]);
+        assert_eq!(unowned(&read), ["b", "c"]);
+        // A change is visible before and after the index is brought up to date.
+        let mut changed = read.clone();
+        let mut ownership = changed[&a].ownership.clone();
+        ownership.owner = None;
+        changed.give(a, ownership);
+        assert_eq!(unowned(&changed), ["a", "b", "c"]);
+        changed.reindex();
+        assert_eq!(unowned(&changed), ["a", "b", "c"]);
+        changed
+            .values_mut()
+            .for_each(|vm| vm.desired = crate::Desired::Stopped);
+        assert_eq!(changed.unowned().count(), 0);
         world.state.vms.remove(&a);
         assert!(world.state.vms.named(&name("a")).is_none());
         assert_eq!(world.state.vms.owned_by(nodes[0]).count(), 0);

@@ -1,7 +1,9 @@
 //! Levels, gain, hysteresis, cooldown, rules and rest.
 
 use super::*;
+use crate::replicated::settings::BalanceLevel;
 use crate::replicated::state::Rule;
+use crate::scheduling::admission::tolerates_one_loss;
 use crate::scheduling::fleet::NodeLoad;
 use crate::testing::{World, name};
 
@@ -24,29 +26,82 @@ fn filled(level: BalanceLevel, used_mib: u64) -> (World, Vec<VmId>) {
     (world, vms)
 }
 
+fn carry_out(world: &mut World, planned: &BalancePlan) {
+    for found in &planned.moves {
+        let (migration, _) = world.migrate(found.vm, found.to);
+        world.cutover(migration);
+        world.activate(found.vm);
+    }
+}
+
 #[test]
-fn each_level_moves_from_its_own_threshold_on() {
-    for (level, at, over) in [
-        (BalanceLevel::Low, 800, 850),
-        (BalanceLevel::Medium, 700, 750),
-        (BalanceLevel::High, 50, 150),
+fn each_level_closes_its_own_gap_and_continues_the_plan_of_the_level_below() {
+    let mut lower = Vec::new();
+    for (level, most) in [
+        (BalanceLevel::Low, 650),
+        (BalanceLevel::Medium, 550),
+        (BalanceLevel::High, 450),
     ] {
-        assert_eq!(moves(&filled(level, at).0), vec![], "{level:?} at {at}");
-        assert!(
-            !moves(&filled(level, over).0).is_empty(),
-            "{level:?} at {over}"
+        let (mut world, _) = filled(level, 900);
+        let planned = plan(&world.state, &Observed::default(), LATER_MS);
+        assert!(moves(&world).starts_with(&lower), "{level:?}");
+        lower = moves(&world);
+        assert_eq!(planned.after[&NodeId(1)].memory, most, "{level:?}");
+        assert_eq!(
+            (planned.moves[0].gain_permille, planned.moves[0].cost_mib),
+            (50, 50)
+        );
+        carry_out(&mut world, &planned);
+        assert_eq!(
+            plan(&world.state, &Observed::default(), LATER_MS).nodes,
+            planned.after
         );
     }
 }
 
 #[test]
-fn it_stops_as_soon_as_the_node_is_under_its_threshold() {
-    let (world, _) = filled(BalanceLevel::Low, 900);
+fn no_move_takes_the_room_that_a_failover_needs() {
+    let mut world = World::new(3, 1_000);
+    world.running("big", 750, NodeId(1));
+    let small = world.running("small", 100, NodeId(1));
+    world.running("b", 200, NodeId(2));
+    world.running("c", 500, NodeId(3));
+    assert_eq!(moves(&world), [(small, NodeId(3))]);
     let planned = plan(&world.state, &Observed::default(), LATER_MS);
-    assert_eq!(planned.moves.len(), 2, "{planned:?}");
-    let first = &planned.moves[0];
-    assert_eq!((first.gain_permille, first.cost_mib), (50, 50));
-    assert!(first.why.inputs.contains_key("source before, %"));
+    carry_out(&mut world, &planned);
+    assert_eq!(tolerates_one_loss(&world.state), Ok(()));
+}
+
+#[test]
+fn it_runs_once_a_new_node_or_an_overload_has_lasted() {
+    let (mut world, _) = filled(BalanceLevel::Low, 500);
+    world.settings(|settings| settings.balance_auto = true);
+    let (mut trigger, mut now_ms) = (Trigger::default(), 0);
+    // The seconds until it is due, within ten minutes.
+    let mut wait = |world: &World, cpu_permille: &dyn Fn(u64) -> u16| {
+        (0..600).find(|second| {
+            now_ms += 1_000;
+            let load = NodeLoad {
+                cpu_permille: cpu_permille(*second),
+                ..NodeLoad::default()
+            };
+            let observed = Observed {
+                nodes: [(NodeId(1), load)].into(),
+                ..Observed::default()
+            };
+            trigger.is_due(&world.state, &observed, now_ms)
+        })
+    };
+    assert_eq!(wait(&world, &|_| 0), Some(180), "a new leader");
+    assert_eq!(
+        wait(&world, &|second| if second % 200 < 150 { 900 } else { 0 }),
+        None,
+        "bursts"
+    );
+    assert_eq!(wait(&world, &|_| 900), Some(180), "sustained overload");
+    world.lose(NodeId(2));
+    world.register(NodeId(2), crate::Incarnation(1), 1_000);
+    assert_eq!(wait(&world, &|_| 0), Some(180), "a node that returns");
 }
 
 #[test]
@@ -64,6 +119,7 @@ fn processor_load_moves_the_machine_that_causes_it() {
         )]
         .into(),
         vm_cpu_milli: [(busy, 3_000), (quiet, 100)].into(),
+        ..Observed::default()
     };
     let planned = plan(&world.state, &observed, LATER_MS);
     assert_eq!(planned.moves.len(), 1, "{planned:?}");
@@ -100,8 +156,13 @@ fn a_machine_that_moved_rests_and_rules_and_room_are_kept() {
     }
     left_alone(&pinned, LATER_MS, "rule");
     let mut full = world.clone();
-    full.running("filler", 780, NodeId(2));
-    left_alone(&full, LATER_MS, "would be overloaded");
+    full.running("filler", 800, NodeId(2));
+    left_alone(&full, LATER_MS, "no migration would lower");
+    let mut unwilling = world.clone();
+    for vm in unwilling.state.vms.values_mut() {
+        vm.spec.scheduling.auto_migrate = false;
+    }
+    left_alone(&unwilling, LATER_MS, "turned off");
     for vm in world.state.vms.values_mut() {
         vm.moved_at_ms = world.now_ms;
     }

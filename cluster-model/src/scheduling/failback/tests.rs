@@ -1,11 +1,14 @@
 //! Who returns, in which order, how many at a time, what stays away, and a fail-back that another leader goes
 //! on with.
 
+use std::collections::BTreeSet;
+
 use super::*;
 use crate::ids::{MigrationId, VmId};
 use crate::migration::queue;
 use crate::replicated::event::Object;
 use crate::replicated::state::Duty;
+use crate::scheduling::drain::AHEAD_MAX;
 use crate::scheduling::fleet::NodeLoad;
 use crate::testing::{World, spec};
 

@@ -113,6 +113,7 @@ fn a_plan_names_the_token_it_saw_so_that_a_late_one_is_refused() {
 #[test]
 fn one_plan_is_bounded() {
     let mut world = World::new(1, 1 << 20);
+    world.settings(|settings| settings.starts_max = 0);
     for number in 0..STARTS_MAX + 5 {
         world.create(&format!("v{number}"), 16);
     }

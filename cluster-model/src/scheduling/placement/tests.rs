@@ -3,6 +3,7 @@
 use super::*;
 use crate::ids::Incarnation;
 use crate::replicated::command::Command;
+use crate::replicated::state::Rule;
 use crate::scheduling::fleet::{Count, NodeLoad, Observed};
 use crate::testing::{World, facts, name, spec};
 
@@ -206,6 +207,10 @@ fn every_hard_constraint_keeps_a_machine_off_and_says_why() {
         )
         .expect_err(what);
         assert!(expected(&no_place.considered[0].1), "{what}: {no_place}");
+        // From level 3, the members of an affinity group are queued one after another.
+        if *what == "affinity" {
+            world.state.level = 2;
+        }
         // The log says the same as the plan.
         let refusal = world.refused(World::queue_command(
             vm,

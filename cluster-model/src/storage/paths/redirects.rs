@@ -219,7 +219,9 @@ impl Redirects {
             let Some(from) = vm.ownership.owner else {
                 continue;
             };
-            if lately || fleet.is_moving(vm.id) || moves.len() == AT_ONCE {
+            let is_pinned = !vm.spec.scheduling.auto_migrate
+                || crate::scheduling::moves::not_live(vm).is_some();
+            if lately || is_pinned || fleet.is_moving(vm.id) || moves.len() == AT_ONCE {
                 continue;
             }
             // Where nobody else can take it, it stays, and lives as it does.

@@ -221,6 +221,9 @@ impl OperationsService {
             spec,
             disks,
         };
+        self.admin
+            .admit(change, std::slice::from_ref(&command))
+            .await?;
         self.admin.propose(change, command).await?;
         for (volume, path, size_bytes) in sizes {
             let state = self.admin.state();

@@ -210,7 +210,7 @@ fn seeds() -> Vec<Vec<u8>> {
             name: "apart".into(),
             kind: admin::RuleKind::AntiAffinity.into(),
             vms: vec!["a".into(), "b".into()],
-            nodes: Vec::new(),
+            ..Default::default()
         }),
         remove: false,
     };

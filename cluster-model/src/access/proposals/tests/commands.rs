@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::access::{Authority, Issuing, Role, Root, TrustedCluster};
 use crate::ids::{Incarnation, MigrationId, Name, NodeId, SnapshotId, Token, VmId, VolumeId};
-use crate::replicated::command::{Command, ReleaseReason};
+use crate::replicated::command::{Command, ReleaseReason, SchedulingCommand};
 use crate::replicated::event::AlertKind;
 use crate::replicated::event::{Severity, Why};
 use crate::replicated::settings::Settings;
@@ -442,6 +442,33 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             client_key: None,
             resume: false,
         })),
+        Command::Scheduling(SchedulingCommand::StartDrains {
+            nodes: BTreeSet::from([node]),
+            reason: text(),
+            with_storage: false,
+            deadline: None,
+        }),
+        Command::Scheduling(SchedulingCommand::SetLabels {
+            node,
+            set: [("rack".into(), "a".into())].into(),
+            remove: BTreeSet::new(),
+        }),
+        Command::Scheduling(SchedulingCommand::MissingBridges {
+            node,
+            bridges: BTreeSet::new(),
+        }),
+        Command::Scheduling(SchedulingCommand::Restart {
+            vm,
+            expects: token,
+            why: why(),
+        }),
+        Command::Scheduling(SchedulingCommand::Admit { vm }),
+        Command::Scheduling(SchedulingCommand::ReleaseQuarantine { node }),
+        Command::Scheduling(SchedulingCommand::Disarm { duration_s: 1 }),
+        Command::Scheduling(SchedulingCommand::Arm { since: None }),
+        Command::Scheduling(SchedulingCommand::CloseFailover {
+            index: Default::default(),
+        }),
         Command::RaiseLevel { to: 2 },
         Command::Recover {
             gone: BTreeSet::from([node]),

@@ -1,0 +1,169 @@
+//! Formats the plan, the progress and the result of a drain.
+
+use proto::admin::{DrainMove, DrainPlan, DrainState, DrainStatus};
+
+use crate::output;
+
+pub(super) fn moving_words(status: &DrainStatus) -> String {
+    let mut words: Vec<String> = status
+        .moving
+        .iter()
+        .map(|migration| {
+            let percent = match migration.memory_total_bytes {
+                0 => 0,
+                all => 100 - 100 * migration.remaining_bytes.min(all) / all,
+            };
+            format!("{} → {} {percent}%", migration.vm, migration.to)
+        })
+        .collect();
+    if !status.waiting.is_empty() {
+        words.push(format!("{} waiting", status.waiting.len()));
+    }
+    words.join(", ")
+}
+
+/// The plan of the named node, and then those of the nodes that are drained with it.
+pub(super) fn each_plan(plan: &DrainPlan) -> impl Iterator<Item = &DrainPlan> {
+    std::iter::once(plan).chain(&plan.others)
+}
+
+/// The plan as a table for each node.
+pub fn plan_text(plan: &DrainPlan) -> String {
+    let texts = each_plan(plan).map(|plan| match plan.power_off.as_str() {
+        "" => moves_text(plan),
+        why => format!("{}\n! {why}", moves_text(plan).trim_end()),
+    });
+    texts.collect::<Vec<_>>().join("\n\n")
+}
+
+fn moves_text(plan: &DrainPlan) -> String {
+    if plan.moves.is_empty() {
+        return format!("Plan for {}: no VM is running on it", plan.node);
+    }
+    let shutdowns = plan
+        .moves
+        .iter()
+        .filter(|planned| planned.how == "shutdown")
+        .count();
+    let migrations = plan
+        .moves
+        .len()
+        .saturating_sub(plan.cannot_move as usize + shutdowns);
+    let mut text = format!(
+        "Plan for {}: {} to migrate, ",
+        plan.node,
+        output::counted(migrations as u64, "VM")
+    );
+    if shutdowns > 0 {
+        text += &format!("{shutdowns} to shut down, ");
+    }
+    text += &format!(
+        "{} cannot move · predicted {}",
+        plan.cannot_move,
+        output::millis(plan.predicted_ms)
+    );
+    if plan.predicted_max_ms > plan.predicted_min_ms {
+        text += &format!(
+            ", likely {} to {}",
+            output::millis(plan.predicted_min_ms),
+            output::millis(plan.predicted_max_ms)
+        );
+    }
+    text += &format!(" ({})", plan.predicted_from);
+    text = format!(
+        "{}\n{}",
+        output::hanging(&text, 0),
+        moves_table(&plan.moves)
+    );
+    if !plan.making_room.is_empty() {
+        text += &format!(
+            "\nThese VMs of other nodes migrate first, to make room:\n{}",
+            moves_table(&plan.making_room)
+        );
+    }
+    text
+}
+
+pub(super) fn moves_table(moves: &[DrainMove]) -> String {
+    let row = |planned: &DrainMove| {
+        let if_live = |text: String| {
+            if planned.how == "live" {
+                text
+            } else {
+                String::new()
+            }
+        };
+        vec![
+            planned.vm.clone(),
+            if planned.how == "none" {
+                "cannot move".into()
+            } else {
+                planned.how.clone()
+            },
+            planned.to.clone(),
+            if_live(output::millis(planned.predicted_ms)),
+            if_live(format!("{} ms", planned.predicted_blackout_ms)),
+            planned.why.clone(),
+        ]
+    };
+    let rows = moves.iter().map(row).collect();
+    output::table_string(
+        &["VM", "HOW", "TO", "PREDICTED", "DOWNTIME TARGET", "WHY"],
+        rows,
+    )
+}
+
+pub(super) fn drain_line(status: &DrainStatus) -> String {
+    let summary = drain_summary(status);
+    if status.stranded.is_empty() {
+        return summary;
+    }
+    format!(
+        "{}\n! stopped VMs cannot start without {} ({}); move each one: clusterctl vm move-storage VM --to-volume VOLUME",
+        summary.trim_end(),
+        status.node,
+        status.stranded.join(", ")
+    )
+}
+
+fn drain_summary(status: &DrainStatus) -> String {
+    let node = &status.node;
+    match status.state() {
+        DrainState::Drained => format!(
+            "✔ {node} is drained{} · {} migrated{}{}{}\n  to return it to service: clusterctl uncordon {node} --failback",
+            match status.power_off.is_empty() {
+                true => " and safe to power off",
+                false => "",
+            },
+            output::counted(status.gone.saturating_sub(status.shut_down), "VM"),
+            match status.gone.saturating_sub(status.shut_down) {
+                0 => String::new(),
+                _ => format!(
+                    " in {} · longest downtime {}",
+                    output::millis(status.elapsed_ms),
+                    output::micros(status.longest_blackout_us)
+                ),
+            },
+            match status.shut_down {
+                0 => String::new(),
+                count => format!(" · {count} shut down"),
+            },
+            match status.power_off.as_str() {
+                "" => String::new(),
+                why => format!("\n! {why}"),
+            }
+        ),
+        DrainState::Incomplete => format!(
+            "✘ {node} still runs {}; it accepts no others until you run: clusterctl uncordon {node}\n{}",
+            output::counted(status.stuck.len() as u64, "VM"),
+            moves_table(&status.stuck)
+        ),
+        DrainState::Draining => format!(
+            "drain        {} of {} moved, {}",
+            status.gone,
+            status.machines,
+            moving_words(status)
+        ),
+        DrainState::NotDraining => format!("{node}: not-draining"),
+    }
+}

@@ -1,0 +1,165 @@
+//! Defines the scheduler's part of the replicated state. It is empty below level 3.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::pc::is_default;
+use super::rules::Labels;
+use crate::ids::{LogIndex, Name, NodeId, VmId};
+
+/// The label that names a node's fault domain, such as its rack. A node without it is a domain of its own.
+pub const FAULT_DOMAIN: &str = "fault-domain";
+
+/// The scheduler's records.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Scheduling {
+    /// The labels of each node that has any.
+    pub labels: BTreeMap<NodeId, Labels>,
+    /// The bridges that VMs use and that a node reported as missing.
+    pub missing_bridges: BTreeMap<NodeId, BTreeSet<String>>,
+    /// VMs that were asked to start and are not placed yet. Admission control applies to these, but not to restarts.
+    pub requested: BTreeSet<VmId>,
+    /// VMs that the scheduler is shutting down, and that are to run again afterwards.
+    pub restarting: BTreeSet<VmId>,
+    /// VMs that are starting, and running VMs that have a start order.
+    pub boots: BTreeMap<VmId, BootTimes>,
+    /// Set while failover is disarmed.
+    pub disarmed: Option<Disarmed>,
+    /// The open failovers and the latest closed ones, oldest first.
+    pub failovers: Vec<FailoverReport>,
+}
+
+impl Scheduling {
+    /// A node's labels.
+    pub fn labels_of(&self, node: NodeId) -> &Labels {
+        self.labels.get(&node).unwrap_or(const { &BTreeMap::new() })
+    }
+
+    /// A node's fault domain.
+    pub fn domain_of(&self, node: NodeId) -> Option<&str> {
+        self.labels_of(node).get(FAULT_DOMAIN).map(String::as_str)
+    }
+
+    /// Whether two nodes can fail together.
+    pub(crate) fn share_domain(&self, one: NodeId, other: NodeId) -> bool {
+        let domain = self.domain_of(one);
+        one == other || domain.is_some() && domain == self.domain_of(other)
+    }
+}
+
+/// When a VM was last started, in ms since the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BootTimes {
+    /// When it was assigned to its node.
+    pub placed_at_ms: u64,
+    /// When it began to run.
+    pub running_at_ms: Option<u64>,
+}
+
+/// A period in which VMs keep running without a quorum, and no node is declared lost.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disarmed {
+    /// The entry that began it.
+    pub since: LogIndex,
+    /// When it ends, in ms since the Unix epoch.
+    pub until_ms: u64,
+    /// Its length, which bounds the absence that a node may announce.
+    pub duration_ms: u32,
+    /// Who asked for it.
+    pub actor: String,
+}
+
+/// What became of the VMs of a node that was lost or rebooted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailoverReport {
+    /// The entry that took the VMs from the node.
+    pub index: LogIndex,
+    /// The node.
+    pub node: NodeId,
+    /// Its name, which outlasts its removal.
+    pub node_name: Name,
+    /// Whether it rebooted before it was declared lost.
+    pub rebooted: bool,
+    /// The time of the entry, in ms since the Unix epoch.
+    pub at_ms: u64,
+    /// Each VM that should have been running, and its restart if it has had one.
+    pub vms: BTreeMap<VmId, Option<Restarted>>,
+    /// Whether its summary has been logged.
+    pub closed: bool,
+}
+
+/// A VM's restart in a failover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restarted {
+    /// Its new node.
+    pub node: NodeId,
+    /// The time since the loss was recorded.
+    pub after_ms: u64,
+}
+
+/// How a VM leaves a node that is drained.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DrainStrategy {
+    /// By live migration.
+    #[default]
+    Live,
+    /// By live migration, with the disks that the destination cannot reach.
+    WithStorage,
+    /// It is shut down, and starts again as soon as a node can run it.
+    Shutdown,
+    /// It stays, and the drain ends incomplete.
+    Stay,
+}
+
+/// When a VM counts as ready, so that the VMs after it in the start order may start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Readiness {
+    /// When its vCPUs run.
+    #[default]
+    Running,
+    /// When its guest agent answers.
+    Agent,
+}
+
+/// How the scheduler treats a VM.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct SchedulingPolicy {
+    /// How it leaves a node that is drained.
+    #[serde(skip_serializing_if = "is_default")]
+    pub drain: DrainStrategy,
+    /// Whether it may be migrated to balance the load, repair a rule or make room.
+    pub auto_migrate: bool,
+    /// Whether it may be shut down to make room for a VM of higher priority.
+    #[serde(skip_serializing_if = "is_default")]
+    pub preemptible: bool,
+    /// It starts after the starting VMs with a lower number are ready. 0: it takes no part in the order.
+    #[serde(skip_serializing_if = "is_default")]
+    pub start_order: u16,
+    /// When it counts as ready.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ready: Readiness,
+    /// It is not ready until it has run for this long.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ready_delay_s: u32,
+    /// The longest that later VMs wait for it, counted from its placement.
+    pub ready_timeout_s: u32,
+}
+
+impl Default for SchedulingPolicy {
+    fn default() -> SchedulingPolicy {
+        SchedulingPolicy {
+            drain: DrainStrategy::Live,
+            auto_migrate: true,
+            preemptible: false,
+            start_order: 0,
+            ready: Readiness::Running,
+            ready_delay_s: 0,
+            ready_timeout_s: 120,
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Derives the keys under which a VM is indexed.
+
+use super::keys::{Key, digest};
+use crate::replicated::limits::parse_mac;
+use crate::replicated::state::{Desired, Vm};
+
+pub(super) fn keys_of(vm: &Vm) -> impl Iterator<Item = Key> + '_ {
+    let is_unowned = vm.desired == Desired::Running && vm.ownership.owner.is_none();
+    let is_merging = vm.snapshots.iter().any(|known| known.merge.is_some());
+    let single = [
+        is_unowned.then_some(Key::Unowned),
+        vm.held.is_some().then_some(Key::Held),
+        vm.unfenced.map(|_| Key::Unfenced),
+        is_merging.then_some(Key::Merging),
+        vm.remainder.as_ref().map(|left| Key::ServedBy(left.with)),
+        vm.home.map(Key::Home),
+        Some(Key::uuid(vm.uuid())),
+    ];
+    let nics = vm.specs().flat_map(|spec| &spec.nics).flat_map(|nic| {
+        let bridge = Key::Bridge(digest(nic.bridge.as_bytes()));
+        [parse_mac(&nic.mac).map(Key::Mac), Some(bridge)]
+    });
+    let snapshots = vm.snapshots.iter().flat_map(|known| &known.files);
+    let files = vm.disks_spoken_for().chain(snapshots);
+    (single.into_iter().chain(nics).flatten())
+        .chain(files.map(|disk| Key::file(disk.volume, &disk.path)))
+        .chain((vm.left_behind.iter()).map(|left| Key::file(left.volume, &left.path)))
+        .chain(vm.spec.tags.iter().map(Key::tag))
+}

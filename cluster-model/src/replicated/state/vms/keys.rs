@@ -1,0 +1,47 @@
+//! Defines the keys by which VMs are indexed.
+
+use crate::ids::{Name, NodeId, VolumeId};
+use crate::replicated::state::VmUuid;
+
+/// A property of a VM that can be looked up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Key {
+    /// It should run and has no owner.
+    Unowned,
+    /// It is held.
+    Held,
+    /// It waits for its former host to be fenced.
+    Unfenced,
+    /// One of its snapshots is being merged.
+    Merging,
+    /// This node still serves its memory after a post-copy migration.
+    ServedBy(NodeId),
+    /// It should return to this node.
+    Home(NodeId),
+    Mac([u8; 6]),
+    Uuid(u64),
+    File(u64),
+    Tag(u64),
+    Bridge(u64),
+}
+
+impl Key {
+    pub(crate) fn uuid(uuid: VmUuid) -> Key {
+        Key::Uuid(digest(&uuid.0.to_le_bytes()))
+    }
+
+    pub(crate) fn file(volume: VolumeId, path: &str) -> Key {
+        Key::File(digest(path.as_bytes()) ^ volume.0)
+    }
+
+    pub(crate) fn tag(tag: &Name) -> Key {
+        Key::Tag(digest(tag.as_str().as_bytes()))
+    }
+}
+
+/// FNV-1a.
+pub(super) fn digest(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |digest, byte| {
+        (digest ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    })
+}

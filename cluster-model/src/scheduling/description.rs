@@ -1,0 +1,224 @@
+//! A cluster as a JSON document, for running the planners offline. docs/placement.md describes the format.
+
+mod import;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+pub use self::import::DescriptionError;
+use crate::ids::{Name, NodeId};
+use crate::replicated::settings::Settings;
+use crate::replicated::state::{
+    ClusterState, Desired, Labels, Liveness, Node, NodeRole, RuleEffect, SchedulingPolicy, Vm,
+};
+use crate::scheduling::fleet::{Count, Fleet, Observed};
+use crate::scheduling::requirements::takes_machines;
+
+/// What the planners need to know of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Description {
+    /// The cluster settings.
+    #[serde(default)]
+    pub settings: Settings,
+    /// The nodes.
+    pub nodes: Vec<NodeDescription>,
+    /// The VMs that should run.
+    #[serde(default)]
+    pub vms: Vec<VmDescription>,
+    /// The placement rules.
+    #[serde(default)]
+    pub rules: Vec<RuleDescription>,
+}
+
+/// What a node does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NodeStatus {
+    /// It accepts VMs.
+    #[default]
+    Up,
+    /// It is up, but accepts no VMs.
+    Cordoned,
+    /// It only votes.
+    Witness,
+    /// It is down.
+    Lost,
+}
+
+/// A node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NodeDescription {
+    /// Its name.
+    pub name: Name,
+    /// The logical CPUs that it offers.
+    pub cpus: u32,
+    /// The memory that it offers.
+    pub memory_mib: u64,
+    /// What it does.
+    #[serde(default)]
+    pub status: NodeStatus,
+    /// Whether it has a vote. If no node has one, the quorum is ignored.
+    #[serde(default)]
+    pub voter: bool,
+    /// VMs migrate only between nodes of one vendor.
+    #[serde(default)]
+    pub cpu_vendor: String,
+    /// Its labels.
+    #[serde(default)]
+    pub labels: Labels,
+}
+
+/// A VM.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct VmDescription {
+    /// Its name.
+    pub name: Name,
+    /// Its node; `None`: it waits for one.
+    #[serde(default)]
+    pub node: Option<Name>,
+    /// Its vCPUs.
+    pub vcpus: u32,
+    /// The host memory that it counts, including overhead.
+    pub memory_mib: u64,
+    /// The host memory that it uses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_mib: Option<u32>,
+    /// Its CPU demand, in thousandths of a CPU.
+    #[serde(default)]
+    pub cpu_milli: u32,
+    /// Its priority; 500 if omitted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priority: Option<u16>,
+    /// Whether it restarts when its node is lost; true if omitted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failover: Option<bool>,
+    /// Whether its storage cannot fence a lost node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unfenced: bool,
+    /// The nodes that have its storage, networks and hardware; all if omitted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub eligible_nodes: Option<BTreeSet<Name>>,
+    /// Its tags.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub tags: BTreeSet<Name>,
+    /// Its scheduling policy.
+    #[serde(default)]
+    pub scheduling: SchedulingPolicy,
+}
+
+/// A placement rule.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RuleDescription {
+    /// Its name.
+    pub name: Name,
+    /// What it asks.
+    pub effect: RuleEffect,
+    /// Whether it is only a preference.
+    #[serde(default)]
+    pub soft: bool,
+    /// The VMs that it names.
+    #[serde(default)]
+    pub vms: BTreeSet<Name>,
+    /// The tags that select further VMs.
+    #[serde(default)]
+    pub tags: BTreeSet<Name>,
+    /// The nodes that it names.
+    #[serde(default)]
+    pub nodes: BTreeSet<Name>,
+    /// The labels that select further nodes.
+    #[serde(default)]
+    pub labels: Labels,
+}
+
+impl Description {
+    /// Describes a cluster. A migrating VM is on its source.
+    pub fn of(state: &ClusterState, observed: &Observed) -> Description {
+        let fleet = Fleet::new(state, observed, Count::Active);
+        let node_name = |node: &NodeId| Some(state.nodes.get(node)?.name.clone());
+        let runs = |vm: &&Vm| vm.desired == Desired::Running && vm.held.is_none();
+        let names: BTreeMap<_, _> = state
+            .vms
+            .values()
+            .filter(runs)
+            .map(|vm| (vm.id, &vm.name))
+            .collect();
+        let can_host = |at: &usize| {
+            let node = fleet.hosts[*at].node;
+            node.role != NodeRole::Witness && node.liveness != Liveness::Joining
+        };
+        let hosts: Vec<usize> = (0..fleet.hosts.len()).filter(can_host).collect();
+        let vm = |vm: &Vm| {
+            let item = fleet.item(vm);
+            let eligible: Vec<&usize> = hosts
+                .iter()
+                .filter(|at| fleet.supports(&item, **at))
+                .collect();
+            VmDescription {
+                name: vm.name.clone(),
+                node: vm.ownership.owner.as_ref().and_then(node_name),
+                vcpus: vm.spec.vcpus,
+                memory_mib: item.memory_mib,
+                used_mib: observed.vm_memory_mib.get(&vm.id).copied(),
+                cpu_milli: item.cpu_milli,
+                priority: Some(vm.spec.priority),
+                failover: Some(vm.spec.failover),
+                unfenced: !state.fence_allows_failover(vm),
+                eligible_nodes: (eligible.len() < hosts.len()).then(|| {
+                    eligible
+                        .iter()
+                        .map(|at| fleet.hosts[**at].node.name.clone())
+                        .collect()
+                }),
+                tags: vm.spec.tags.clone(),
+                scheduling: vm.spec.scheduling,
+            }
+        };
+        let rules = state.rules.iter().map(|(name, rule)| {
+            let terms = rule.terms();
+            RuleDescription {
+                name: name.clone(),
+                effect: terms.effect,
+                soft: terms.soft,
+                vms: terms
+                    .named_vms()
+                    .filter_map(|vm| names.get(&vm).copied().cloned())
+                    .collect(),
+                tags: terms.tags.clone(),
+                nodes: terms.nodes.iter().filter_map(node_name).collect(),
+                labels: terms.labels.clone(),
+            }
+        });
+        Description {
+            settings: state.settings.clone(),
+            nodes: state
+                .nodes
+                .values()
+                .map(|node| describe_node(state, node))
+                .collect(),
+            vms: state.vms.values().filter(runs).map(vm).collect(),
+            rules: rules.collect(),
+        }
+    }
+}
+
+fn describe_node(state: &ClusterState, node: &Node) -> NodeDescription {
+    NodeDescription {
+        name: node.name.clone(),
+        cpus: node.facts.cpus,
+        memory_mib: node.facts.memory_mib,
+        status: match node.liveness {
+            Liveness::Up if node.role == NodeRole::Witness => NodeStatus::Witness,
+            Liveness::Up if takes_machines(node).is_ok() => NodeStatus::Up,
+            Liveness::Up => NodeStatus::Cordoned,
+            Liveness::Joining | Liveness::Lost | Liveness::Quarantined => NodeStatus::Lost,
+        },
+        voter: state.voters.contains(&node.id),
+        cpu_vendor: node.facts.cpu_vendor.clone(),
+        labels: state.scheduling.labels_of(node.id).clone(),
+    }
+}

@@ -1,0 +1,82 @@
+//! Delays starts that have a place: for the start order, and to limit how many VMs boot on a node at once.
+
+use std::collections::BTreeMap;
+
+use crate::ids::NodeId;
+use crate::replicated::level::SCHEDULER;
+use crate::replicated::state::{BootTimes, ClusterState, Readiness, Vm};
+use crate::scheduling::fleet::Observed;
+
+/// A start gives up its slot after this long, so that one that waits for storage or a fence does not block the others.
+const SLOT_MS_MAX: u64 = 10_000;
+
+pub(super) struct Pacing<'s> {
+    /// Of the VMs that are not ready yet, the first in the start order.
+    first: Option<&'s Vm>,
+    starting: BTreeMap<NodeId, u32>,
+    starts_max: u32,
+}
+
+impl<'s> Pacing<'s> {
+    /// `planned` are the waiting VMs that have a place. The others hold nothing up.
+    pub(super) fn new(
+        state: &'s ClusterState,
+        observed: &Observed,
+        planned: impl Iterator<Item = &'s Vm>,
+    ) -> Pacing<'s> {
+        let boots = state.scheduling.boots.iter();
+        let boots: Vec<(&Vm, &BootTimes)> = boots
+            .filter_map(|(vm, times)| Some((state.vms.get(vm)?, times)))
+            .collect();
+        let mut starting = BTreeMap::new();
+        for (vm, times) in &boots {
+            if let Some(node) = vm.ownership.owner
+                && times.running_at_ms.is_none()
+                && observed.elapsed_ms(times.placed_at_ms) < SLOT_MS_MAX
+            {
+                *starting.entry(node).or_default() += 1;
+            }
+        }
+        let unready = boots
+            .iter()
+            .filter(|(vm, times)| !is_ready(vm, times, observed))
+            .map(|(vm, _)| *vm);
+        let ordered = unready
+            .chain(planned)
+            .filter(|vm| vm.spec.scheduling.start_order > 0);
+        Pacing {
+            first: ordered.min_by_key(|vm| (vm.spec.scheduling.start_order, vm.id)),
+            starting,
+            starts_max: if state.level >= SCHEDULER {
+                state.settings.starts_max
+            } else {
+                0
+            },
+        }
+    }
+
+    /// A VM that has to be ready before this one starts.
+    pub(super) fn predecessor(&self, vm: &Vm) -> Option<&'s Vm> {
+        let order = |vm: &Vm| vm.spec.scheduling.start_order;
+        self.first.filter(|first| order(first) < order(vm))
+    }
+
+    pub(super) fn take_slot(&mut self, node: NodeId) -> bool {
+        let starting = self.starting.entry(node).or_default();
+        let is_free = self.starts_max == 0 || *starting < self.starts_max;
+        *starting += u32::from(is_free);
+        is_free
+    }
+}
+
+fn is_ready(vm: &Vm, times: &BootTimes, observed: &Observed) -> bool {
+    let policy = vm.spec.scheduling;
+    let has_passed =
+        |since_ms, seconds: u32| observed.elapsed_ms(since_ms) >= u64::from(seconds) * 1_000;
+    let answers = policy.ready == Readiness::Running || observed.agents.contains(&vm.id);
+    has_passed(times.placed_at_ms, policy.ready_timeout_s)
+        || answers
+            && times
+                .running_at_ms
+                .is_some_and(|since_ms| has_passed(since_ms, policy.ready_delay_s))
+}

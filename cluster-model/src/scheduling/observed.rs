@@ -1,0 +1,171 @@
+//! Defines what the planners know from heartbeats, in addition to the replicated state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{NodeId, VmId, VolumeId};
+use crate::replicated::state::{ClusterState, Liveness, Node, Vm};
+
+/// What the leader heard in heartbeats, as plans are fed with it. Soft: it makes plans better, and nothing rests
+/// on it. The leader makes it ([`Observed::of`]) for what it plans itself and for whoever asks what it would plan.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Observed {
+    /// By node.
+    pub nodes: BTreeMap<NodeId, NodeLoad>,
+    /// Processor time that a machine uses, thousandths of one processor.
+    pub vm_cpu_milli: BTreeMap<VmId, u32>,
+    /// The host memory that each VM uses.
+    #[serde(default)]
+    pub vm_memory_mib: BTreeMap<VmId, u32>,
+    /// VMs whose guest agent answers.
+    #[serde(default)]
+    pub agents: BTreeSet<VmId>,
+    /// Nodes that are up according to the log, but have missed heartbeats.
+    #[serde(default)]
+    pub silent: BTreeSet<NodeId>,
+    /// The leader's wall clock, in ms since the Unix epoch; 0: unknown.
+    #[serde(default)]
+    pub at_ms: u64,
+}
+
+/// What a node reported of itself.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct NodeLoad {
+    /// Processor load, thousandths of all its processors.
+    pub cpu_permille: u16,
+    /// Volumes that it does not reach at the moment.
+    pub volumes_down: BTreeSet<VolumeId>,
+    /// How full the disk is that its log lies on, thousandths.
+    #[serde(default)]
+    pub disk_permille: u16,
+    /// Machines that run there with disks that answer, told where a volume is not reached.
+    #[serde(default)]
+    pub served: BTreeSet<VmId>,
+    /// Whether it has no address on the networks that memory moves over.
+    #[serde(default)]
+    pub off_networks: bool,
+    /// The share of its offered CPUs that programs other than its VMs use, in thousandths.
+    #[serde(default)]
+    pub other_cpu_permille: u16,
+    /// The share of time in which tasks on its host wait for memory, in thousandths.
+    #[serde(default)]
+    pub memory_pressure_permille: u16,
+}
+
+/// What a plan wants to know of one node's last report.
+#[derive(Clone, Copy, Debug)]
+pub struct Reported<'r> {
+    /// Processor load, thousandths of all its processors.
+    pub cpu_permille: u16,
+    /// Volumes that it does not reach.
+    pub volumes_down: &'r BTreeSet<VolumeId>,
+    /// How full the disk is that its log lies on, thousandths.
+    pub disk_permille: u16,
+    /// Machines that run there with disks that answer, told where a volume is not reached.
+    pub served: &'r BTreeSet<VmId>,
+    /// Whether it has no address on the networks that memory moves over.
+    pub off_networks: bool,
+    /// Processor time that each machine on it uses, thousandths of one processor.
+    pub vm_cpu_milli: &'r BTreeMap<VmId, u32>,
+}
+
+impl Observed {
+    /// What the last reports say of the nodes and machines in `state`.
+    ///
+    /// A report counts until its node is lost or removed, whatever its age: an older one says more than none. Of
+    /// a machine its owner's word counts; while it moves both sides report one.
+    pub fn of<'r>(
+        state: &ClusterState,
+        reports: impl IntoIterator<Item = (NodeId, Reported<'r>)>,
+    ) -> Observed {
+        let mut observed = Observed::default();
+        for (id, report) in reports {
+            let up = |node: &Node| node.liveness == Liveness::Up;
+            if !state.nodes.get(&id).is_some_and(up) {
+                continue;
+            }
+            observed.nodes.insert(
+                id,
+                NodeLoad {
+                    cpu_permille: report.cpu_permille,
+                    volumes_down: report.volumes_down.clone(),
+                    disk_permille: report.disk_permille,
+                    served: report.served.clone(),
+                    off_networks: report.off_networks,
+                    ..NodeLoad::default()
+                },
+            );
+            for (vm, milli) in report.vm_cpu_milli {
+                let owner = state.vms.get(vm).and_then(|vm| vm.ownership.owner);
+                if owner == Some(id) {
+                    observed.vm_cpu_milli.insert(*vm, *milli);
+                }
+            }
+        }
+        observed
+    }
+
+    /// The time since an entry was proposed. If the clock was set back, a wait ends early instead of late.
+    pub(crate) fn elapsed_ms(&self, since_ms: u64) -> u64 {
+        match self.at_ms {
+            0 => 0,
+            now_ms => now_ms.abs_diff(since_ms),
+        }
+    }
+
+    /// The memory that a migration of the VM has to copy at least once.
+    pub(crate) fn used_mib(&self, vm: &Vm) -> u64 {
+        let measured = self.vm_memory_mib.get(&vm.id);
+        measured.map_or(vm.spec.memory_mib, |mib| {
+            u64::from(*mib).min(vm.spec.memory_mib)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::World;
+
+    #[test]
+    fn a_report_counts_while_its_node_is_up_and_of_a_machine_the_owners_word() {
+        let mut world = World::new(3, 1_024);
+        let vm = world.running("a", 64, NodeId(1));
+        let down = BTreeSet::from([world.volume()]);
+        let milli = |milli| BTreeMap::from([(vm, milli)]);
+        let (at_home, elsewhere) = (milli(700), milli(20));
+        let nobody = BTreeSet::new();
+        let reports = [
+            (NodeId(1), 100, &down, &at_home),
+            (NodeId(2), 200, &down, &elsewhere),
+            // Nobody knows this one any more.
+            (NodeId(99), 300, &down, &elsewhere),
+        ];
+        let observed = |world: &World| {
+            let reports = reports.map(|(node, cpu_permille, volumes_down, vm_cpu_milli)| {
+                let report = Reported {
+                    cpu_permille,
+                    volumes_down,
+                    disk_permille: 0,
+                    served: &nobody,
+                    off_networks: false,
+                    vm_cpu_milli,
+                };
+                (node, report)
+            });
+            Observed::of(&world.state, reports)
+        };
+        let now = observed(&world);
+        let nodes: Vec<NodeId> = now.nodes.keys().copied().collect();
+        assert_eq!(nodes, [NodeId(1), NodeId(2)]);
+        assert_eq!(now.nodes[&NodeId(2)].volumes_down, down);
+        assert_eq!(now.nodes[&NodeId(2)].cpu_permille, 200);
+        assert_eq!(now.vm_cpu_milli, at_home);
+
+        world.lose(NodeId(1));
+        let after = observed(&world);
+        assert_eq!(after.nodes.keys().collect::<Vec<_>>(), [&NodeId(2)]);
+        assert_eq!(after.vm_cpu_milli, BTreeMap::new(), "nobody owns it now");
+    }
+}

@@ -1,0 +1,203 @@
+//! Checks what a VM needs from its host, apart from capacity and placement rules.
+//!
+//! `apply`, the migration preflight and every planner use these checks, so a plan holds nothing that the log rejects.
+
+use std::iter::{once, once_with};
+
+use crate::ids::{NodeId, VolumeId};
+use crate::replicated::level::{HARDWARE_REVISIONS, LEVELS};
+use crate::replicated::limits;
+use crate::replicated::rejection::Rejection;
+use crate::replicated::state::{ClusterState, Duty, Liveness, Node, NodeRole, Vm};
+use crate::replicated::text::text;
+use crate::scheduling::qemu;
+
+/// Whether a node takes machines at all.
+///
+/// # Errors
+/// [`Rejection::NodeUnfit`] with the reason.
+pub fn takes_machines(node: &Node) -> Result<(), Rejection> {
+    takes_machines_at(LEVELS.newest, node)
+}
+
+pub(super) fn takes_machines_at(level: u32, node: &Node) -> Result<(), Rejection> {
+    let unfit = |reason: &str| {
+        Err(Rejection::NodeUnfit {
+            node: node.id,
+            reason: reason.into(),
+        })
+    };
+    match (node.role, node.liveness, node.duty) {
+        (NodeRole::Witness, _, _) => unfit(text!(level, "it is a witness, which only votes")),
+        (_, Liveness::Joining, _) => unfit("it has not started yet"),
+        (_, Liveness::Lost, _) => unfit("it is lost; see: clusterctl why node"),
+        (_, Liveness::Quarantined, _) => unfit(text!(
+            level,
+            "it is quarantined after repeated losses; to release it: clusterctl node uncordon"
+        )),
+        (_, _, Duty::Draining) => unfit("it is being drained"),
+        (_, _, Duty::Leaving) => unfit("it is leaving the cluster"),
+        (_, _, Duty::Drained) => unfit(text!(
+            level,
+            "it is drained; to return it to service: clusterctl node uncordon"
+        )),
+        (_, Liveness::Up, Duty::Active) => Ok(()),
+    }
+}
+
+/// One thing that has to be so, and what is in the way.
+pub type Check = (&'static str, Result<(), Rejection>);
+
+/// Whether a running machine can pass from one node's hardware and software to another's.
+pub(super) fn passage(
+    level: u32,
+    vm: &Vm,
+    source: &Node,
+    destination: &Node,
+) -> impl Iterator<Item = Check> {
+    let (from, to) = (source.id, destination.id);
+    let (ours, theirs) = (&source.facts, &destination.facts);
+    let maker = move || {
+        if ours.cpu_vendor == theirs.cpu_vendor {
+            return Ok(());
+        }
+        Err(Rejection::CpuDiffers {
+            from,
+            to,
+            ours: ours.cpu_vendor.clone(),
+            theirs: theirs.cpu_vendor.clone(),
+        })
+    };
+    let features = move || {
+        let lacks = vm.cpu.missing_on(&theirs.cpu_features);
+        if lacks.is_empty() {
+            return Ok(());
+        }
+        Err(Rejection::CpuLacks {
+            vm: vm.id,
+            node: to,
+            lacks: lacks.join(", "),
+        })
+    };
+    let version = move || {
+        let (_, ours_newest) = ours.stream_versions;
+        let (theirs_oldest, theirs_newest) = theirs.stream_versions;
+        // A newer destination reads what an older source speaks; never the other way round.
+        if (theirs_oldest..=theirs_newest).contains(&ours_newest) {
+            return Ok(());
+        }
+        Err(Rejection::VersionsDiffer {
+            from,
+            to,
+            ours: ours.version.clone(),
+            theirs: theirs.version.clone(),
+        })
+    };
+    let guest = match vm.exported {
+        true => Err(Rejection::Exported { vm: vm.id }),
+        false => qemu::passes(level, vm, source, destination).map_err(cannot_run(vm, destination)),
+    };
+    once(("guest", guest))
+        .chain(once_with(move || ("cpu maker", maker())))
+        .chain(once_with(move || ("cpu features", features())))
+        .chain(once_with(move || ("version", version())))
+}
+
+fn cannot_run(vm: &Vm, node: &Node) -> impl FnOnce(String) -> Rejection {
+    let (vm, node) = (vm.id, node.id);
+    move |why| Rejection::Hypervisor { vm, node, why }
+}
+
+/// Whether memory can get from one node to the other, as far as was heard. That may be otherwise in a moment: it is for who asks for a
+/// move, and for who chooses between nodes, and nothing that lasts is decided by it.
+///
+/// # Errors
+/// [`Rejection::NodeUnfit`].
+pub fn on_networks(state: &ClusterState, nodes: &[NodeId]) -> Result<(), Rejection> {
+    let off = nodes.iter().find(|node| state.is_off_networks(**node));
+    off.map_or(Ok(()), |node| {
+        let networks = &state.settings.migration_networks;
+        Err(Rejection::NodeUnfit {
+            node: *node,
+            reason: format!("it has no address on the migration networks ({networks})"),
+        })
+    })
+}
+
+/// Whether a running machine can pass from one node's hardware and software to another's.
+///
+/// # Errors
+/// [`Rejection::CpuDiffers`], [`Rejection::CpuLacks`] or [`Rejection::VersionsDiffer`].
+pub fn compatible(vm: &Vm, source: &Node, destination: &Node) -> Result<(), Rejection> {
+    passage(LEVELS.newest, vm, source, destination).try_for_each(|(_, result)| result)
+}
+
+/// The checks of a node's hardware, software, storage and networks, evaluated lazily.
+pub(super) fn requirements(
+    state: &ClusterState,
+    vm: &Vm,
+    node: &Node,
+    is_down: impl Fn(VolumeId) -> bool,
+) -> impl Iterator<Item = Check> {
+    // A VM that was created under other limits would fail on every node in turn.
+    let size = move || {
+        if state.is_level0() {
+            return Ok(());
+        }
+        let disks = vm.disks.iter().map(|disk| disk.size_bytes);
+        limits::check_spec_at(state.level, &vm.spec, disks).map_err(Rejection::from)
+    };
+    let needs_kvm = state.level >= HARDWARE_REVISIONS && vm.pc().is_none() && !vm.exported;
+    let no_kvm = (needs_kvm && !node.facts.kvm).then(|| {
+        let why = "it has no /dev/kvm, which the built-in VMM needs".to_owned();
+        ("kvm", Err(cannot_run(vm, node)(why)))
+    });
+    let hypervisor = move |_| {
+        let starts = qemu::starts(state.level, node, vm);
+        ("qemu", starts.map_err(cannot_run(vm, node)))
+    };
+    let volumes = move || {
+        let is_reached = |id: &VolumeId| {
+            let volume = state.volumes.get(id);
+            volume.is_some_and(|volume| volume.reaches(node.id)) && !is_down(*id)
+        };
+        let own = vm.disks.iter().map(|disk| disk.volume);
+        let images = state.filled_from(vm).map(|volume| volume.id);
+        let missing = own.chain(images).find(|volume| !is_reached(volume));
+        missing.map_or(Ok(()), |volume| {
+            Err(Rejection::VolumeUnreachable {
+                node: node.id,
+                volume,
+            })
+        })
+    };
+    let no_bridge = move || {
+        let missing = state
+            .scheduling
+            .missing_bridges
+            .get(&node.id)
+            .filter(|_| !vm.exported)?;
+        let mut bridges = vm.spec.nics.iter().map(|nic| state.port_of(nic, node.id).0);
+        let bridge = bridges.find(|bridge| missing.contains(*bridge))?.to_owned();
+        Some((
+            "bridges",
+            Err(Rejection::BridgeMissing {
+                node: node.id,
+                bridge,
+            }),
+        ))
+    };
+    once_with(move || ("size", size()))
+        .chain(no_kvm)
+        .chain(vm.pc().into_iter().map(hypervisor))
+        .chain(once_with(move || ("volumes", volumes())))
+        .chain(once_with(no_bridge).flatten())
+}
+
+/// Whether a VM's snapshots can follow the disks that move. `along` is the result of [`ClusterState::along`].
+pub(super) fn snapshots_can_follow(state: &ClusterState, along: &Vm) -> Result<(), Rejection> {
+    match along.disks_made() {
+        true => Ok(()),
+        false => state.check_snapshots_can_move(along),
+    }
+}

@@ -1,0 +1,71 @@
+//! Tells the log which of the bridges that VMs use are missing on this host, so that no such VM is placed here.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_model::replicated::level::SCHEDULER;
+use cluster_model::{ClusterState, Command, NicSpec, NodeId, NodeRole, SchedulingCommand};
+
+use crate::config::Config;
+use crate::log::Log;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+const RETRY: Duration = Duration::from_secs(5);
+/// The log's limit.
+const REPORTED_MAX: usize = 256;
+
+/// The names among these for which this host has no interface.
+pub fn missing<'n>(
+    config: &Config,
+    names: impl IntoIterator<Item = &'n str>,
+) -> impl Iterator<Item = &'n str> {
+    // /sys would show the network namespace of whoever mounted it.
+    let table = std::cell::LazyCell::new(|| {
+        std::fs::read_to_string("/proc/self/net/dev").unwrap_or_default()
+    });
+    names.into_iter().filter(move |name| {
+        let here = config.bridges.get(*name).map_or(*name, String::as_str);
+        !table
+            .lines()
+            .filter_map(|line| line.trim().split_once(':'))
+            .any(|(known, _)| known == here)
+    })
+}
+
+/// Keeps the log's record current for as long as its task lives.
+pub async fn report(me: NodeId, config: Arc<Config>, log: Log) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(bridges) = change(&log.state(), me, &config) else {
+            continue;
+        };
+        let command = Command::Scheduling(SchedulingCommand::MissingBridges { node: me, bridges });
+        if let Err(error) = log.propose_own(command).await {
+            tracing::debug!(%error, "cannot report the missing bridges yet");
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+}
+
+fn change(state: &ClusterState, me: NodeId, config: &Config) -> Option<BTreeSet<String>> {
+    state
+        .nodes
+        .get(&me)
+        .filter(|node| state.level >= SCHEDULER && node.role != NodeRole::Witness)?;
+    let nics: Vec<NicSpec> = (state.vms.bridges().into_iter())
+        .map(|name| NicSpec {
+            bridge: name.into(),
+            ..NicSpec::default()
+        })
+        .collect();
+    let used: BTreeSet<&str> = nics.iter().map(|nic| state.port_of(nic, me).0).collect();
+    let now: BTreeSet<String> = missing(config, used)
+        .take(REPORTED_MAX)
+        .map(String::from)
+        .collect();
+    let recorded = state.scheduling.missing_bridges.get(&me);
+    recorded
+        .map_or(!now.is_empty(), |recorded| *recorded != now)
+        .then_some(now)
+}
