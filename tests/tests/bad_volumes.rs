@@ -1,6 +1,7 @@
 //! Volumes that cannot be used are refused with what to try; a full one loses nothing; a file that is somebody
 //! else's is left alone.
 
+use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -10,7 +11,6 @@ use anyhow::{Context, ensure};
 use proto::admin::VolumeAddRequest;
 use tests::bad_input::{change, refused, unhurt};
 use tests::cluster::{Machine, Setup, TestCluster};
-use tokio::net::TcpStream;
 
 /// An NFS server of its own on a small file system of its own, in namespaces of its own (no root needed).
 struct SmallServer {
@@ -41,7 +41,7 @@ impl SmallServer {
             .arg(&root)
             .arg(clusterctl::local::program("storage-broker")?)
             .stdin(Stdio::null())
-            .stdout(Stdio::null())
+            .stdout(Stdio::piped())
             .stderr(log)
             .spawn()?;
         let pid = child.id();
@@ -51,18 +51,16 @@ impl SmallServer {
             child,
             _folder: folder,
         };
-        for _ in 0..400 {
-            if TcpStream::connect(address).await.is_ok() {
-                return Ok(Some(server));
-            }
-            if server.child.try_wait()?.is_some() {
-                let said = std::fs::read_to_string(server._folder.path().join("log"))?;
-                proto::skip!("bad_volumes (small volumes)", "{}", said.trim());
-                return Ok(None);
-            }
-            tokio::time::sleep(Duration::from_millis(25)).await;
+        // The port opens before the server has created its journal. It prints its URL afterwards.
+        let stdout = server.child.stdout.take().context("no stdout")?;
+        let read_line = move || BufReader::new(stdout).read_line(&mut String::new());
+        if tokio::task::spawn_blocking(read_line).await?? == 0 {
+            server.child.wait()?;
+            let said = std::fs::read_to_string(server._folder.path().join("log"))?;
+            proto::skip!("bad_volumes (small volumes)", "{}", said.trim());
+            return Ok(None);
         }
-        anyhow::bail!("the small NFS server does not listen")
+        Ok(Some(server))
     }
 
     /// Leaves no room on it.
