@@ -41,8 +41,11 @@ pub fn check(world: &mut World) {
     }
     let undeleted = world.truth.undeleted.clone();
     for vm in state.vms.values().filter(|vm| !undeleted.contains(&vm.id)) {
-        let executes = world.executing().any(|(_, monitor)| monitor.vm == vm.id);
-        if vm.desired == Desired::Running && vm.held.is_none() && !executes {
+        // A former owner that cannot reach its storage may still run a copy with `run-until-fenced`.
+        let runs = world.executing().find(|(node, monitor)| {
+            monitor.vm == vm.id && vm.ownership.owner == Some(node_id(*node))
+        });
+        if vm.desired == Desired::Running && vm.held.is_none() && runs.is_none() {
             let monitors: Vec<String> = world
                 .hosts
                 .iter()
@@ -62,7 +65,6 @@ pub fn check(world: &mut World) {
             );
             return world.violate("every machine comes back", what);
         }
-        let runs = world.executing().find(|(_, monitor)| monitor.vm == vm.id);
         if runs.is_some() && state.growth_due(vm) {
             let what = format!("{}: {:?}", vm.name, vm.disks);
             return world.violate("every disk grows to the size that was asked for", what);
