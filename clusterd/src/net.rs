@@ -196,7 +196,9 @@ fn channel_from(
                     Err(_) => Err(io::Error::new(
                         io::ErrorKind::TimedOut,
                         format!(
-                            "{uri} did not answer within {} ms",
+                            "{} did not answer within {} ms",
+                            uri.authority()
+                                .map_or("the node", |address| address.as_str()),
                             CONNECT_TIMEOUT.as_millis()
                         ),
                     )),

@@ -13,7 +13,9 @@ pub enum SendError {
     #[error("cannot start: {0}")]
     Refused(String),
     /// No connection to the destination.
-    #[error("could not connect channel {channel} to the destination: {source}")]
+    #[error(
+        "could not connect channel {channel} to the destination: {source}; check that its firewall allows the migration ports"
+    )]
     Connect {
         /// Which channel.
         channel: u16,

@@ -200,7 +200,10 @@ fn exceptional_nodes(nodes: &[NodeView]) -> String {
 }
 
 fn screen(s: &ClusterStatusReply, nodes: &[NodeView]) -> String {
-    let exceptions = exceptional_nodes(nodes);
+    let exceptions = match s.quorum {
+        true => exceptional_nodes(nodes),
+        false => " (last known)".to_owned(),
+    };
     let quorum = if s.quorum {
         format!(
             "OK · leader {} (term {}) · voters {}",

@@ -191,6 +191,11 @@ fn screen(nodes: u8, cluster: &LocalCluster, ask: Result<String, CliError>) -> S
             "\n  /dev/kvm cannot be opened: test guests run in user mode, which is only for evaluation"
         }
     };
+    if nodes == 1 {
+        return format!(
+            "✔ 1 node is up; all connections use TLS 1.3{guests}\n  {how}\n  clusterctl{with} vm create web-1 --disk vol-a:64MiB\n  clusterctl dev down{folder}"
+        );
+    }
     format!(
         "✔ {nodes} nodes are up; all connections use TLS 1.3{guests}\n  {how}\n  clusterctl{with} vm create web-1 --disk vol-a:64MiB\n  clusterctl{with} migrate web-1\n  clusterctl dev kill n2{folder}      (then: clusterctl{with} events -f)\n  clusterctl dev down{folder}"
     )

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,6 +18,9 @@ const CHUNK: usize = 256 * 1024;
 
 /// One direction of a link: from a party's address to another's.
 type Way = (IpAddr, IpAddr);
+
+/// The source of the way that admits connections to a party.
+const ANYONE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 /// The relay; dropping it closes every connection.
 pub struct Relay {
@@ -82,6 +85,11 @@ impl Relay {
         self.ways.set((from, to), false);
     }
 
+    /// Closes all connections to a party until [`Relay::heal_all`], like a firewall. Those that it opens still work.
+    pub fn block_inbound(&self, to: IpAddr) {
+        self.ways.set((ANYONE, to), false);
+    }
+
     /// Heals both ways.
     pub fn heal(&self, a: IpAddr, b: IpAddr) {
         self.ways.set((a, b), true);
@@ -118,7 +126,15 @@ async fn accept(listener: TcpListener, back: SocketAddr, ways: Arc<Ways>) {
                 let Ok((client, from)) = accepted else { continue };
                 let there = ways.watch((from.ip(), back.ip()));
                 let home = ways.watch((back.ip(), from.ip()));
-                connections.spawn(carry(client, from, back, there, home));
+                let mut admits = ways.watch((ANYONE, back.ip()));
+                connections.spawn(async move {
+                    let blocked = async { admits.wait_for(|admits| !admits).await.is_ok() };
+                    tokio::select! {
+                        biased;
+                        true = blocked => {}
+                        () = carry(client, from, back, there, home) => {}
+                    }
+                });
             }
             Some(_) = connections.join_next() => {}
         }

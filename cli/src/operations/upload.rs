@@ -19,7 +19,8 @@ pub(crate) async fn upload(
     started: OperationView,
     disks: &[DiskSource],
 ) -> Result<OperationView, CliError> {
-    if started.attempts > 0 && super::is_open(&started) {
+    let has_progress = next_disk(&started).is_some_and(|position| position != (0, 0));
+    if has_progress && super::is_open(&started) {
         eprintln!("resuming {}", started.id);
     }
     let send_all = async |connection: &mut Connection| loop {

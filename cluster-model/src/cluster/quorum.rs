@@ -64,6 +64,18 @@ pub fn may_go(state: &ClusterState, node: NodeId) -> Result<(), Rejection> {
 /// # Errors
 /// Says what must not be, in words that follow "is drained; ".
 pub fn may_power_off(state: &ClusterState, node: NodeId) -> Result<(), String> {
+    may_power_off_without(state, node, &BTreeSet::new())
+}
+
+/// As [`may_power_off`], and without the votes of the `suspect` nodes, which the log still lists as up.
+///
+/// # Errors
+/// The reason to keep the node powered on.
+pub fn may_power_off_without(
+    state: &ClusterState,
+    node: NodeId,
+    suspect: &BTreeSet<NodeId>,
+) -> Result<(), String> {
     let name = state.node_label(node);
     if !state.voters.contains(&node) {
         return Ok(());
@@ -77,7 +89,7 @@ pub fn may_power_off(state: &ClusterState, node: NodeId) -> Result<(), String> {
         state.nodes.get(&id).is_some_and(wanted)
     };
     let away: BTreeSet<NodeId> = others()
-        .filter(|&id| !is(id, |node| node.liveness == Liveness::Up))
+        .filter(|&id| suspect.contains(&id) || !is(id, |node| node.liveness == Liveness::Up))
         .collect();
     let drained: BTreeSet<NodeId> = others()
         .filter(|&id| !away.contains(&id) && is(id, |node| node.duty != Duty::Active))

@@ -94,7 +94,7 @@ fn examine(state: &ClusterState, observed: &Observed, with_quorum: bool) -> Asse
     let problem = |scenario: &Scenario| {
         let lost = nodes(scenario);
         let quorum = with_quorum
-            .then(|| check_quorum(state, &lost).err())
+            .then(|| check_quorum(state, observed, &lost).err())
             .flatten();
         quorum.or_else(|| counter_example(state, observed, scenario, &lost))
     };
@@ -121,7 +121,11 @@ fn names(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> String {
 }
 
 /// Whether a majority of the voters would remain.
-fn check_quorum(state: &ClusterState, lost: &BTreeSet<NodeId>) -> Result<(), String> {
+fn check_quorum(
+    state: &ClusterState,
+    observed: &Observed,
+    lost: &BTreeSet<NodeId>,
+) -> Result<(), String> {
     let is_down = |node: &NodeId| {
         let known = state.nodes.get(node);
         known.is_none_or(|node| matches!(node.liveness, Liveness::Lost | Liveness::Quarantined))
@@ -131,8 +135,18 @@ fn check_quorum(state: &ClusterState, lost: &BTreeSet<NodeId>) -> Result<(), Str
         .voters
         .iter()
         .filter(|node| !down.contains(node) && !lost.contains(node));
-    if left.count() * 2 > state.voters.len() || state.voters.is_empty() {
+    let (suspect, healthy): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
+        left.partition(|node| observed.silent.contains(node));
+    let is_majority = |votes: usize| votes * 2 > state.voters.len();
+    if is_majority(healthy.len()) || state.voters.is_empty() {
         return Ok(());
+    }
+    if is_majority(healthy.len() + suspect.len()) {
+        return Err(format!(
+            "without {}, the quorum would depend on {}, which may be down",
+            names(state, lost),
+            names(state, &suspect)
+        ));
     }
     Err(match (down.is_empty(), lost.len()) {
         (true, 1) => format!(
@@ -299,7 +313,7 @@ fn run(
             displacement.unit.iter().map(move |item| (item.id, to))
         });
     Ok(Simulation {
-        quorum_lost: check_quorum(state, lost).err(),
+        quorum_lost: check_quorum(state, observed, lost).err(),
         vms: vms.collect(),
         displaced: displaced.collect(),
     })

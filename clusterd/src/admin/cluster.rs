@@ -134,6 +134,10 @@ impl AdminService {
         let not_tolerated = self
             .plan(move |state| admission::assess(state, &observed).one_loss)
             .await?;
+        let not_tolerated = match quorum {
+            true => not_tolerated,
+            false => Some("there is no quorum".to_owned()),
+        };
         let suspect = |node: &NodeId| soft.nodes.get(node).is_some_and(|known| known.suspect);
         let mut alerts: Vec<Alert> = Vec::new();
         let say = |kind: &str, text: String| Alert {
@@ -148,7 +152,13 @@ impl AdminService {
         }
         let is_up = |node: &&cluster_model::Node| node.liveness == Liveness::Up;
         for node in state.nodes.values().filter(is_up) {
-            if suspect(&node.id) {
+            if soft.nodes.get(&node.id).is_some_and(|it| it.cannot_renew) {
+                let text = format!(
+                    "node {} is suspect: it cannot renew its lease; check that the other nodes can connect to {}",
+                    node.name, node.address
+                );
+                alerts.push(say("node-suspect", text));
+            } else if suspect(&node.id) {
                 let mut text = format!("node {} is suspect: it is missing heartbeats", node.name);
                 if let count @ 1.. = state.owned_by(node.id).count()
                     && state.scheduling.disarmed.is_none()
@@ -198,7 +208,8 @@ impl AdminService {
                 .unwrap_or_default(),
             term: raft.leadership.term,
             applied_index: raft.applied.unwrap_or(0),
-            commit_index: raft.committed.unwrap_or(0),
+            // After a restart, the commit index is unknown until a leader sends it.
+            commit_index: raft.committed.max(raft.applied).unwrap_or(0),
             voters: members(true),
             learners: members(false),
             nodes_up: count(

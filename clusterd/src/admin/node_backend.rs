@@ -44,8 +44,6 @@ const LEADER_PATIENCE: Duration = Duration::from_secs(5);
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 /// How long a node may take to look at itself: its volumes above all.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
-/// A heartbeat that is later than its interval by this much counts as missed, ms.
-const LATE_MS: u64 = 250;
 /// Chunks of console output that wait for a slow reader.
 const CONSOLE_QUEUE: usize = 64;
 
@@ -66,7 +64,7 @@ impl NodeBackend {
     }
 
     fn soft_from(&self, reports: Result<Reports, String>) -> SoftState {
-        let heartbeat_ms = u64::from(self.node.state().settings.heartbeat_ms);
+        let heartbeat_ms = self.node.state().settings.heartbeat_ms;
         let mut soft = SoftState::default();
         match reports {
             Ok(reports) => {
@@ -102,6 +100,8 @@ impl NodeBackend {
             let report = Reporter::default().report(member.seen());
             let mut own = soft_node(&report, heartbeat_ms);
             if let Some(told) = soft.nodes.get(&member.me.node) {
+                own.cannot_renew = told.cannot_renew && report.lease_left_ms == 0;
+                own.suspect = own.cannot_renew;
                 own.cpu_load = told.cpu_load;
                 own.vm_cpu_milli = told.vm_cpu_milli.clone();
             }
@@ -132,8 +132,10 @@ async fn in_time<T>(asked: impl Future<Output = Result<T, AskError>>) -> Result<
 }
 
 /// A report as views want it.
-fn soft_node(report: &NodeReport, heartbeat_ms: u64) -> NodeSoftState {
+fn soft_node(report: &NodeReport, heartbeat_ms: u32) -> NodeSoftState {
     let age_ms = report.age_ms;
+    let is_late = report.is_late(heartbeat_ms);
+    let cannot_renew = !is_late && report.cannot_renew(heartbeat_ms);
     let left = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
     NodeSoftState {
         monitors: report.monitors.clone(),
@@ -145,7 +147,8 @@ fn soft_node(report: &NodeReport, heartbeat_ms: u64) -> NodeSoftState {
         lease_left_ms: Some(left(report.lease_left_ms) - left(age_ms)),
         lease_slack_ms: report.lease_slack_ms.map(left),
         cpu_load: f64::from(report.cpu_permille) / 1_000.0,
-        suspect: age_ms > heartbeat_ms.saturating_mul(2) + LATE_MS,
+        suspect: is_late || cannot_renew,
+        cannot_renew,
     }
 }
 
@@ -390,7 +393,7 @@ impl Backend for NodeBackend {
         }
         let silent = |why: String| {
             BackendError::Failed(format!(
-                "cannot contact {label}: {why}; on that host, run: systemctl status clusterd"
+                "cannot contact {label}: {why}; on that host, check the firewall and run: systemctl status clusterd"
             ))
         };
         let channel = self

@@ -155,9 +155,13 @@ impl AdminService {
             return Ok(status);
         };
         let soft = self.backend.soft_of(&[]).await;
-        status.power_off = cluster_model::cluster::quorum::may_power_off(&state, node.id)
-            .err()
-            .unwrap_or_default();
+        status.power_off = cluster_model::cluster::quorum::may_power_off_without(
+            &state,
+            node.id,
+            &soft.suspect_nodes(),
+        )
+        .err()
+        .unwrap_or_default();
         status.stranded = state
             .stranded_without(node.id)
             .map(|vm| vm.name.to_string())

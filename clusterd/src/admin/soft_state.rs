@@ -33,6 +33,8 @@ pub struct NodeSoftState {
     pub cpu_load: f64,
     /// It has missed renewals but is not counted as lost yet.
     pub suspect: bool,
+    /// It is suspect although its heartbeats arrive.
+    pub cannot_renew: bool,
     /// Operations that keep failing.
     pub retries: Vec<Retry>,
     /// The CPU demand of each VM in `monitors`, in thousandths of one CPU.
@@ -63,14 +65,15 @@ impl SoftState {
                 .values()
                 .flat_map(|node| node.vm_memory_mib.clone())
                 .collect(),
-            silent: self
-                .nodes
-                .iter()
-                .filter(|(_, node)| node.suspect)
-                .map(|(id, _)| *id)
-                .collect(),
+            silent: self.suspect_nodes(),
             ..Observed::default()
         }
+    }
+
+    /// The nodes that miss heartbeats or cannot renew their leases.
+    pub fn suspect_nodes(&self) -> BTreeSet<NodeId> {
+        let suspect = self.nodes.iter().filter(|(_, node)| node.suspect);
+        suspect.map(|(id, _)| *id).collect()
     }
 
     /// A VM's CPU demand, where 1 is all its vCPUs.

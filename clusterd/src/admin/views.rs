@@ -43,6 +43,7 @@ pub fn node(
     };
     let vcpus: u32 = state.owned_by(node.id).map(|vm| vm.spec.vcpus).sum();
     let suspect = known.is_some_and(|known| known.suspect);
+    let live = known.filter(|_| node.liveness == Liveness::Up);
     NodeView {
         id: node.id.0,
         name: node.name.to_string(),
@@ -57,12 +58,12 @@ pub fn node(
         memory_committed_mib: state.memory_committed_mib(node.id),
         migrations_in: migrations(false),
         migrations_out: migrations(true),
-        lease_slack_ms: known.and_then(|known| known.lease_slack_ms).unwrap_or(-1),
+        lease_slack_ms: live.and_then(|known| known.lease_slack_ms).unwrap_or(-1),
         version: node.facts.version.clone(),
         cpu_model: node.facts.cpu_model.clone(),
         cpu_vendor: node.facts.cpu_vendor.clone(),
         incarnation: node.incarnation.0,
-        cpu_load: known.map_or(0.0, |known| known.cpu_load),
+        cpu_load: live.map_or(0.0, |known| known.cpu_load),
         note: note(state, soft, known, node),
         labels: state.scheduling.labels_of(node.id).clone(),
         qemu: node
@@ -97,7 +98,10 @@ fn note(
         (None, Some(why)) => Some(format!("its report is unavailable: {why}")),
         _ => None,
     };
-    let parts: Vec<String> = [absent, unknown].into_iter().flatten().collect();
+    let is_silent = known.map_or(soft.unknown.is_none(), |known| known.suspect);
+    let silent =
+        (node.liveness == Liveness::Quarantined && is_silent).then(|| "not responding".to_owned());
+    let parts: Vec<String> = [absent, unknown, silent].into_iter().flatten().collect();
     parts.join("; ")
 }
 

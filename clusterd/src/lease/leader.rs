@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use cluster_model::ownership::lease::ANSWER_NS;
 use cluster_model::{
-    ClusterState, Command, Envelope, Heartbeat, Incarnation, LogIndex, Loss, LossOutcome, NodeId,
-    Observed, Reply, Term, VmId, scheduling::decision,
+    ClusterState, Command, Envelope, Heartbeat, Incarnation, Liveness, LogIndex, Loss, LossOutcome,
+    NodeId, Observed, Reply, Term, VmId, scheduling::decision,
 };
 use proto::peer::{HeartbeatReply, HeartbeatRequest};
 use tokio::sync::watch;
@@ -113,9 +113,13 @@ pub async fn answer(
     let received_ns = clock.boottime_ns();
     let node = NodeId(request.node_id);
     let mut monitors_digest = 0;
+    let liveness = log.state().nodes.get(&node).map(|known| known.liveness);
     match serde_json::from_slice::<NodeReport>(&request.report) {
-        Ok(mut report) if log.state().nodes.contains_key(&node) => {
+        Ok(mut report) if liveness.is_some() => {
             report.received_ns = received_ns;
+            let lacks_lease = liveness == Some(Liveness::Up) && report.lease_left_ms == 0;
+            report.without_lease_ms =
+                lacks_lease.then(|| leader.reports.without_lease_ms(node, received_ns));
             monitors_digest = leader.reports.insert(node, report);
         }
         Ok(_) => {}

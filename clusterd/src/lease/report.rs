@@ -18,6 +18,8 @@ use crate::host::retries::Retry;
 
 /// Processor use is averaged over at least this long.
 const CPU_WINDOW_NS: u64 = 1_000_000_000;
+/// A heartbeat that is later than its interval by this much counts as missed.
+const LATE_MS: u64 = 250;
 
 /// One node's report.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -31,6 +33,8 @@ pub struct NodeReport {
     pub lease_slack_ms: Option<u64>,
     /// The lease's time left when the report was made, ms.
     pub lease_left_ms: u64,
+    /// For how long the node has been up and has reported no lease. The leader sets it.
+    pub without_lease_ms: Option<u64>,
     /// The smoothed CPU demand of its VMs, in thousandths of what the node offers.
     pub cpu_permille: u16,
     /// The same for the host's other programs.
@@ -61,6 +65,22 @@ pub struct NodeReport {
     pub trust: TrustReport,
     /// Operations that keep failing.
     pub retries: Vec<Retry>,
+}
+
+impl NodeReport {
+    /// Whether the node has missed two heartbeats.
+    pub fn is_late(&self, heartbeat_ms: u32) -> bool {
+        self.age_ms > two_heartbeats_ms(heartbeat_ms)
+    }
+
+    /// Whether two heartbeats have brought the node no lease, as happens when the leader cannot replicate the log to it.
+    pub fn cannot_renew(&self, heartbeat_ms: u32) -> bool {
+        self.without_lease_ms > Some(two_heartbeats_ms(heartbeat_ms))
+    }
+}
+
+fn two_heartbeats_ms(heartbeat_ms: u32) -> u64 {
+    2 * u64::from(heartbeat_ms) + LATE_MS
 }
 
 /// How far a node has followed a rotation of the certificate authority.
@@ -185,6 +205,7 @@ impl Reporter {
             age_ms: 0,
             lease_slack_ms: seen.lease.slack_ms,
             lease_left_ms: left_ns / 1_000_000,
+            without_lease_ms: None,
             cpu_permille: permille(vm_cpu_milli.values().map(|milli| u64::from(*milli)).sum()),
             other_cpu_permille: permille(self.other.value().into()),
             memory_pressure_permille: seen.pressure.memory_permille,

@@ -59,6 +59,15 @@ impl ReportStore {
         digest
     }
 
+    /// For how long a node has had no lease, if it still has none at `now_ns`.
+    pub(super) fn without_lease_ms(&self, node: NodeId, now_ns: u64) -> u64 {
+        let summaries = self.summaries.borrow();
+        let continued = |last: &NodeReport| {
+            Some(last.without_lease_ms? + now_ns.saturating_sub(last.received_ns) / 1_000_000)
+        };
+        summaries.get(&node).and_then(continued).unwrap_or(0)
+    }
+
     pub(super) fn summaries(&self) -> watch::Receiver<Reports> {
         self.summaries.subscribe()
     }
@@ -113,6 +122,7 @@ impl ReportStore {
         let is_silent = |node: &NodeId| {
             summaries.get(node).map_or(is_failing_over, |report| {
                 report.received_ns < expired_before_ns
+                    || report.cannot_renew(state.settings.heartbeat_ms)
             })
         };
         let up = state

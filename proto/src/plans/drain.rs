@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_model::cluster::quorum::may_power_off;
+use cluster_model::cluster::quorum::may_power_off_without;
 use cluster_model::scheduling::drain::{self, Method, PlannedMachine, Step};
 use cluster_model::scheduling::forecast::{Forecast, Work};
 use cluster_model::{ClusterState, MigrationOptions, NodeId, Observed, Rejection};
@@ -42,7 +42,9 @@ pub fn drain_plans(
             predicted_min_ms,
             predicted_max_ms,
             predicted_from: forecast.basis(),
-            power_off: may_power_off(state, plan.node).err().unwrap_or_default(),
+            power_off: may_power_off_without(state, plan.node, &observed.silent)
+                .err()
+                .unwrap_or_default(),
             ..DrainPlan::default()
         }
     });

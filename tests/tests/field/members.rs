@@ -96,6 +96,14 @@ async fn a_node_that_is_lost_again_and_again_takes_nothing_until_a_person_says_s
     for state in [NodeState::Lost, NodeState::Quarantined] {
         cluster.local.kill_node(flaps);
         wait_state(&cluster, &others[0], state).await?;
+        let nodes = cluster.nodes().await?;
+        let dead = nodes.iter().find(|node| node.name == others[0]);
+        let dead = dead.context("the killed node")?;
+        ensure!(dead.lease_slack_ms == -1, "{dead:?}");
+        ensure!(
+            state == NodeState::Lost || dead.note == "not responding",
+            "{dead:?}"
+        );
         cluster.local.start_node(flaps)?;
         cluster.local.connect(flaps).await?;
         if state == NodeState::Lost {
@@ -109,6 +117,50 @@ async fn a_node_that_is_lost_again_and_again_takes_nothing_until_a_person_says_s
     cluster.ctl(&create).await?.ended(0)?;
     cluster.ctl(&["uncordon", &others[0]]).await?.ended(0)?;
     wait_state(&cluster, &others[0], NodeState::Up).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_that_accepts_no_connections_does_not_count_towards_the_quorum()
+-> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::default()).await?;
+    let (leader, others) = followers(&cluster).await?;
+    let [blocked, drained] = &others[..] else {
+        anyhow::bail!("{others:?} are not two followers");
+    };
+    let ctl = async |line: &str| {
+        let arguments: Vec<&str> = line.split(' ').collect();
+        cluster.ctl_at(&leader, &arguments).await?.ended(0)
+    };
+    ctl("cluster set lost_ms=600000").await?;
+    cluster.relay.block_inbound(cluster.ip(blocked));
+    // Its replica lags only once the log has grown.
+    ctl(&format!("drain {drained} --yes")).await?;
+    let status = cluster
+        .wait("the alert", async || {
+            let status = ctl("status -o json").await?.json()?;
+            let alerts = status["alerts"].to_string();
+            Ok(alerts.contains("cannot renew its lease").then_some(status))
+        })
+        .await?;
+    ensure!(
+        status["nodes_up"] == 2 && status["tolerates_one_loss"] == false,
+        "{status}"
+    );
+    let warning = format!("keep {drained} powered on while {blocked} is down");
+    for options in ["--yes", "--dry-run"] {
+        let said = ctl(&format!("drain {drained} {options} -o json"))
+            .await?
+            .out;
+        ensure!(said.contains(&warning), "{said}");
+    }
+
+    cluster.relay.heal_all();
+    cluster
+        .wait("the node's recovery", async || {
+            let status = ctl("status -o json").await?.json()?;
+            Ok((status["nodes_up"] == 3 && status["tolerates_one_loss"] == true).then_some(()))
+        })
+        .await
 }
 
 /// A fourth node, let in by a line that is good once, whose daemon dies on the way in ever later, or whose administrator only

@@ -70,7 +70,7 @@ fn unreachable(node: String, error: CliError) -> NodeCheckReply {
             name: "node".into(),
             state: FindingState::Failed.into(),
             detail: error.to_string(),
-            r#try: "on that node: systemctl status clusterd".into(),
+            r#try: "on that node, check the firewall and run: systemctl status clusterd".into(),
         }],
         monitors: Vec::new(),
     }

@@ -13,7 +13,9 @@ pub enum BackendError {
     )]
     NoCluster,
     /// It is in one already.
-    #[error("this node is already in a cluster ({0})")]
+    #[error(
+        "this node is already in a cluster ({0}); if it was removed from it, stop clusterd and run: clusterd begin-anew"
+    )]
     InCluster(String),
     /// No answer in time; whether the change was made is not known.
     #[error(

@@ -289,6 +289,7 @@ impl Agent {
             .map(|vm| vm.id)
             .collect();
         let mut report = NodeReport {
+            lease_left_ms: 4_000,
             cpu_permille: 250,
             vm_cpu_milli: vms.iter().map(|vm| (*vm, 320)).collect(),
             vm_memory_mib: vms.iter().map(|vm| (*vm, 1_900)).collect(),
