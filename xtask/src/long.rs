@@ -378,6 +378,12 @@ const SUITES: &[Suite] = &[
         figures: " × ",
     },
     Suite {
+        name: "bench-plan",
+        tries: "the scheduler and a leader at 1,000 nodes, and a drain compared with its prediction",
+        chores: &["bench plan"],
+        figures: "_1000_",
+    },
+    Suite {
         name: "bench-backup",
         tries: "backup and restore beside `qemu-img convert`, their memory use, and the cost of snapshots for writes",
         chores: &["bench backup"],

@@ -22,7 +22,11 @@ const ASSUMED_SETUP_MS: u64 = 300;
 /// Throttling keeps a guest's dirty rate below about this share of the copy rate, in percent.
 const DIRTY_PERCENT_MAX: u64 = 75;
 /// A smaller copy says nothing about the throughput, and counts as setup time.
-const SAMPLE_BYTES_MIN: u64 = 64 << 20;
+const SAMPLE_BYTES_MIN: u64 = 8 << 20;
+/// In a shorter time, a guest's dirty pages show its hot set rather than a rate.
+const DIRTY_WINDOW_US_MIN: u64 = 1_000_000;
+/// For this long, what a VM's last migration copied bounds its next one. Resident memory also counts zero pages.
+const RECENT_MS: u64 = 3_600_000;
 const PAGE_BYTES: u64 = 4_096;
 
 /// The basis of predictions.
@@ -65,6 +69,19 @@ fn per_second(amount: u64, us: u64) -> u64 {
     u64::try_from(u128::from(amount) * 1_000_000 / u128::from(us.max(1))).unwrap_or(u64::MAX)
 }
 
+/// The guest memory that a migration copied, before compression.
+fn copied_bytes(summary: &MigrationSummary) -> u64 {
+    let copied = |round: &Round| {
+        let pages = round.pages.saturating_sub(round.zero_pages);
+        round.bytes.max(pages.saturating_mul(PAGE_BYTES))
+    };
+    summary
+        .rounds
+        .iter()
+        .map(copied)
+        .fold(0, u64::saturating_add)
+}
+
 impl Work {
     /// The work of migrating a VM to a node. Disks that move count as full.
     pub fn of(
@@ -83,12 +100,19 @@ impl Work {
         // The dirty rate is only measured during a migration.
         let own = measured(state).find(|(known, _)| known.vm == vm.id);
         let round = own.and_then(|(_, summary)| summary.rounds.first());
+        let recent = own.filter(|(known, _)| {
+            let age_ms = observed.at_ms.checked_sub(known.ended_at_ms);
+            age_ms.is_some_and(|ms| ms < RECENT_MS)
+        });
+        let copied = recent.map_or(0, |(_, summary)| {
+            copied_bytes(summary).max(summary.sent_bytes)
+        });
         Work {
-            bytes: (observed.used_mib(vm) << 20).saturating_add(disks),
+            bytes: limited(observed.used_mib(vm) << 20, copied).saturating_add(disks),
             dirty_bytes_s: round.map_or(0, |round| {
                 per_second(
                     round.dirty_pages_after.saturating_mul(PAGE_BYTES),
-                    round.duration_us,
+                    round.duration_us.max(DIRTY_WINDOW_US_MIN),
                 )
             }),
             limit_bytes_s: 0,
@@ -102,21 +126,7 @@ impl Forecast {
         let samples: Vec<_> = measured(state).take(SAMPLES_MAX).collect();
         let (mut rates, mut setups) = (Vec::new(), Vec::new());
         for (migration, summary) in &samples {
-            let sum = |value: fn(&Round) -> u64| {
-                summary
-                    .rounds
-                    .iter()
-                    .map(value)
-                    .fold(0, u64::saturating_add)
-            };
-            let bytes = sum(|round| {
-                round.bytes.max(
-                    round
-                        .pages
-                        .saturating_sub(round.zero_pages)
-                        .saturating_mul(PAGE_BYTES),
-                )
-            });
+            let bytes = copied_bytes(summary);
             let middle_ms = migration.started_at_ms.midpoint(migration.ended_at_ms);
             let sharing = samples.iter().filter(|(other, _)| {
                 other.from == migration.from
@@ -124,7 +134,8 @@ impl Forecast {
             });
             let mut copy_us = 0;
             if bytes >= SAMPLE_BYTES_MIN {
-                copy_us = sum(|round| round.duration_us);
+                let durations = summary.rounds.iter().map(|round| round.duration_us);
+                copy_us = durations.fold(0, u64::saturating_add);
                 rates
                     .push(per_second(bytes, copy_us).saturating_mul(sharing.count().max(1) as u64));
             }

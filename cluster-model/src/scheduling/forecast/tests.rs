@@ -98,3 +98,28 @@ fn a_nearly_empty_guest_does_not_make_the_link_look_slow() {
     }
     assert_eq!(predicted_ms(&world, &Observed::default(), vm), 3_500);
 }
+
+#[test]
+fn a_short_pass_does_not_make_a_guest_look_busy() {
+    let mut world = World::new(2, 4_096);
+    let vm = world.running("a", 100, FROM);
+    measure(&mut world, vm, 50, 1);
+    assert_eq!(
+        work(&world, &Observed::default(), vm).dirty_bytes_s,
+        1 << 20
+    );
+}
+
+#[test]
+fn a_recent_migration_bounds_the_memory_to_copy() {
+    let mut world = World::new(2, 4_096);
+    let vm = world.running("a", 800, FROM);
+    measure(&mut world, vm, 1_000, 0);
+    for (age_ms, mib) in [(0, 100), (RECENT_MS, 800)] {
+        let observed = Observed {
+            at_ms: world.now_ms + age_ms,
+            ..Observed::default()
+        };
+        assert_eq!(work(&world, &observed, vm).bytes, mib << 20);
+    }
+}

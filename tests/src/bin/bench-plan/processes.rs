@@ -25,35 +25,46 @@ pub async fn measure(result: &mut figures::Result) -> anyhow::Result<()> {
             .await?;
     }
     // The first prediction has no earlier migration to go by.
-    for (name, setting) in [
-        ("drain_20_first_ms", 0),
-        ("drain_20_ms", 0),
-        ("drain_20_limited_ms", 20),
+    for (name, limit_mib_s, rounds) in [
+        ("drain_20_first_ms", 0, 1),
+        ("drain_20_ms", 0, 5),
+        ("drain_20_limited_ms", 20, 1),
     ] {
-        cluster
-            .does(&format!("cluster set migration_bandwidth_mib_s={setting}"))
-            .await?;
-        let number = async |line: &str, field: &str| {
-            let reply: serde_json::Value = serde_json::from_str(&cluster.does(line).await?)?;
-            reply[field].as_f64().with_context(|| format!("no {field}"))
-        };
-        let predicted = number("drain n1 --dry-run -o json", "predicted_ms").await?;
-        let took = number("drain n1 -o json", "elapsed_ms").await?;
+        let mut results = Vec::new();
+        for _ in 0..rounds {
+            results.push(drain_and_return(&cluster, limit_mib_s).await?);
+        }
+        results.sort_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)));
+        let (took, predicted) = results[rounds / 2];
         result.add_beside(name, took, "ms", "predicted", predicted);
-        cluster
-            .does("cluster set migration_bandwidth_mib_s=0")
-            .await?;
-        cluster.does("uncordon n1 --failback").await?;
-        let have_returned = async || {
-            let nodes = cluster.nodes().await?;
-            Ok(nodes
-                .iter()
-                .any(|node| {
-                    node.name == "n1" && node.vms as usize == VMS && node.migrations_in == 0
-                })
-                .then_some(()))
-        };
-        cluster.wait("the failback", have_returned).await?;
     }
     Ok(())
+}
+
+/// Returns the drain's duration and its prediction, in milliseconds.
+async fn drain_and_return(cluster: &TestCluster, limit_mib_s: u32) -> anyhow::Result<(f64, f64)> {
+    cluster
+        .does(&format!(
+            "cluster set migration_bandwidth_mib_s={limit_mib_s}"
+        ))
+        .await?;
+    let number = async |line: &str, field: &str| {
+        let reply: serde_json::Value = serde_json::from_str(&cluster.does(line).await?)?;
+        reply[field].as_f64().with_context(|| format!("no {field}"))
+    };
+    let predicted = number("drain n1 --dry-run -o json", "predicted_ms").await?;
+    let took = number("drain n1 -o json", "elapsed_ms").await?;
+    cluster
+        .does("cluster set migration_bandwidth_mib_s=0")
+        .await?;
+    cluster.does("uncordon n1 --failback").await?;
+    let have_returned = async || {
+        let nodes = cluster.nodes().await?;
+        Ok(nodes
+            .iter()
+            .any(|node| node.name == "n1" && node.vms as usize == VMS && node.migrations_in == 0)
+            .then_some(()))
+    };
+    cluster.wait("the failback", have_returned).await?;
+    Ok((took, predicted))
 }
