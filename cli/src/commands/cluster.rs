@@ -291,13 +291,16 @@ mod tests {
             node("n3", NodeState::Lost),
             node("n4", NodeState::Drained),
         ];
-        let status = ClusterStatusReply {
+        let mut status = ClusterStatusReply {
+            quorum: true,
             nodes_up: 3,
             nodes_all: 4,
             ..ClusterStatusReply::default()
         };
         assert!(screen(&status, &nodes).contains("3 of 4 up · drained: n2 n4 · lost: n3\n"));
         assert!(screen(&status, &nodes[..1]).contains("3 of 4 up\n"));
+        status.quorum = false;
+        assert!(screen(&status, &[]).contains("3 of 4 up (last known)\n"));
     }
 
     #[test]
