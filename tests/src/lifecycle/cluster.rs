@@ -221,14 +221,12 @@ impl Drop for Cluster {
 fn kill(pid: i32) {
     // An error means that it has exited already.
     let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
-    let is_running = |thread: fs::DirEntry| {
-        let status = fs::read_to_string(thread.path().join("status"));
-        status.is_ok_and(|status| !status.contains("State:\tZ"))
-    };
+    // A listing of the threads can end early while they exit, so this reads their count.
+    let has_exited =
+        |status: String| status.contains("State:\tZ") && status.contains("Threads:\t1\n");
     let deadline = Instant::now() + Duration::from_secs(30);
     while Instant::now() < deadline
-        && fs::read_dir(format!("/proc/{pid}/task"))
-            .is_ok_and(|threads| threads.flatten().any(is_running))
+        && fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|status| !has_exited(status))
     {
         std::thread::sleep(Duration::from_millis(1));
     }
