@@ -91,10 +91,12 @@ async fn remembers(cluster: &TestCluster) -> anyhow::Result<()> {
         )
         .await?;
     ensure!(words == "then\nthen", "{words}");
-    cluster
-        .does("vm snapshot delete pc then --yes")
-        .await
-        .map(drop)
+    cluster.does("vm snapshot delete pc then --yes").await?;
+    let is_gone = async || {
+        let listed = cluster.does("vm snapshot list pc --all -o json").await?;
+        Ok((!listed.contains("\"then\"")).then_some(()))
+    };
+    cluster.wait("the snapshot's removal", is_gone).await
 }
 
 async fn changes_by_a_file(cluster: &TestCluster, file: &str) -> anyhow::Result<()> {
