@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{NodeId, VmId, VolumeId};
 use crate::replicated::state::{ClusterState, Liveness, Node, Vm};
 
-/// What the leader heard in heartbeats, as plans are fed with it. Soft: it makes plans better, and nothing rests
-/// on it. The leader makes it ([`Observed::of`]) for what it plans itself and for whoever asks what it would plan.
+/// The planners' input from heartbeats. This is soft state: it improves plans, and safety does not depend on it.
+/// The leader builds it ([`Observed::of`]) for its own planners and for dry runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Observed {
     /// By node.

@@ -137,7 +137,7 @@ pub fn told_of_cpu(state: &ClusterState, vm: &Vm, node: &Node) -> (CpuFeatures, 
 
 /// Whether an affinity rule keeps a VM from migrating away from the others.
 ///
-/// The members of a group migrate one after another, so from level 3 it does not. Whoever queues a migration queues
+/// The members of a group migrate one after another, so from level 3 it does not. The caller must queue
 /// the whole group, and the scheduler reunites a group that a failure has split.
 fn binds_affinity(state: &ClusterState) -> bool {
     state.level < SCHEDULER

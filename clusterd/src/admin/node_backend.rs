@@ -83,7 +83,7 @@ impl NodeBackend {
             }
             Err(why) => {
                 soft.unknown = Some(why);
-                // Whoever should tell does not: of a leader that died this is the first that is seen.
+                // Missing reports are the first sign of a failed leader.
                 let raft = self.raft();
                 let leader = raft.and_then(|raft| raft.leadership.leader);
                 if let Some(leader) = leader {

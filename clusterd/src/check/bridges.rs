@@ -60,7 +60,7 @@ pub async fn describe(config: &Config, names: &[String]) -> io::Result<Vec<Bridg
     if names.is_empty() {
         return Ok(Vec::new());
     }
-    // sysfs would show the network namespace of whoever mounted it.
+    // sysfs would show the network namespace of the process that mounted it.
     let output = tokio::process::Command::new("ip")
         .args(["-json", "-details", "link", "show", "type", "bridge"])
         .kill_on_drop(true)

@@ -20,7 +20,7 @@ pub fn missing<'n>(
     config: &Config,
     names: impl IntoIterator<Item = &'n str>,
 ) -> impl Iterator<Item = &'n str> {
-    // /sys would show the network namespace of whoever mounted it.
+    // /sys would show the network namespace of the process that mounted it.
     let table = std::cell::LazyCell::new(|| {
         std::fs::read_to_string("/proc/self/net/dev").unwrap_or_default()
     });
