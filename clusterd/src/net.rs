@@ -42,6 +42,8 @@ const STOP_GRACE: Duration = Duration::from_secs(1);
 const STREAMS_MAX: u32 = 1_024;
 /// HTTP/2 window, bytes: a whole batch of entries goes out without waiting for an update.
 const WINDOW_BYTES: u32 = 4 << 20;
+/// The largest HTTP/2 frame that is accepted: efficient for uploads, and short enough not to delay a heartbeat.
+const FRAME_BYTES_MAX: u32 = 256 << 10;
 /// Addresses that a dialer keeps channels to; a cluster has at most 1,000 nodes.
 const CHANNELS_MAX: usize = 4_096;
 /// Why a connection of a cut link breaks.
@@ -338,6 +340,7 @@ pub async fn serve(
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
+        .max_frame_size(FRAME_BYTES_MAX)
         .max_concurrent_streams(STREAMS_MAX);
     let service = AuthorizationLayer::new(authorizer).layer(routes.prepare());
     let server = server.serve_with_incoming_shutdown(service, arriving, signal);

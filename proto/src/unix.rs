@@ -14,12 +14,19 @@ use tonic::transport::{Channel, Endpoint, Uri};
 /// How long a connect to a Unix socket may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The largest HTTP/2 frame. With the default of 16 KiB, bulk data costs a system call and a wakeup for every frame.
+pub const FRAME_BYTES_MAX: u32 = 1 << 20;
+
+/// The HTTP/2 flow control window: several frames.
+pub const WINDOW_BYTES: u32 = 8 << 20;
+
 /// A channel to the server on `path`; connects at first use and again after the server restarted.
 pub fn channel(path: impl Into<PathBuf>) -> Channel {
     let path = path.into();
     // The address is not used: the connector knows the path.
     Endpoint::from_static("http://unix.invalid")
         .connect_timeout(CONNECT_TIMEOUT)
+        .max_frame_size(FRAME_BYTES_MAX)
         .connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
             let path = path.clone();
             async move { UnixStream::connect(path).await.map(TokioIo::new) }

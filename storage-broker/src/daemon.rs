@@ -70,6 +70,9 @@ pub async fn serve(args: ServeArgs, stop: impl Future<Output = ()>) -> Result<()
     tracing::info!(socket = %args.socket.display(), "the storage broker is ready");
     let stopping = tokio_util::sync::CancellationToken::new();
     let server = tonic::transport::Server::builder()
+        .max_frame_size(proto::unix::FRAME_BYTES_MAX)
+        .initial_stream_window_size(proto::unix::WINDOW_BYTES)
+        .initial_connection_window_size(4 * proto::unix::WINDOW_BYTES)
         .add_service(BrokerServer::new(service))
         .add_service(files)
         .serve_with_incoming_shutdown(incoming, stopping.clone().cancelled_owned());

@@ -18,6 +18,9 @@ use crate::parse::{to_status, token, volume};
 /// Chunks that are written to a disk concurrently.
 const IN_FLIGHT: usize = 8;
 
+/// A flush is started after this much data, so that write-back overlaps the transfer.
+const FLUSH_BYTES: usize = 32 << 20;
+
 pub(crate) struct FileService {
     /// Separate from the store that claims disks, so that bulk data never delays a claim.
     store: Store,
@@ -152,16 +155,26 @@ async fn write_chunks(
     disk: &dyn Disk,
     mut chunks: impl Stream<Item = (u64, Bytes)> + Unpin,
 ) -> Result<(), storage_disk::disk::DiskError> {
-    let mut in_flight = FuturesUnordered::new();
+    let (mut in_flight, mut flushing) = (FuturesUnordered::new(), FuturesUnordered::new());
+    let mut dirty_bytes = 0;
     loop {
         tokio::select! {
             chunk = chunks.next(), if in_flight.len() < IN_FLIGHT => match chunk {
-                Some((offset, data)) => in_flight.push(disk.write(offset, data)),
+                Some((offset, data)) => {
+                    dirty_bytes += data.len();
+                    in_flight.push(disk.write(offset, data));
+                }
                 None => break,
             },
             written = in_flight.try_next(), if !in_flight.is_empty() => { written?; }
+            flushed = flushing.try_next(), if !flushing.is_empty() => { flushed?; }
+        }
+        if dirty_bytes >= FLUSH_BYTES && flushing.is_empty() {
+            dirty_bytes = 0;
+            flushing.push(disk.flush());
         }
     }
+    in_flight.extend(flushing);
     while in_flight.try_next().await?.is_some() {}
     disk.flush().await
 }

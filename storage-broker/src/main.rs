@@ -13,6 +13,10 @@ use storage_disk::store::{Store, VolumeRef};
 use storage_disk::volume::DiskPath;
 use tokio::signal::unix::{SignalKind, signal};
 
+/// glibc returns large blocks to the kernel at once, so bulk data would fault in fresh pages for every message.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// `json` makes the log one JSON object a line.
 const LOG_FORMAT: &str = "BATON_LOG_FORMAT";
 

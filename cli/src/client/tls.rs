@@ -44,6 +44,7 @@ pub(super) async fn channel(address: &str, token: &AccessToken) -> Result<Channe
         .origin(uri("https")?)
         .http2_keep_alive_interval(SILENCE)
         .keep_alive_timeout(SILENCE)
+        .max_frame_size(proto::unix::FRAME_BYTES_MAX)
         .connect_with_connector(connector)
         .await
         .map_err(|error| refused(address, &error))

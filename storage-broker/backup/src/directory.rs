@@ -7,7 +7,11 @@ use std::path::PathBuf;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use tokio::sync::mpsc;
+
+/// Write-back is started after this much data, so that it overlaps the transfer.
+const WRITE_BACK_BYTES: usize = 8 << 20;
 
 /// A flat directory of files that only their owner may read.
 #[async_trait]
@@ -93,8 +97,15 @@ impl Directory for LocalDirectory {
                 .create_new(true)
                 .mode(0o600)
                 .open(path)?;
+            let mut dirty_bytes = 0;
             while let Some((offset, data)) = chunks.blocking_recv() {
                 file.write_all_at(&data, offset)?;
+                dirty_bytes += data.len();
+                if dirty_bytes >= WRITE_BACK_BYTES {
+                    dirty_bytes = 0;
+                    // Only a hint: it starts write-back and evicts the pages that are already clean.
+                    let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+                }
             }
             file.sync_all()?;
             File::open(directory)?.sync_all()

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use nix::fcntl::OFlag;
+use nix::fcntl::{OFlag, PosixFadviseAdvice, posix_fadvise};
 use nix::sys::stat::Mode;
 
 use super::{DIRECTORY_MODE, FILE_MODE, PrivatePath, Result};
@@ -15,8 +15,9 @@ use crate::disk::open_beneath;
 use crate::store::dir::{DirVolume, remove};
 use crate::store::listing::existing;
 
-/// Bounds the dirty data, which would otherwise delay the flushes of running VMs.
-const UNSYNCED_BYTES_MAX: usize = 256 << 20;
+/// Write-back is started after this much data. It then overlaps the transfer, and dirty data does not delay the
+/// flushes of running VMs.
+const WRITE_BACK_BYTES: usize = 8 << 20;
 
 impl DirVolume {
     pub(super) async fn list_files(&self, directory: PrivatePath) -> Result<Vec<(String, u64)>> {
@@ -71,16 +72,19 @@ impl DirVolume {
             volume.create_private(&created).map_err(volume.failed(WHAT))
         });
         let file = Arc::new(file.await?);
-        let mut unsynced_bytes = 0;
+        let mut dirty_bytes = 0;
         while let Some((offset, data)) = chunks.next().await {
-            unsynced_bytes += data.len();
-            let syncs = unsynced_bytes >= UNSYNCED_BYTES_MAX;
-            unsynced_bytes %= UNSYNCED_BYTES_MAX;
+            dirty_bytes += data.len();
+            let writes_back = dirty_bytes >= WRITE_BACK_BYTES;
+            dirty_bytes %= WRITE_BACK_BYTES;
             let file = file.clone();
             self.work(WHAT, move |volume| {
                 let written = file.write_all_at(&data, offset);
-                let synced = written.and_then(|()| if syncs { file.sync_data() } else { Ok(()) });
-                synced.map_err(volume.failed(WHAT))
+                if writes_back {
+                    // Only a hint: it starts write-back and evicts the pages that are already clean.
+                    let _ = posix_fadvise(&*file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+                }
+                written.map_err(volume.failed(WHAT))
             })
             .await?;
         }
