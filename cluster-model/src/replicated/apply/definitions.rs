@@ -14,9 +14,10 @@ mod tests;
 
 use super::specs::bad;
 use super::{Applied, Entry, name_taken};
+use crate::Keeps;
 use crate::ids::{LogIndex, Name, VmId};
 use crate::replicated::event::{Object, Severity};
-use crate::replicated::level::PENDING_DISKS_FOLLOW;
+use crate::replicated::level::{PENDING_DISKS_FOLLOW, SNAPSHOT_MERGES};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
@@ -50,7 +51,13 @@ impl ClusterState {
     fn keeps_its_disks(&self, vm: &Vm, others: &[Disk]) -> Option<&'static str> {
         let was_lost =
             vm.ownership.cause == OwnershipCause::NodeLost && !self.fence_allows_failover(vm);
-        if vm.has_contents_kept() {
+        let is_deleting = vm
+            .snapshots
+            .iter()
+            .all(|it| it.deleted || it.keeps != Keeps::Contents);
+        if vm.has_contents_kept() && is_deleting && self.level >= SNAPSHOT_MERGES {
+            Some("the VM's deleted snapshots are still being removed; try again shortly")
+        } else if vm.has_contents_kept() {
             Some(text!(
                 self.level,
                 "cannot add or remove disks while the VM has snapshots; delete them first"
