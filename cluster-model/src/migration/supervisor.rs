@@ -1,8 +1,7 @@
-//! Aborts migrations that time out or whose source or destination is lost.
+//! Aborts migrations that make no progress for `migration_timeout_s`, or whose source or destination is lost.
 //!
-//! An unnecessary abort is harmless, because the first of cutover and abort in the log wins. The wall clock is
-//! therefore good enough. It may be hours behind, though, so the leader also measures with its monotonic clock and
-//! uses the longer duration.
+//! An unnecessary abort is harmless, because the first of cutover and abort in the log wins. The leader measures
+//! with its monotonic clock. For the queue it also uses the wall clock, which survives a leader change.
 
 #[cfg(test)]
 mod tests;
@@ -16,16 +15,27 @@ use crate::replicated::state::{ClusterState, Liveness, Migration, MigrationState
 /// A migration may wait in the queue this many times as long as one may take.
 const QUEUE_TIMEOUTS: u64 = 12;
 
-/// Disks that go along may take as long as if they came so slowly, bytes a millisecond, or as slowly as was asked for.
-const DISK_BYTES_MS: u64 = 5 << 10;
-
 /// Since when this leader has seen each open migration, queued or under way.
 #[derive(Clone, Debug, Default)]
 pub struct Supervisor {
     seen_ms: BTreeMap<(MigrationId, bool), u64>,
+    /// The latest progress of each active migration, and when it last changed.
+    progress: BTreeMap<MigrationId, (u64, u64)>,
 }
 
 impl Supervisor {
+    /// Records a figure from the source that changes while data is sent. The source itself ends a migration that sends
+    /// data without converging.
+    pub fn note_progress(&mut self, migration: MigrationId, figure: u64, steady_ms: u64) {
+        let known = self
+            .progress
+            .entry(migration)
+            .or_insert((figure, steady_ms));
+        if known.0 != figure {
+            *known = (figure, steady_ms);
+        }
+    }
+
     /// The aborts to propose now; `wall_ms` as `at_ms` in commands, `steady_ms` of a clock that only grows.
     /// To be asked regularly.
     pub fn aborts(&mut self, state: &ClusterState, wall_ms: u64, steady_ms: u64) -> Vec<Command> {
@@ -41,13 +51,18 @@ impl Supervisor {
                 (key, self.seen_ms.get(&key).copied().unwrap_or(steady_ms))
             })
             .collect();
+        self.progress
+            .retain(|id, _| seen.contains_key(&(*id, true)));
         self.seen_ms = seen;
         let timeout_ms = u64::from(state.settings.migration_timeout_s) * 1_000;
         open.into_iter()
             .filter_map(|migration| {
                 let since_ms = self.seen_ms[&(migration.id, migration.is_active())];
                 let seen_ms = steady_ms.saturating_sub(since_ms);
-                let reason = verdict(state, migration, wall_ms, seen_ms, timeout_ms)?;
+                let progress = self.progress.get(&migration.id);
+                let stalled_ms = progress.map(|(_, at_ms)| steady_ms.saturating_sub(*at_ms));
+                let waited = (seen_ms, stalled_ms);
+                let reason = verdict(state, migration, wall_ms, waited, timeout_ms)?;
                 Some(Command::AbortMigration {
                     migration: migration.id,
                     reason,
@@ -61,7 +76,7 @@ fn verdict(
     state: &ClusterState,
     migration: &Migration,
     wall_ms: u64,
-    seen_ms: u64,
+    (seen_ms, stalled_ms): (u64, Option<u64>),
     timeout_ms: u64,
 ) -> Option<String> {
     let (what, since_ms, limit_ms) = match migration.state {
@@ -70,16 +85,7 @@ fn verdict(
             migration.queued_at_ms,
             timeout_ms.saturating_mul(QUEUE_TIMEOUTS),
         ),
-        MigrationState::Active { .. } => {
-            let disks = migration.disks.iter().filter(|disk| !disk.made);
-            let bytes: u64 = disks.map(|disk| disk.size_bytes).sum();
-            let capped = match state.bandwidth_of(migration) / 1_000 {
-                0 => DISK_BYTES_MS,
-                rate => rate.min(DISK_BYTES_MS),
-            };
-            let limit_ms = timeout_ms.saturating_add(bytes / capped);
-            ("was in progress", migration.started_at_ms, limit_ms)
-        }
+        MigrationState::Active { .. } => ("made no progress", migration.started_at_ms, timeout_ms),
         MigrationState::CutOver { .. } | MigrationState::Aborted { .. } => return None,
     };
     let gone = |node: NodeId| {
@@ -94,7 +100,11 @@ fn verdict(
             return Some(format!("the {side} {label} is lost"));
         }
     }
-    let took_ms = wall_ms.saturating_sub(since_ms).max(seen_ms);
+    // A new leader has not heard from the source yet, so the wall clock says nothing about an active migration's progress.
+    let took_ms = match migration.is_active() {
+        true => stalled_ms.unwrap_or(seen_ms),
+        false => wall_ms.saturating_sub(since_ms).max(seen_ms),
+    };
     (took_ms > limit_ms).then(|| {
         format!(
             "it {what} for {} s, over the limit of {} s (setting migration_timeout_s)",

@@ -137,7 +137,7 @@ pub struct Settings {
     pub downtime_max_ms: u32,
     /// TCP connections of a migration.
     pub migration_channels: u32,
-    /// A migration that is not through after this long is aborted, seconds.
+    /// A migration that makes no progress for this long is aborted, seconds.
     pub migration_timeout_s: u32,
     /// Memory kept free on every node, MiB.
     pub memory_reserve_mib: u64,

@@ -17,6 +17,9 @@ use crate::clock::Clock;
 use crate::lease::leader::Leader;
 use crate::log::Log;
 
+/// How often the progress of migrations is read from the reports.
+const PROGRESS_EVERY_MS: u64 = 1_000;
+
 /// Time alone makes some plans due.
 const LOOK: Duration = Duration::from_millis(500);
 /// A pass that takes longer is followed by an equal pause, so that entries are handled in batches.
@@ -26,6 +29,8 @@ const QUICK: Duration = Duration::from_millis(2);
 struct Planners {
     scheduler: Scheduler,
     supervisor: Supervisor,
+    /// When the progress of migrations is read next.
+    progress_due_ms: u64,
     operations: Controller,
     paths: Paths,
     redirects: Redirects,
@@ -52,6 +57,7 @@ pub async fn run(log: Log, leader: Leader, clock: Clock) {
         let (leader, own_clock) = (leader.clone(), clock.clone());
         let pass = proposer.pass((&log, led, &clock), move |planners, state, steady_ms| {
             let observed = leader.observed(state, &own_clock, Scheduler::has_placements(state));
+            planners.note_progress(state, &leader, &own_clock, steady_ms);
             planners.look(state, &observed, steady_ms)
         });
         let took;
@@ -63,6 +69,39 @@ pub async fn run(log: Log, leader: Leader, clock: Clock) {
 }
 
 impl Planners {
+    /// Tells the supervisor how far each active migration's source has come.
+    fn note_progress(
+        &mut self,
+        state: &ClusterState,
+        leader: &Leader,
+        clock: &Clock,
+        steady_ms: u64,
+    ) {
+        if steady_ms < self.progress_due_ms || !state.migrations.values().any(|it| it.is_active()) {
+            return;
+        }
+        self.progress_due_ms = steady_ms + PROGRESS_EVERY_MS;
+        let reports = leader.detailed_reports(clock.boottime_ns(), Some(&Default::default()));
+        for migration in state.migrations.values().filter(|it| it.is_active()) {
+            let monitors = reports
+                .get(&migration.from)
+                .into_iter()
+                .flat_map(|it| &it.monitors);
+            let all = monitors.filter_map(|monitor| monitor.migration.as_ref());
+            // Both sides of a storage move are on the same node.
+            let figures = all
+                .filter(|it| it.migration_id == migration.id.0)
+                .map(|it| {
+                    let disks = it.disks.as_ref().map_or(0, |disks| disks.left_bytes);
+                    it.sent_bytes.wrapping_sub(disks)
+                });
+            if let Some(figure) = figures.reduce(u64::wrapping_add) {
+                self.supervisor
+                    .note_progress(migration.id, figure, steady_ms);
+            }
+        }
+    }
+
     fn look(&mut self, state: &ClusterState, observed: &Observed, steady_ms: u64) -> Proposals {
         let wall_ms = observed.at_ms;
         let mut due = self.scheduler.look(state, observed);

@@ -9,21 +9,32 @@ fn aborts(state: &ClusterState, wall_ms: u64) -> Vec<Command> {
 }
 
 #[test]
-fn a_migration_over_its_time_is_aborted_and_one_within_it_is_not() {
-    let mut world = World::new(2, 1_024);
-    let vm = world.running("a", 64, NodeId(1));
+fn a_migration_may_take_any_time_while_it_makes_progress() {
+    let mut world = World::new(2, 1 << 20);
+    let vm = world.running("a", 256 << 10, NodeId(1));
     let (migration, _) = world.migrate(vm, NodeId(2));
     let started = world.state.migrations[&migration].started_at_ms;
     let limit = u64::from(world.state.settings.migration_timeout_s) * 1_000;
-    assert_eq!(aborts(&world.state, started + limit), vec![]);
-    let found = aborts(&world.state, started + limit + 1);
+    let mut supervisor = Supervisor::default();
+    let mut look = |state: &ClusterState, sent_bytes, after_ms| {
+        supervisor.note_progress(migration, sent_bytes, after_ms);
+        supervisor.aborts(state, started + after_ms, after_ms)
+    };
+    for step in 0..=10 {
+        assert_eq!(look(&world.state, step, step * limit), vec![]);
+    }
+    assert_eq!(look(&world.state, 10, 11 * limit), vec![]);
+    let found = look(&world.state, 10, 11 * limit + 1);
     assert!(
         matches!(&found[..], [Command::AbortMigration { migration: id, .. }] if *id == migration)
     );
+    assert_eq!(
+        aborts(&world.state, started + 11 * limit),
+        vec![],
+        "a new leader"
+    );
     world.cutover(migration);
-    assert_eq!(aborts(&world.state, started + limit + 1), vec![]);
-    // A clock that runs behind aborts nothing.
-    assert_eq!(aborts(&world.state, 0), vec![]);
+    assert_eq!(look(&world.state, 10, 12 * limit), vec![]);
 }
 
 #[test]
