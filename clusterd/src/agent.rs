@@ -24,6 +24,7 @@ mod view;
 
 pub use measurements::{Handover, Measured, Measurements};
 pub use summary::put_together;
+pub(crate) use summary::used_transport;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -35,6 +35,16 @@ impl Capabilities {
     /// A hypervisor may send its machine's memory itself (`Stream` frames).
     pub const STREAM: Capabilities = Capabilities(1 << 4);
 
+    /// Such a stream may come as numbered chunks on all channels (`Chunk` frames).
+    pub const CHUNKS: Capabilities = Capabilities(1 << 5);
+
+    /// It may have several lanes.
+    pub const LANES: Capabilities = Capabilities(1 << 6);
+
+    /// The capabilities that only apply to a hypervisor's stream.
+    pub(crate) const STREAMS: Capabilities =
+        Capabilities(Capabilities::STREAM.0 | Capabilities::CHUNKS.0 | Capabilities::LANES.0);
+
     /// Those of this release. A destination has [`POST_COPY`](Self::POST_COPY) where its memory can be waited for, and
     /// [`STREAM`](Self::STREAM) where its hypervisor takes one.
     pub const OURS: Capabilities = Capabilities(
@@ -42,7 +52,7 @@ impl Capabilities {
             | Capabilities::REJOIN.0
             | Capabilities::CHANGES.0
             | Capabilities::POST_COPY.0
-            | Capabilities::STREAM.0,
+            | Capabilities::STREAMS.0,
     );
 
     /// Those that are in both.

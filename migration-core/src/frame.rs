@@ -11,12 +11,17 @@
 //! used. The sequence number counts the frames in one direction of one channel. The header is the same in all protocol versions.
 //! The payloads are negotiated in *Hello* and *Accepted*, which only ever grow at their end.
 
+mod chunks;
 mod disks;
 mod pages;
 mod payload;
 mod remaining;
 mod totals;
 
+pub use chunks::{
+    CHUNK_BYTES_MAX, ChunkPrefix, STREAM_HEADER_BYTES_MAX, StreamEnd, StreamOpen, decode_numbers,
+    encode_numbers,
+};
 pub use disks::{Blank, Blocks, Disks, flush_number, numbered};
 pub use pages::{BatchBuilder, PageRun, decode_pages, decode_zero, encode_zero, push_run};
 pub use payload::{
@@ -28,6 +33,8 @@ pub use totals::{ChannelTotals, Final};
 
 use crate::error::FrameError;
 use crate::pages::PAGE_SIZE;
+use crate::stream::LANES_MAX;
+use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Bytes of a header.
@@ -119,7 +126,7 @@ kinds! {
     Changes = 12, "Changes", PAYLOAD_BYTES_MAX;
     /// A piece of the list of pages that are left to go after the cutover. Both directions.
     Left = 13, "Left", 8 + remaining::LEFT_WORDS_MAX * 8;
-    /// A piece of the stream in which a hypervisor sends its machine's memory itself.
+    /// A part of a hypervisor's stream, for peers that do not support *Chunk*. The first one is the header.
     Stream = 14, "Stream", STREAM_BYTES_MAX;
     /// Answer to Hello: the version to speak and the capabilities to use; what follows is ignored, as there.
     Accepted = 16, "Accepted", 32;
@@ -141,6 +148,14 @@ kinds! {
     Flush = 24, "Flush", 8;
     /// Answer to Flush: it is.
     Flushed = 25, "Flushed", 8;
+    /// The layout and header of a hypervisor's stream. It is repeated after each reconnection.
+    StreamOpen = 26, "StreamOpen", 4 + STREAM_HEADER_BYTES_MAX;
+    /// A numbered part of one lane of that stream.
+    Chunk = 27, "Chunk", ChunkPrefix::BYTES + CHUNK_BYTES_MAX;
+    /// How many chunks of each lane the hypervisor has read.
+    ChunkAck = 28, "ChunkAck", 8 * LANES_MAX as usize;
+    /// The length of each lane, or the switch to post-copy.
+    StreamEnd = 29, "StreamEnd", 8 + 8 * LANES_MAX as usize;
 }
 
 /// A header that verified.
@@ -278,6 +293,29 @@ impl Frame {
     /// The buffer, for the next batch.
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
+    }
+}
+
+/// A frame whose payload is shared, because it may have to be sent again.
+#[derive(Debug)]
+pub struct SharedFrame {
+    pub kind: Kind,
+    pub payload: Bytes,
+    pub payload_sum: u64,
+}
+
+impl SharedFrame {
+    pub fn new(kind: Kind, payload: Bytes) -> SharedFrame {
+        debug_assert!(payload.len() <= kind.limit());
+        SharedFrame {
+            kind,
+            payload_sum: xxh3_64(&payload),
+            payload,
+        }
+    }
+
+    pub fn wire_bytes(&self) -> u64 {
+        (HEADER_BYTES + self.payload.len()) as u64
     }
 }
 

@@ -21,8 +21,8 @@
 //!                                  ◄───────────────────────  Complete
 //! ```
 //!
-//! If the hypervisor sends the memory itself ([`OwnStream`]), *Stream* frames carry its output instead of *Pages* and *Zero*, and
-//! the hypervisor controls the rounds.
+//! If the hypervisor serializes the memory itself, the monitor implements the traits in [`stream`] and calls [`send_stream`] and
+//! [`receive_stream`]. *Chunk* frames then replace *Pages* and *Zero*, and the hypervisor controls the rounds.
 //!
 //! With *Quiet*, the source promises not to resume the VM unless the Raft log aborts the migration. An attempt to send it counts as
 //! sent. This crate therefore never resumes a VM: it reports whether the promise was made ([`SendFailed::said_quiet`]), and the
@@ -51,6 +51,7 @@ mod rate_limit;
 mod receive;
 mod send;
 mod stats;
+pub mod stream;
 pub mod tls;
 mod wire;
 
@@ -71,10 +72,11 @@ pub use options::{BandwidthCap, Credentials, ReceiveOptions, SendOptions, Ticket
 pub use pages::{CHUNK_PAGES, PAGE_SIZE, Region};
 pub use policy::{FIXED_US, Policy, PostCopy};
 pub use post_copy::{Fetching, Serving};
-pub use receive::{Received, receive};
-pub use send::{SendFailed, Sent, send};
+pub use receive::{Received, receive, receive_stream};
+pub use send::{SendFailed, Sent, send, send_stream};
 pub use stats::{
     PostCopyStatus, ReceiveStage, ReceiveStatus, RoundStats, SendStage, SendStatus, SendTimings,
+    UsedTransport,
 };
 
 // Former names, kept for compatibility.

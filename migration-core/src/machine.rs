@@ -73,7 +73,7 @@ pub enum Streamed {
     Whole,
 }
 
-/// A machine whose memory only hypervisors of its kind can read: it goes in a stream of theirs.
+/// A hypervisor's stream with one lane and no post-copy. New drivers implement [`StreamSource`](crate::stream::StreamSource).
 #[async_trait]
 pub trait OwnStream: Send + Sync + 'static {
     /// Has the hypervisor begin, and the machine run on; its processors may rest for so much of the time, percent. When nobody listens

@@ -41,6 +41,11 @@ pub trait Connector: Send + Sync + 'static {
 
     /// From now on connections send packets that get over every path, however small: larger ones seem to be lost on this one.
     fn send_small_packets(&self) {}
+
+    /// Whether any connection has used RDMA.
+    fn uses_rdma(&self) -> bool {
+        false
+    }
 }
 
 /// Takes the destination's connections.

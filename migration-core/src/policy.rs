@@ -16,7 +16,7 @@
 //! |---|---|---|
 //! | [`slow_down`] | the remaining data hardly shrinks, checked after the second round or after 10 s | the vCPUs are throttled more in each round |
 //! | post-copy | the same, as an alternative | immediate cutover; the destination fetches the remaining pages on demand |
-//! | stop and copy | the limit is out of reach after 30 s at maximum throttling, or in the last allowed round | the VM is paused until the rest is sent |
+//! | stop and copy | no progress for 30 s, or for many short rounds at maximum throttling | the VM is paused until the rest is sent |
 //! | give up | stop and copy would take too long | the VM continues unthrottled on the source, and the error gives the figures |
 
 use crate::pages::PAGE_SIZE;
@@ -53,12 +53,18 @@ const SATURATED_PERCENT: u64 = 90;
 /// For so long a guest is waited for that cannot be brought to converge, microseconds: a burst may end.
 const PATIENCE_US: u64 = 30_000_000;
 
+/// The remaining data must shrink by this much to count as progress, percent.
+const PROGRESS_PERCENT: u64 = 5;
+
+/// Rounds without progress that are allowed while throttling may still begin or increase.
+const STUCK_ROUNDS_MIN: u32 = 4;
+
 /// What a migration may cost the guest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     /// Ceiling of the predicted blackout, milliseconds.
     pub downtime_max_ms: u32,
-    /// Rounds before the answer must be stop or give up.
+    /// The most rounds while the downtime is within the limit; otherwise, the most consecutive rounds without progress.
     pub rounds_max: u32,
     /// A round pays when it is expected to take away at least this share of what remains.
     pub gain_min_percent: u32,
@@ -66,7 +72,7 @@ pub struct Policy {
     pub gain_min_us: u64,
     /// Once the ceiling holds, a round may take this long, milliseconds, or it costs more than it gives.
     pub round_max_ms: u64,
-    /// The copying as a whole may take this long, milliseconds.
+    /// After this long, copying ends as soon as the downtime is within the limit, milliseconds.
     pub copy_max_ms: u64,
     /// The processors of a guest that does not converge may rest for so much of the time, percent; 0: it is left alone.
     pub slow_max_percent: u8,
@@ -300,12 +306,13 @@ pub fn judge(policy: &Policy, progress: &Progress<'_>) -> Verdict {
 
     if !fits {
         let may_follow = policy.post_copy == PostCopy::Allowed;
-        if may_follow && (bound_reached || is_stalling(policy, progress, &now)) {
+        let is_stuck = is_stuck(policy, progress.rounds);
+        if may_follow && (is_stuck || bound_reached || is_stalling(policy, progress, &now)) {
             return Verdict::Stop(StopReason::PostCopy {
                 remaining_bytes: now.remaining_bytes,
             });
         }
-        if !bound_reached && !is_hopeless(policy, progress, &now) {
+        if !is_stuck {
             return Verdict::AnotherRound;
         }
         if now.blackout_us <= u64::from(policy.stop_max_ms) * 1000 {
@@ -410,29 +417,31 @@ fn is_stalling(policy: &Policy, progress: &Progress<'_>, now: &Prediction) -> bo
     !takes_its_share(policy, now) && did.unwrap_or_else(is_sure)
 }
 
-/// Whether the guest, slowed down as far as may be, has for a while not come nearer to the ceiling than that the rounds left
-/// would be too few.
-fn is_hopeless(policy: &Policy, progress: &Progress<'_>, now: &Prediction) -> bool {
-    let copying_us = time_us(now.remaining_bytes, now.copy_bytes_s);
-    let fixed_us = now.blackout_us.saturating_sub(copying_us);
-    let free_us = (u64::from(policy.downtime_max_ms) * 1000).saturating_sub(fixed_us);
-    let may_remain = bytes_in(now.copy_bytes_s, free_us) as f64;
-    let mut stood_us = 0u64;
-    for (index, pair) in progress.rounds.windows(2).enumerate().rev() {
-        let [before, round] = pair else { break };
-        // It was done with so many rounds left.
-        let left = f64::from(policy.rounds_max) - (index + 2) as f64;
-        let shrinks = round.dirty_pages_after as f64 / before.dirty_pages_after.max(1) as f64;
-        let ends = round.dirty_pages_after as f64 * PAGE_SIZE as f64 * shrinks.powf(left.max(0.0));
-        if round.slowed_percent < policy.slow_max_percent || ends <= may_remain {
-            return false;
-        }
-        stood_us = stood_us.saturating_add(round.duration_us);
-        if stood_us >= PATIENCE_US {
-            return true;
+/// Whether the migration has stopped making progress. Progress is less remaining data than ever, or more throttling.
+fn is_stuck(policy: &Policy, rounds: &[RoundStats]) -> bool {
+    let Some((first, later)) = rounds.split_first() else {
+        return false;
+    };
+    let (mut least_pages, mut slowed_percent) = (first.dirty_pages_after, first.slowed_percent);
+    let (mut stuck_us, mut stuck_rounds) = (0u64, 0);
+    for round in later {
+        let goal = u128::from(least_pages) * u128::from(100 - PROGRESS_PERCENT);
+        if u128::from(round.dirty_pages_after) * 100 < goal || round.slowed_percent > slowed_percent
+        {
+            least_pages = least_pages.min(round.dirty_pages_after);
+            slowed_percent = slowed_percent.max(round.slowed_percent);
+            (stuck_us, stuck_rounds) = (0, 0);
+        } else {
+            stuck_us = stuck_us.saturating_add(round.duration_us);
+            stuck_rounds += 1;
         }
     }
-    false
+    // A hypervisor raises its throttling on a timer, so short rounds count only once that has reached its limit.
+    let is_throttled = slowed_percent >= policy.slow_max_percent;
+    // One long round is too little to tell a slow descent from none.
+    let rounds_min = if is_throttled { 2 } else { STUCK_ROUNDS_MIN };
+    (stuck_us >= PATIENCE_US && stuck_rounds >= rounds_min)
+        || (is_throttled && stuck_rounds + 1 >= policy.rounds_max)
 }
 
 /// Whether the next round is expected to take its share of what remains away.

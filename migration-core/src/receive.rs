@@ -13,20 +13,24 @@
 pub(crate) mod admission;
 mod channel;
 mod intake;
+mod stream;
 
 use crate::capabilities::Capabilities;
 use crate::clock::monotonic_ns;
 use crate::error::ReceiveError;
 use crate::frame::{ChannelTotals, Frame, Kind, encode_error};
-use crate::machine::{MigrationSink, TransferTimes};
+use crate::machine::{MachineSink, MemorySink, MigrationSink, TransferTimes};
 use crate::net::Acceptor;
 use crate::options::{Credentials, ReceiveOptions};
-use crate::pages::{PAGE_SIZE, total_pages};
+use crate::pages::{PAGE_SIZE, Region, total_pages};
 use crate::post_copy::{Fetch, Fetching};
 use crate::stats::{ReceiveStage, ReceiveStatus};
+use crate::stream::StreamSink;
+use crate::stream::adapters::MemoryStreamSink;
+use crate::stream::inbox::Delivery;
 use admission::Admitted;
 use channel::{Channel, Report};
-use intake::{Arrived, Whole};
+use intake::{Arrived, Target, Whole};
 pub(crate) use intake::{Intake, Shared};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -75,14 +79,74 @@ pub async fn receive<S: MigrationSink + ?Sized>(
     status: watch::Sender<ReceiveStatus>,
     cancel: CancellationToken,
 ) -> Result<Received, ReceiveError> {
-    let mut tasks = JoinSet::new();
-    let (admitted, visitors) = mpsc::channel(1);
+    if sink.takes_stream() {
+        let machine = (sink.clone(), Arc::new(MemoryStreamSink(sink)) as _);
+        return receive_stream(acceptor, credentials, machine, options, status, cancel).await;
+    }
     if sink.late_pages().is_none() {
         options.capabilities = options.capabilities.except(Capabilities::POST_COPY);
     }
-    if !sink.takes_stream() {
-        options.capabilities = options.capabilities.except(Capabilities::STREAM);
-    }
+    options.capabilities = options.capabilities.except(Capabilities::STREAMS);
+    let memory = Memory {
+        regions: sink.regions(),
+        target: Target::Pages(sink.clone()),
+        delivery: None,
+    };
+    drive(
+        acceptor,
+        credentials,
+        (sink, memory),
+        options,
+        status,
+        cancel,
+    )
+    .await
+}
+
+/// Receives a VM from [`send_stream`](crate::send_stream), under the rules of [`receive`].
+pub async fn receive_stream<S: MachineSink + ?Sized>(
+    acceptor: Arc<dyn Acceptor>,
+    credentials: Credentials,
+    (sink, hypervisor): (Arc<S>, Arc<dyn StreamSink>),
+    mut options: ReceiveOptions,
+    status: watch::Sender<ReceiveStatus>,
+    cancel: CancellationToken,
+) -> Result<Received, ReceiveError> {
+    options.capabilities = hypervisor.features().restrict(options.capabilities);
+    let (regions, delivery) = (hypervisor.regions(), Delivery::start(hypervisor));
+    let memory = Memory::<dyn MemorySink> {
+        regions,
+        target: Target::Stream(delivery.inbox.clone()),
+        delivery: Some(delivery),
+    };
+    drive(
+        acceptor,
+        credentials,
+        (sink, memory),
+        options,
+        status,
+        cancel,
+    )
+    .await
+}
+
+/// The memory that a VM arrives in.
+struct Memory<P: ?Sized> {
+    regions: Vec<Region>,
+    target: Target<P>,
+    delivery: Option<Delivery>,
+}
+
+async fn drive<S: MachineSink + ?Sized, P: MemorySink + ?Sized>(
+    acceptor: Arc<dyn Acceptor>,
+    credentials: Credentials,
+    (sink, memory): (Arc<S>, Memory<P>),
+    options: ReceiveOptions,
+    status: watch::Sender<ReceiveStatus>,
+    cancel: CancellationToken,
+) -> Result<Received, ReceiveError> {
+    let mut tasks = JoinSet::new();
+    let (admitted, visitors) = mpsc::channel(1);
     let door = admission::keep(
         Arc::clone(&acceptor),
         credentials,
@@ -92,7 +156,7 @@ pub async fn receive<S: MigrationSink + ?Sized>(
     );
     tasks.spawn(door);
     let (sender, reports) = mpsc::channel(REPORTS_MAX);
-    let regions = sink.regions();
+    let regions = memory.regions;
     status.send_modify(|status| {
         *status = ReceiveStatus::default();
         status.memory_total_bytes = total_pages(&regions).saturating_mul(PAGE_SIZE as u64);
@@ -100,6 +164,8 @@ pub async fn receive<S: MigrationSink + ?Sized>(
     let mut driver = Driver {
         shared: Arc::new(Shared::new(regions)),
         sink,
+        target: memory.target,
+        delivery: memory.delivery,
         deadline: Deadline::new("waiting for the source", options.source_timeout),
         credentials,
         options,
@@ -157,8 +223,11 @@ impl Deadline {
     }
 }
 
-struct Driver<S: ?Sized> {
+struct Driver<S: ?Sized, P: ?Sized> {
     sink: Arc<S>,
+    target: Target<P>,
+    /// Feeds a stream to the hypervisor.
+    delivery: Option<Delivery>,
     shared: Arc<Shared>,
     credentials: Credentials,
     options: ReceiveOptions,
@@ -189,7 +258,7 @@ struct Driver<S: ?Sized> {
     fetching: Option<Fetching>,
 }
 
-impl<S: MigrationSink + ?Sized> Driver<S> {
+impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
     async fn run(&mut self) -> Result<u64, ReceiveError> {
         let mut tick = interval(PUBLISH_EVERY);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -201,6 +270,7 @@ impl<S: MigrationSink + ?Sized> Driver<S> {
             tokio::select! {
                 biased;
                 Some(visitor) = self.visitors.recv() => self.admit(visitor?).await?,
+                Some(error) = stream::failure(&mut self.delivery) => return Err(error),
                 Some((channel, report)) = self.reports.recv() => match report {
                     Ok(Arrived::Away) => self.lose(channel, ReceiveError::Away).await?,
                     Ok(arrived) => self.note(channel, arrived),
@@ -246,14 +316,17 @@ impl<S: MigrationSink + ?Sized> Driver<S> {
                 status.agreed = agreed;
             });
         }
-        let sink = Arc::clone(&self.sink);
-        let mut intake = Intake::new(sink, Arc::clone(&self.shared), channel, channels);
+        let target = self.target.clone();
+        let mut intake = Intake::of(target, Arc::clone(&self.shared), channel, channels);
         if life != 0 {
             intake = intake.rejoined();
         }
         let opened = channel::start(
             channel,
-            (reader, writer),
+            (
+                (reader, writer),
+                agreed.capabilities.has(Capabilities::CHUNKS),
+            ),
             intake,
             self.sender.clone(),
             self.options.heartbeat,
@@ -408,6 +481,7 @@ impl<S: MigrationSink + ?Sized> Driver<S> {
             last,
             state,
             left,
+            stream_end,
             at_ns,
         } = whole;
         for (&channel, arrived) in &self.ended {
@@ -425,6 +499,7 @@ impl<S: MigrationSink + ?Sized> Driver<S> {
         if !left.is_empty() {
             self.fetch(left).await?;
         }
+        self.finish_stream(stream_end).await?;
         let sink = Arc::clone(&self.sink);
         // A task of its own, so that a cancel never leaves it half done.
         let passage = TransferTimes {
@@ -453,7 +528,10 @@ impl<S: MigrationSink + ?Sized> Driver<S> {
     async fn fetch(&mut self, left: Vec<Vec<u64>>) -> Result<(), ReceiveError> {
         let what = "prepare guest memory for post-copy";
         let host = |source| ReceiveError::Host { what, source };
-        let late = self.sink.late_pages();
+        let late = match &self.target {
+            Target::Pages(sink) => sink.late_pages(),
+            Target::Stream(_) => None,
+        };
         let late = late.ok_or_else(|| host("post-copy was not offered".into()))?;
         // The next connections are of another kind.
         self.tasks.shutdown().await;
@@ -483,6 +561,7 @@ impl<S: MigrationSink + ?Sized> Driver<S> {
             Err(error) => encode_error(&error.to_string()),
         };
         self.answer(0, goodbye);
+        self.delivery = None;
         // No more visitors, no more reports: readers throw away what still comes, so that the goodbye
         // is not lost to a reset, until the source closes or the bound has passed.
         self.visitors.close();

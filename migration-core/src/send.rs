@@ -15,6 +15,7 @@ mod path;
 mod portions;
 mod post_copy;
 mod reconnect;
+mod rounds;
 mod scan;
 mod stream;
 mod wait;
@@ -28,17 +29,18 @@ use crate::frame::{
     DEVICE_STATE_BYTES_MAX, DEVICE_STATE_CHUNK_BYTES, DeviceStateChunk, Final, Frame, Kind,
     REGIONS_MAX, RoundMark, Setup, encode_error,
 };
-use crate::machine::{MigrationSource, OwnStream};
+use crate::machine::{MachineSource, MigrationSource};
 use crate::net::Connector;
 use crate::options::{CHANNELS_MAX, Credentials, SendOptions};
 use crate::pages::{PAGE_SIZE, Region, count_set, total_pages};
-use crate::policy::{PostCopy, Progress, StopReason, Verdict, judge, predict, slow_down};
+use crate::policy::{Progress, StopReason, Verdict, judge, predict};
 use crate::post_copy::Serving;
 use crate::rate_limit::RateLimiter;
-use crate::stats::{RoundStats, SendStage, SendStatus};
+use crate::stats::{RoundStats, SendStage, SendStatus, UsedTransport};
+use crate::stream::StreamSource;
+use crate::stream::adapters::OwnStreamSource;
 pub(crate) use channel::open;
 use channel::{Channel, Common, Counters, EVENTS_MAX, Heard, Outgoing};
-use copy::WHOLE;
 use futures::future::join_all;
 use meter::Meter;
 use path::Path;
@@ -53,11 +55,11 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Looks at a stopped machine's dirty bitmap at most; one that needs more is not stopped.
-const FINAL_PASSES_MAX: u32 = 4;
-
 /// How long the goodbye of a failed attempt may take: the guest is slow until dirty logging is off.
 const GOODBYE_MAX: Duration = Duration::from_millis(50);
+
+/// The status lists the first round and the latest ones, because it travels in every heartbeat.
+const STATUS_ROUNDS_MAX: usize = 40;
 
 /// How often it is looked how far disks are that come along.
 const DISKS_LOOK: Duration = Duration::from_secs(1);
@@ -79,8 +81,33 @@ pub async fn send<S: MigrationSource + ?Sized>(
     status: watch::Sender<SendStatus>,
     cancel: CancellationToken,
 ) -> Result<Sent, SendFailed> {
-    let mut driver = Driver::new((connector, credentials), source, options, status, cancel);
+    let regions = source.regions();
+    if let Some(stream) = source.stream() {
+        let machine = (source, Arc::new(OwnStreamSource { regions, stream }) as _);
+        return send_stream(connector, credentials, machine, options, status, cancel).await;
+    }
+    let peer = (connector, credentials);
+    let mut driver = Driver::new(peer, (source, regions), options, status, cancel);
     let result = driver.run().await;
+    driver.close(result).await
+}
+
+/// Sends a VM whose hypervisor serializes the memory itself to [`receive_stream`](crate::receive_stream).
+///
+/// The rules of [`send`] apply. A stream that does not move for [`SendOptions::final_timeout`] fails.
+pub async fn send_stream<S: MachineSource + ?Sized>(
+    connector: Arc<dyn Connector>,
+    credentials: Credentials,
+    (machine, hypervisor): (Arc<S>, Arc<dyn StreamSource>),
+    mut options: SendOptions,
+    status: watch::Sender<SendStatus>,
+    cancel: CancellationToken,
+) -> Result<Sent, SendFailed> {
+    options.required = Capabilities::STREAM;
+    options.capabilities = hypervisor.features().restrict(options.capabilities);
+    let (peer, machine) = ((connector, credentials), (machine, hypervisor.regions()));
+    let mut driver = Driver::new(peer, machine, options, status, cancel);
+    let result = driver.run_stream(hypervisor).await;
     driver.close(result).await
 }
 
@@ -124,8 +151,6 @@ struct Driver<S: ?Sized> {
     /// Whether the path takes what is sent.
     path: Path,
     source: Arc<S>,
-    /// The hypervisor's own, where it sends the memory itself.
-    stream: Option<Arc<dyn OwnStream>>,
     options: SendOptions,
     status: watch::Sender<SendStatus>,
     cancel: CancellationToken,
@@ -141,7 +166,10 @@ struct Driver<S: ?Sized> {
     complete: bool,
     /// Per channel, the last thing acknowledged.
     acknowledged: Vec<RoundMark>,
-    logging: bool,
+    /// Set while the dirty log is on.
+    stop_dirty_log: Option<Deferred<Result<(), HostError>>>,
+    /// The bytes of a stream that were acknowledged when the connections last broke.
+    acknowledged_bytes: u64,
     slowed_percent: u8,
     said_quiet: bool,
     machine_stopped: bool,
@@ -149,11 +177,15 @@ struct Driver<S: ?Sized> {
     harvest_us: u64,
     meter: Meter,
     device_state_bytes: u64,
+    /// Starts serving the memory that post-copy leaves here.
+    serve: Option<Deferred<Serving>>,
     /// *Final* went out, or may have, with memory left here.
     left_here: bool,
     /// What serves that.
     serving: Option<Serving>,
 }
+
+type Deferred<T> = Box<dyn FnOnce() -> T + Send + Sync>;
 
 impl<S: ?Sized> Drop for Driver<S> {
     /// A future that was dropped in the middle leaves threads behind that must notice.
@@ -162,27 +194,20 @@ impl<S: ?Sized> Drop for Driver<S> {
     }
 }
 
-impl<S: MigrationSource + ?Sized> Driver<S> {
+impl<S: MachineSource + ?Sized> Driver<S> {
     fn new(
         (connector, credentials): (Arc<dyn Connector>, Credentials),
-        source: Arc<S>,
+        (source, regions): (Arc<S>, Vec<Region>),
         mut options: SendOptions,
         status: watch::Sender<SendStatus>,
         cancel: CancellationToken,
     ) -> Driver<S> {
         options.channels = options.channels.max(1);
-        let stream = source.stream();
-        if stream.is_some() {
-            options.channels = 1;
-            options.required = Capabilities::STREAM;
-            options.capabilities = options.capabilities.and(options.required);
-            options.policy.post_copy = PostCopy::No;
-        }
         let (sender, heard) = mpsc::channel(EVENTS_MAX);
         let (alive, ended) = mpsc::channel(1);
         let now_ns = monotonic_ns();
         let pace = RateLimiter::new(options.cap.clone(), now_ns);
-        let regions: Arc<[Region]> = source.regions().into();
+        let regions: Arc<[Region]> = regions.into();
         status.send_modify(|status| {
             *status = SendStatus::default();
             status.timings.started_ns = now_ns;
@@ -200,9 +225,9 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
                 heard: sender,
                 heartbeat: options.heartbeat,
                 stop: Arc::new(AtomicBool::new(false)),
+                outbox: Arc::default(),
             },
             source,
-            stream,
             options,
             status,
             cancel,
@@ -215,7 +240,8 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
             ready: false,
             complete: false,
             acknowledged: Vec::new(),
-            logging: false,
+            stop_dirty_log: None,
+            acknowledged_bytes: 0,
             slowed_percent: 0,
             said_quiet: false,
             machine_stopped: false,
@@ -223,42 +249,18 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
             harvest_us: 0,
             meter: Meter::new(Instant::now()),
             device_state_bytes: 0,
+            serve: None,
             left_here: false,
             serving: None,
         }
     }
 
-    async fn run(&mut self) -> Result<(), SendError> {
+    /// Connects, and waits for the disks that migrate too.
+    async fn prepare(&mut self) -> Result<(), SendError> {
         self.check()?;
         let bound = self.options.setup_timeout;
         within("setting up", bound, self.connect()).await?;
-        self.await_disks().await?;
-        let (reason, streamed) = match self.stream.clone() {
-            Some(stream) => {
-                let (reason, says) = self.stream_rounds(&stream).await?;
-                (reason, Some(says))
-            }
-            None => (self.copy_rounds().await?, None),
-        };
-        let mut why = reason.to_string();
-        if self.slowed_percent != 0 {
-            why += &format!("; the guest was throttled by {} %", self.slowed_percent);
-        }
-        let links_lost = self.status.borrow().links_lost;
-        if links_lost != 0 {
-            why += &format!("; the connection was lost and restored {links_lost} times");
-        }
-        if self.path.takes_small_packets_only() {
-            why += "; large packets to the destination are lost while small ones arrive: check the MTUs along the path";
-        }
-        self.status
-            .send_modify(|status| status.why_stopped_copying = why);
-        self.stop_machine().await?;
-        let leaves = matches!(reason, StopReason::PostCopy { .. });
-        match streamed {
-            Some(says) => self.stream_rest(says).await,
-            None => self.hand_over(leaves).await,
-        }
+        self.await_disks().await
     }
 
     /// Refuses what cannot be sent before anyone is bothered.
@@ -301,6 +303,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
             self.channels.push(opened);
         }
         self.acknowledged = vec![RoundMark::default(); self.channels.len()];
+        self.publish_transport();
         self.say(
             0,
             Setup {
@@ -310,6 +313,20 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         )
         .await?;
         self.wait_until(|driver| driver.ready).await
+    }
+
+    fn publish_transport(&self) {
+        self.status.send_modify(|status| {
+            let agreed = status.agreed.capabilities;
+            // A destination without chunks takes a stream on one channel, uncompressed.
+            let is_basic = self.options.required.has(Capabilities::STREAM)
+                && !agreed.has(Capabilities::CHUNKS);
+            status.transport = UsedTransport {
+                channels: if is_basic { 1 } else { self.options.channels },
+                compression: !is_basic && agreed.has(Capabilities::PACKED),
+                rdma: self.connector.uses_rdma(),
+            };
+        });
     }
 
     /// What was agreed on the first channel holds for all: payloads are written in it.
@@ -354,41 +371,6 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         }
     }
 
-    /// Rounds until the policy says stop.
-    async fn copy_rounds(&mut self) -> Result<StopReason, SendError> {
-        self.set_stage(SendStage::MemoryCopy);
-        self.logging = true;
-        let source = Arc::clone(&self.source);
-        self.host("start the dirty log", move || source.start_dirty_log())
-            .await?;
-        self.forget_what_it_cannot();
-        let began = Instant::now();
-        let mut bitmaps = self
-            .regions
-            .iter()
-            .map(Region::full_bitmap)
-            .collect::<Vec<_>>();
-        loop {
-            let number = self.rounds.len() as u32 + 1;
-            let mut round = self.begin_round(number, &bitmaps);
-            let round_began = Instant::now();
-            let away = self.copy_round(number, bitmaps).await?;
-            round.duration_us = micros(round_began.elapsed().saturating_sub(away));
-            bitmaps = self.harvest().await?;
-            round.dirty_pages_after = bitmaps.iter().map(|bits| count_set(bits)).sum();
-            self.end_round(round);
-            match self.judge(began) {
-                Verdict::AnotherRound => {
-                    self.set_stage(SendStage::ModifiedPages);
-                    let slower = slow_down(&self.options.policy, &self.progress(began));
-                    self.slow_down(slower);
-                }
-                Verdict::Stop(reason) => return Ok(reason),
-                Verdict::GiveUp(why) => return Err(SendError::GaveUp(why)),
-            }
-        }
-    }
-
     fn progress(&self, began: Instant) -> Progress<'_> {
         Progress {
             rounds: &self.rounds,
@@ -414,23 +396,26 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         verdict
     }
 
-    /// Has the guest rest for so much of the time while it is copied.
-    fn slow_down(&mut self, percent: u8) {
-        if percent == self.slowed_percent {
-            return;
-        }
-        tracing::info!(
-            percent,
-            "throttling the guest: it dirties memory faster than it can be sent"
-        );
-        self.slowed_percent = percent;
-        self.source.slow_down(percent);
-        self.status
-            .send_modify(|status| status.slowed_percent = percent);
+    fn explain_stop(&self, reason: StopReason) {
+        self.status.send_modify(|status| {
+            let mut why = reason.to_string();
+            if status.slowed_percent != 0 {
+                why += &format!("; the guest was throttled by {} %", status.slowed_percent);
+            }
+            if status.links_lost != 0 {
+                let times = status.links_lost;
+                why += &format!("; the connection was lost and restored {times} times");
+            }
+            if self.path.takes_small_packets_only() {
+                why += "; large packets to the destination are lost while small ones arrive: check the MTUs along the path";
+            }
+            status.why_stopped_copying = why;
+        });
     }
 
     /// Stops the vCPUs and drains the disks; the last moment to cancel is at its end.
-    async fn stop_machine(&mut self) -> Result<(), SendError> {
+    async fn stop_machine(&mut self, reason: StopReason) -> Result<(), SendError> {
+        self.explain_stop(reason);
         self.set_stage(SendStage::Stopping);
         let bound = self.options.stop_timeout;
         self.machine_stopped = true;
@@ -446,8 +431,8 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         finished("drain the disks", bound, drain).await
     }
 
-    /// Says *Quiet*, if nothing speaks against it.
-    async fn promise(&mut self) -> Result<(), SendError> {
+    /// Gives the promise of *Quiet*, if nothing prevents it. [`say_quiet`](Self::say_quiet) follows.
+    fn promise(&mut self) -> Result<(), SendError> {
         if self.cancel.is_cancelled() {
             return Err(SendError::Cancelled);
         }
@@ -462,55 +447,17 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         })?;
         // The promise counts as given, whatever becomes of the bytes.
         self.said_quiet = true;
-        if let Some(stream) = &self.stream {
-            stream.let_rest_go();
-        }
         let quiet_ns = monotonic_ns();
         self.status.send_modify(|status| {
             status.said_quiet = true;
             status.stage = SendStage::Quiet;
             status.timings.quiet_ns = quiet_ns;
         });
-        self.say(0, Frame::new(Kind::Quiet, &[])).await
+        Ok(())
     }
 
-    /// From *Quiet* to *Complete*; what is dirty is sent, or left here to be served later.
-    async fn hand_over(&mut self, leaves: bool) -> Result<(), SendError> {
-        self.promise().await?;
-        let source = Arc::clone(&self.source);
-        let saving = tokio::spawn(async move { source.save_device_state().await });
-        let number = self.rounds.len() as u32 + 1;
-        let round_began = Instant::now();
-        let mut round = if leaves {
-            self.begin_round(number, &[])
-        } else {
-            let bitmaps = self.harvest().await?;
-            let round = self.begin_round(number, &bitmaps);
-            self.copy(&Arc::new(bitmaps), WHOLE).await?;
-            round
-        };
-        let saved = self.attend(saving).await?;
-        let state = flatten("save the device state", saved)?;
-        // Draining and saving touch memory, so look again until nothing is dirty.
-        for pass in 1.. {
-            if leaves {
-                self.name_what_is_left().await?;
-                break;
-            }
-            let bitmaps = self.harvest().await?;
-            let pages = bitmaps.iter().map(|bits| count_set(bits)).sum();
-            if pages == 0 {
-                break;
-            }
-            if pass == FINAL_PASSES_MAX {
-                return Err(SendError::StillChanging { pages });
-            }
-            self.meter.more_pages(pages);
-            round.pages += pages;
-            self.copy(&Arc::new(bitmaps), WHOLE).await?;
-        }
-        self.conclude(number, (round, round_began), &state, leaves)
-            .await
+    async fn say_quiet(&mut self) -> Result<(), SendError> {
+        self.say(0, Frame::new(Kind::Quiet, &[])).await
     }
 
     /// Once all memory of the round `number` has gone: the device state, and what must have arrived; then waits for *Complete*.
@@ -519,8 +466,8 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         number: u32,
         (mut round, round_began): (RoundStats, Instant),
         state: &[u8],
-        leaves: bool,
     ) -> Result<(), SendError> {
+        let leaves = self.serve.is_some();
         if state.len() > DEVICE_STATE_BYTES_MAX {
             let source: HostError = format!("it is {} bytes long", state.len()).into();
             return Err(SendError::Host {
@@ -573,7 +520,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
                 ready,
             )
             .await?;
-            self.serving = Some(self.serve_what_is_left());
+            self.serving = self.serve.take().map(|serve| serve());
         }
         let complete = self.wait_until(|driver| driver.complete);
         within(
@@ -597,9 +544,8 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         if let Err(error) = self.end_channels().await {
             tracing::warn!(%error, "the monitor is responding slowly");
         }
-        if self.logging {
-            let source = Arc::clone(&self.source);
-            let stopped = tokio::task::spawn_blocking(move || source.stop_dirty_log()).await;
+        if let Some(stop_dirty_log) = self.stop_dirty_log.take() {
+            let stopped = tokio::task::spawn_blocking(stop_dirty_log).await;
             if let Err(error) = flatten("stop the dirty log", stopped) {
                 tracing::warn!(%error, "dirty logging may still be enabled, which slows the guest");
             }
@@ -613,8 +559,8 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         }
         let status = self.status.borrow().clone();
         // Whatever became of the old connections: who has *Final* may run by now, and needs the rest.
-        let serving = self.serving.take();
-        let serving = serving.or_else(|| self.left_here.then(|| self.serve_what_is_left()));
+        let serve = self.serve.take().filter(|_| self.left_here);
+        let serving = self.serving.take().or_else(|| serve.map(|serve| serve()));
         match result {
             Ok(()) => Ok(Sent {
                 status,
@@ -672,9 +618,18 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         let counters = &self.common.counters;
         round.zero_pages = counters.zero_pages.load(Ordering::Relaxed) - round.zero_pages;
         round.bytes = counters.bytes.load(Ordering::Relaxed) - round.bytes;
+        self.record_round(round);
+    }
+
+    fn record_round(&mut self, round: RoundStats) {
         self.rounds.push(round);
         self.publish();
-        self.status.send_modify(|status| status.rounds.push(round));
+        self.status.send_modify(|status| {
+            if status.rounds.len() == STATUS_ROUNDS_MAX {
+                status.rounds.remove(1);
+            }
+            status.rounds.push(round);
+        });
     }
 
     fn set_stage(&self, stage: SendStage) {

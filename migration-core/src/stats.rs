@@ -62,6 +62,17 @@ pub struct SendTimings {
     pub complete_ns: u64,
 }
 
+/// How the memory really travels, after the negotiation with the destination.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct UsedTransport {
+    /// The connections that carry memory; 0 until they are open.
+    pub channels: u16,
+    /// Whether memory is compressed when that is faster.
+    pub compression: bool,
+    /// Whether a connection uses RDMA.
+    pub rdma: bool,
+}
+
 /// The sending side, published through a watch channel at each change and some ten times a second.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct SendStatus {
@@ -69,6 +80,8 @@ pub struct SendStatus {
     pub stage: SendStage,
     /// What both sides speak, from the destination's first answer on.
     pub agreed: Agreed,
+    /// The transport in use.
+    pub transport: UsedTransport,
     /// The round under way.
     pub round: u32,
     /// All guest memory.
@@ -91,7 +104,7 @@ pub struct SendStatus {
     pub predicted_blackout_us: u64,
     /// For how much of the time the guest's processors rest, percent.
     pub slowed_percent: u8,
-    /// Finished rounds.
+    /// The first finished round, and up to 39 of the latest.
     pub rounds: Vec<RoundStats>,
     /// When what was reached.
     pub timings: SendTimings,

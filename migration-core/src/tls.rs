@@ -34,7 +34,7 @@ use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ServerConfig, SupportedCipherSuite};
 use std::fmt;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
@@ -110,6 +110,7 @@ pub fn kernel_seals() -> bool {
 pub struct TlsConnector<C> {
     inner: C,
     tls: tokio_rustls::TlsConnector,
+    uses_rdma: AtomicBool,
     devices: Option<rdma::Devices>,
 }
 
@@ -138,6 +139,7 @@ impl<C> TlsConnector<C> {
         Ok(TlsConnector {
             inner,
             tls: Arc::new(config).into(),
+            uses_rdma: AtomicBool::new(false),
             devices: None,
         })
     }
@@ -171,7 +173,13 @@ impl<C: Connector> Connector for TlsConnector<C> {
             })
             .await
             .map_err(|error| unproved("the destination", error))?;
-        go_on(tls.into(), self.devices.as_ref(), rdma::End::Source).await
+        let (stream, by_rdma) = go_on(tls.into(), self.devices.as_ref(), rdma::End::Source).await?;
+        self.uses_rdma.fetch_or(by_rdma, Ordering::Relaxed);
+        Ok(stream)
+    }
+
+    fn uses_rdma(&self) -> bool {
+        self.uses_rdma.load(Ordering::Relaxed)
     }
 
     fn send_small_packets(&self) {
@@ -285,7 +293,9 @@ async fn secure(
     if !shown.is_some_and(|shown| expected.prove(&shown)) {
         return Err(refusal("another source was announced during the handshake"));
     }
-    go_on(secured.into(), devices, rdma::End::Destination).await
+    Ok(go_on(secured.into(), devices, rdma::End::Destination)
+        .await?
+        .0)
 }
 
 /// Closing with bytes unread would take the alert away from under the peer.
@@ -305,14 +315,14 @@ fn unproved(who: &str, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), why)
 }
 
-/// What follows the handshake, by the protocol that both know.
+/// What follows the handshake, by the protocol that both know. Also returns whether the stream uses RDMA.
 async fn go_on(
     tls: TlsStream<BufReader<BoxStream>>,
     devices: Option<&rdma::Devices>,
     end: rdma::End,
-) -> io::Result<BoxStream> {
+) -> io::Result<(BoxStream, bool)> {
     match (tls.get_ref().1.alpn_protocol(), devices) {
-        (Some(ALPN), _) => Ok(Box::new(tls)),
+        (Some(ALPN), _) => Ok((Box::new(tls), false)),
         (Some(rdma::ALPN), Some(devices)) => rdma::detour(tls, devices, end).await,
         _ => Err(refusal("the peer does not support the migration protocol")),
     }

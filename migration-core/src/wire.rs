@@ -1,8 +1,9 @@
 //! Reads and writes frames on a stream, with timeouts.
 
 use crate::error::{FrameError, ReceiveError, SendError};
-use crate::frame::{Frame, HEADER_BYTES, Header, Kind};
+use crate::frame::{Frame, HEADER_BYTES, Header, Kind, SharedFrame};
 use crate::net::BoxStream;
+use bytes::Buf;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
@@ -177,6 +178,23 @@ impl FrameWriter {
         // Plain TCP has nothing to flush; TLS may still hold the frame's last records.
         self.stream.flush().await?;
         Ok(bytes.len() as u64)
+    }
+
+    /// Writes a shared frame without copying its payload, under the same rules as [`write`](Self::write).
+    pub async fn write_shared(&mut self, frame: &SharedFrame) -> io::Result<u64> {
+        let mut header = [0; HEADER_BYTES];
+        Header {
+            kind: frame.kind,
+            length: frame.payload.len() as u32,
+            sequence: self.sequence,
+            payload_sum: frame.payload_sum,
+        }
+        .encode(&mut header);
+        self.sequence = self.sequence.wrapping_add(1);
+        let mut bytes = Buf::chain(&header[..], &frame.payload[..]);
+        self.stream.write_all_buf(&mut bytes).await?;
+        self.stream.flush().await?;
+        Ok(frame.wire_bytes())
     }
 
     /// Says that nothing follows: over TLS in its own words (*close_notify*), so that an end is no cut.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  Gate ──────► Guest::let_go (with a permit) · pause · set_deadline     one call at a time, under the gate's lock
-//!  Monitor ───► Hypervisor::drain · save · restore · source · sink · announce · status queries
+//!  Monitor ───► Hypervisor::drain · save · restore · outgoing · incoming · announce · status queries
 //!  the VM ────► EventChannels: lease expiry, shutdown, reset, failure
 //! ```
 
@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_model::ids::Token;
+use migration_core::stream::{StreamSink, StreamSource};
 use migration_core::tls::rdma::Devices;
 use migration_core::{HostError, MemorySink, MemorySource, TransferTimes};
 use nbd::Export;
@@ -22,6 +23,7 @@ use tokio::io::DuplexStream;
 
 use crate::console::Console;
 use crate::gate::Gate;
+use crate::no_memory::NoMemory;
 
 pub use crate::guest::{
     Disk, DiskState, DrainError, Guest, PauseTimedOut, RekeyError, WatchedDisk,
@@ -164,11 +166,25 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     /// When what it boots is not to be had here any more. The machine is of no use then.
     fn reset(&self) -> Result<(), HostError>;
 
-    /// The memory as one attempt to send it sees it.
-    fn source(&self) -> Arc<dyn MemorySource>;
+    /// The guest's memory, for one attempt to send it. By default these are the pages of [`source`](Self::source).
+    fn outgoing(&self) -> OutgoingMemory {
+        OutgoingMemory::Pages(self.source())
+    }
 
-    /// The memory as it arrives.
-    fn sink(&self) -> Arc<dyn MemorySink>;
+    /// Where the guest's memory arrives. By default these are the pages of [`sink`](Self::sink).
+    fn incoming(&self) -> IncomingMemory {
+        IncomingMemory::Pages(self.sink())
+    }
+
+    /// The pages to send. A driver implements either this or [`outgoing`](Self::outgoing).
+    fn source(&self) -> Arc<dyn MemorySource> {
+        NO_PAGES.source()
+    }
+
+    /// The pages to receive. A driver implements either this or [`incoming`](Self::incoming).
+    fn sink(&self) -> Arc<dyn MemorySink> {
+        NO_PAGES.sink()
+    }
 
     /// Has the processors rest for so much of the time, percent; 0: none. While they rest they can be stopped as ever.
     fn slow_down(&self, percent: u8);
@@ -189,6 +205,24 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
 
     /// What confines the processes of the machine, as it holds now.
     fn measures(&self) -> Vec<Measure>;
+}
+
+const NO_PAGES: NoMemory = NoMemory("this hypervisor gives no access to guest pages");
+
+/// How the migration engine gets a guest's memory.
+pub enum OutgoingMemory {
+    /// The engine reads the pages.
+    Pages(Arc<dyn MemorySource>),
+    /// The hypervisor serializes them.
+    Stream(Arc<dyn StreamSource>),
+}
+
+/// How the migration engine delivers a guest's memory.
+pub enum IncomingMemory {
+    /// The engine writes the pages.
+    Pages(Arc<dyn MemorySink>),
+    /// The hypervisor reads them from a stream.
+    Stream(Arc<dyn StreamSink>),
 }
 
 /// What the guest or a device wants of the machine.

@@ -28,6 +28,7 @@ pub mod gate;
 mod guest;
 pub mod hypervisor;
 pub mod monitor;
+pub mod no_memory;
 pub mod run_log;
 pub mod telemetry;
 #[cfg(test)]

@@ -16,7 +16,7 @@ use crate::builtin::devices::selfcheck::witness::Witness;
 use crate::builtin::userfault::UserFaults;
 use crate::disks::arriving_snapshots;
 use crate::passed_files::PassedFiles;
-use crate::qemu::child::{Started, prepare};
+use crate::qemu::child::{Started, prepare, tap_mode};
 use crate::run_log::{self, RunLog};
 use crate::spec::ValidatedSpec;
 use crate::tap::PluggedTap;
@@ -97,7 +97,8 @@ impl Handles {
         });
         let local_snapshots = local_snapshots.collect::<Result<_, _>>()?;
         let taps = file.nics.iter();
-        let taps = taps.map(|nic| PluggedTap::open(&nic.tap, &nic.bridge, nic.vlan));
+        let taps = taps
+            .map(|nic| PluggedTap::open_with(&nic.tap, &nic.bridge, nic.vlan, tap_mode(file, nic)));
         let mut taps: Vec<PluggedTap> = taps.collect::<Result<_, _>>()?;
         let qemu = prepare(spec, folder_of(control), &mut taps)?;
         let handed = PassedFiles::default();
@@ -129,7 +130,9 @@ impl Handles {
             .incoming
             .as_ref()
             .is_some_and(|incoming| incoming.post_copy);
-        let user_faults = may_come_late.then(UserFaults::open).transpose();
+        let user_faults = (may_come_late && qemu.is_none())
+            .then(UserFaults::open)
+            .transpose();
         if let Err(error) = &user_faults {
             tracing::debug!(%error, "post-copy is unavailable");
         }

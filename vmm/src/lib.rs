@@ -11,7 +11,6 @@ pub mod disk_server;
 pub mod disks;
 pub mod exports;
 pub mod handles;
-pub mod no_memory;
 pub mod passed_files;
 pub mod qemu;
 pub mod reserved_ports;
@@ -30,3 +29,5 @@ pub use self::{
     disk_server as served, passed_files as handed,
     qemu::{child, nvram},
 };
+
+pub use monitor_core::no_memory;

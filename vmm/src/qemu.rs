@@ -8,8 +8,8 @@
 //!      └─► serial port, screen, agent: held while it is closed ──────┤
 //!  NVRAM ◄── UEFI variables; the state of swtpm, the other child ────┘  no paths, no network, dies with this process
 //! ```
-//! Memory migrates in QEMU's own stream ([`outgoing`], [`incoming`]). `migrate` and `migrate-incoming` each get one end of a socket
-//! pair, and this process connects the other end to the migration engine or to a snapshot file ([`saved_memory`]).
+//! Memory migrates in QEMU's own stream ([`outgoing`], [`incoming`]). `migrate` and `migrate-incoming` use Unix sockets that
+//! end in this process, which connects them to the migration engine or to a snapshot file ([`saved_memory`]).
 
 mod agent;
 mod build;
@@ -31,10 +31,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_model::ids::Token;
-use migration_core::{HostError, MemorySink, MemorySource, Region, TransferTimes};
+use migration_core::{HostError, Region, TransferTimes};
 use monitor_core::hypervisor::{
-    Disk, DrainError, GuestReport, HostUsage, Hypervisor, HypervisorReport, MachineEvent,
-    WatchedDisk,
+    Disk, DrainError, GuestReport, HostUsage, Hypervisor, HypervisorReport, IncomingMemory,
+    MachineEvent, OutgoingMemory, WatchedDisk,
 };
 use proto::machine_file::MachineWishes;
 use serde::{Deserialize, Serialize};
@@ -44,11 +44,14 @@ use tokio::io::DuplexStream;
 use tokio::sync::Semaphore;
 
 pub use self::build::start;
+use self::child::{MigrationDialer, MigrationListener};
 use self::compatibility::Compatibility;
 use self::drives::Drives;
 use self::guest::QemuGuest;
 use self::guest_services::GuestServices;
+use self::incoming::IncomingStream;
 use self::nvram::Nvram;
+use self::outgoing::OutgoingStream;
 use crate::console::Console;
 use crate::disks::OtherFiles;
 use crate::gate::Gate;
@@ -82,6 +85,34 @@ struct QemuDriver {
     regions: Vec<Region>,
     memory_mib: u64,
     measures: Vec<Measure>,
+    exports: Arc<[nbd::Export]>,
+    listener: Option<Arc<MigrationListener>>,
+    dialer: Mutex<Option<MigrationDialer>>,
+    /// Whether its incoming migration may use post-copy.
+    post_copy: bool,
+}
+
+impl QemuDriver {
+    fn outgoing_stream(&self) -> OutgoingStream {
+        OutgoingStream {
+            guest: self.guest.clone(),
+            compatibility: self.compatibility.clone(),
+            regions: self.regions.clone(),
+            disks: self.exports.clone(),
+            listener: self.listener.clone(),
+            attempt: Arc::default(),
+        }
+    }
+
+    fn incoming_stream(&self) -> IncomingStream {
+        let dialer = self
+            .dialer
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
+        let qemu = (self.guest.clone(), self.compatibility.clone());
+        IncomingStream::new(qemu, self.regions.clone(), dialer, self.post_copy)
+    }
 }
 
 /// The state that migrates in addition to QEMU's own stream.
@@ -150,7 +181,11 @@ impl Hypervisor for QemuDriver {
     }
 
     async fn save_memory(&self, file: &dyn Disk) -> Result<(), HostError> {
-        let stream = outgoing::OutgoingStream::new(self.guest.clone(), self.compatibility.clone());
+        let stream = OutgoingStream {
+            // The guest is paused, so there is nothing to flush ahead.
+            disks: Arc::new([]),
+            ..self.outgoing_stream()
+        };
         saved_memory::save(&stream, file).await
     }
 
@@ -256,18 +291,12 @@ impl Hypervisor for QemuDriver {
         reset
     }
 
-    fn source(&self) -> Arc<dyn MemorySource> {
-        let sending = outgoing::OutgoingStream::new(self.guest.clone(), self.compatibility.clone());
-        Arc::new(outgoing::OutgoingMemory::new(sending, self.regions.clone()))
+    fn outgoing(&self) -> OutgoingMemory {
+        OutgoingMemory::Stream(Arc::new(self.outgoing_stream()))
     }
 
-    fn sink(&self) -> Arc<dyn MemorySink> {
-        let (regions, compatibility) = (self.regions.clone(), self.compatibility.clone());
-        Arc::new(incoming::IncomingMemory::new(
-            self.guest.clone(),
-            regions,
-            compatibility,
-        ))
+    fn incoming(&self) -> IncomingMemory {
+        IncomingMemory::Stream(Arc::new(self.incoming_stream()))
     }
 
     /// QEMU slows its guest down by itself, as far as it was allowed to when it began.

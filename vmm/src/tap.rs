@@ -37,7 +37,35 @@ const MTU_MAX: libc::c_int = 65_521;
 pub struct PluggedTap {
     name: String,
     file: File,
+    more_queues: Vec<File>,
     mtu: u16,
+}
+
+/// The optional features of a tap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TapMode {
+    /// Whether frames have a virtio header, which allows checksum and segmentation offload.
+    pub offloads: bool,
+    /// The number of queues.
+    pub queues: u32,
+}
+
+impl TapMode {
+    /// One queue of bare frames.
+    pub const PLAIN: TapMode = TapMode {
+        offloads: false,
+        queues: 1,
+    };
+
+    fn flags(self) -> libc::c_short {
+        let header = if self.offloads { libc::IFF_VNET_HDR } else { 0 };
+        let queues = if self.queues > 1 {
+            libc::IFF_MULTI_QUEUE
+        } else {
+            0
+        };
+        (libc::IFF_TAP | libc::IFF_NO_PI | header | queues) as libc::c_short
+    }
 }
 
 /// An open tap, for whole Ethernet frames.
@@ -107,13 +135,32 @@ impl PluggedTap {
     /// # Errors
     /// See [`TapError`]; a bridge that does not keep VLANs apart is refused.
     pub fn open(name: &str, bridge: &str, vlan: Option<u16>) -> Result<Self, TapError> {
+        Self::open_with(name, bridge, vlan, TapMode::PLAIN)
+    }
+
+    /// Like [`open`](Self::open), with optional features.
+    ///
+    /// # Errors
+    /// See [`open`](Self::open).
+    pub fn open_with(
+        name: &str,
+        bridge: &str,
+        vlan: Option<u16>,
+        mode: TapMode,
+    ) -> Result<Self, TapError> {
         let refused = |doing, source| TapError::Refused {
             doing,
             name: name.into(),
             source,
         };
         let mut interface = request(name)?;
-        let file = make(&mut interface).map_err(|source| refused("create the tap", source))?;
+        let mut queue =
+            || make(&mut interface, mode).map_err(|source| refused("create the tap", source));
+        let file = queue()?;
+        // Attaching a queue turns the carrier on, so all are attached first.
+        let more_queues = (1..mode.queues)
+            .map(|_| queue())
+            .collect::<Result<_, _>>()?;
         let control = socket().map_err(|source| refused("open a control socket for", source))?;
         // A new port is in the bridge's default VLAN at first; without a carrier no frame passes meanwhile.
         set_carrier(&file, false).map_err(|source| refused("turn off the carrier of", source))?;
@@ -140,6 +187,7 @@ impl PluggedTap {
         Ok(PluggedTap {
             name: name.into(),
             file,
+            more_queues,
             mtu,
         })
     }
@@ -152,6 +200,11 @@ impl PluggedTap {
     /// It, for a process that is to have it too.
     pub fn file(&self) -> &File {
         &self.file
+    }
+
+    /// The descriptors of all queues.
+    pub fn queues(&self) -> impl Iterator<Item = &File> {
+        std::iter::once(&self.file).chain(&self.more_queues)
     }
 
     /// Sets the link up or down.
@@ -257,13 +310,13 @@ fn request(name: &str) -> Result<libc::ifreq, TapError> {
     Ok(interface)
 }
 
-fn make(interface: &mut libc::ifreq) -> io::Result<File> {
+fn make(interface: &mut libc::ifreq, mode: TapMode) -> io::Result<File> {
     let file = OpenOptions::new()
         .read(true)
         .write(true)
         .custom_flags(libc::O_NONBLOCK | libc::O_CLOEXEC)
         .open(Path::new("/dev/net/tun"))?;
-    interface.ifr_ifru.ifru_flags = (libc::IFF_TAP | libc::IFF_NO_PI) as libc::c_short;
+    interface.ifr_ifru.ifru_flags = mode.flags();
     // SAFETY: the descriptor is open and `interface` is a whole `ifreq`, which TUNSETIFF reads and fills.
     check(unsafe {
         libc::ioctl(

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::replicated::settings::Transport;
+
 /// A migration's figures.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -33,6 +35,9 @@ pub struct MigrationSummary {
     pub zero_pages: u64,
     /// The rounds of copying.
     pub rounds: Vec<Round>,
+    /// The transport that was really used; not recorded below level 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transport: Option<Transport>,
 }
 
 /// A part of the blackout.

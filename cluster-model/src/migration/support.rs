@@ -1,6 +1,7 @@
 //! Finds the migration options that were requested and cannot be honoured, for the preflight's warnings.
 
 use crate::ids::NodeId;
+use crate::replicated::level::USED_TRANSPORTS;
 use crate::replicated::settings::{HotGuest, Transport};
 use crate::replicated::state::{ClusterState, MigrationOptions, MigrationSupport, Vm};
 
@@ -20,39 +21,34 @@ pub fn ignored_options(
         .or(Some(state.settings.migration_transport).filter(|setting| !setting.is_usual()));
     let post_copy = asked.in_force(vm, state).hot_guest == Some(HotGuest::PostCopy);
     let mut ignored = Vec::new();
-    if vm.pc().is_some() {
-        if transport.is_some_and(|transport| transport != Transport::Tcp) {
-            ignored
-                .push("the requested transport is not available for QEMU guests; using tcp".into());
-        }
-        if asked.channels > 1 {
-            ignored.push("several channels are not available for QEMU guests; using one".into());
-        }
-        if post_copy {
-            ignored.push("post-copy is not available for QEMU guests; using pre-copy".into());
-        }
-    } else {
-        if post_copy
-            && let Some(node) = destination
-            && let Some(MigrationSupport {
-                post_copy: false, ..
-            }) = node.facts.migration_support
-        {
-            ignored.push(format!(
+    if vm.pc().is_some()
+        && state.level < USED_TRANSPORTS
+        && transport.is_some_and(|transport| transport != Transport::Tcp)
+    {
+        ignored.push(
+            "QEMU guests use the tcp transport until you run `cluster upgrade finalize`".into(),
+        );
+    }
+    if post_copy
+        && let Some(node) = destination
+        && let Some(MigrationSupport {
+            post_copy: false, ..
+        }) = node.facts.migration_support
+    {
+        ignored.push(format!(
                 "post-copy is not available: {} cannot use userfaultfd (run clusterd as root); using pre-copy",
                 node.name
             ));
-        }
-        let mut nodes = source.into_iter().chain(destination);
-        if transport == Some(Transport::Rdma)
-            && let Some(node) =
-                nodes.find(|node| node.facts.migration_support.is_some_and(|has| !has.rdma))
-        {
-            ignored.push(format!(
+    }
+    let mut nodes = source.into_iter().chain(destination);
+    if transport == Some(Transport::Rdma)
+        && let Some(node) =
+            nodes.find(|node| node.facts.migration_support.is_some_and(|has| !has.rdma))
+    {
+        ignored.push(format!(
                 "rdma is not available: {} has no RDMA device or was built without the rdma feature; using TCP",
                 node.name
             ));
-        }
     }
     if asked
         .storage
@@ -92,7 +88,8 @@ mod tests {
         for (vm, supported, expected) in [
             (built_in, true, &[][..]),
             (built_in, false, &["userfaultfd", "RDMA device"]),
-            (on_qemu, true, &["transport", "channels", "post-copy"]),
+            (on_qemu, true, &[]),
+            (on_qemu, false, &["userfaultfd", "RDMA device"]),
         ] {
             for node in world.state.nodes.values_mut() {
                 node.facts.migration_support = Some(MigrationSupport {

@@ -20,7 +20,7 @@ pub use self::range::{
     HARDWARE_REVISIONS, HOT_GUESTS, IDENTITY, IMAGES, LARGE_MEMBERSHIP, LEVELS, LOSSLESS_RECOVERY,
     Levels, MIGRATION_SUPPORT, OPERATIONS, PENDING_DISKS_FOLLOW, POST_COPY, REDIRECTS,
     RETAINED_EVENTS, REVISED_WORDING, SCHEDULER, SNAPSHOT_MERGES, SNAPSHOTS, STORAGE_MOVES,
-    TEMPORARY_SNAPSHOTS, TRANSPORTS, UNIQUE_FILE_NAMES, WATCHDOGS,
+    TEMPORARY_SNAPSHOTS, TRANSPORTS, UNIQUE_FILE_NAMES, USED_TRANSPORTS, WATCHDOGS,
 };
 use crate::replicated::command::{Command, ReleaseReason};
 use crate::replicated::event::AlertKind;
@@ -54,6 +54,9 @@ impl Command {
                 if spec.scheduling != Default::default() =>
             {
                 SCHEDULER
+            }
+            Command::ReportMigration { summary, .. } if summary.transport.is_some() => {
+                USED_TRANSPORTS
             }
             Command::VolumeMeasured { .. } => LOSSLESS_RECOVERY,
             Command::EndExport { .. } => EXCLUSIVE_EXPORTS,

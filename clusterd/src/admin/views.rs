@@ -428,6 +428,10 @@ pub fn migration(state: &ClusterState, soft: &SoftState, migration: &Migration) 
         }
     }
     if let Some(progress) = progress {
+        let is_qemu = (state.vms.get(&migration.vm)).is_some_and(|vm| vm.pc().is_some());
+        let requested = migration.options.transport;
+        let used = crate::agent::used_transport(progress, requested, is_qemu);
+        view.transport = spec::transport_of(used.or(requested));
         view.round = progress.round;
         view.memory_total_bytes = progress.memory_total_bytes;
         view.remaining_bytes = progress.remaining_bytes;
@@ -479,6 +483,9 @@ fn fill_from_summary(view: &mut MigrationView, summary: &MigrationSummary) {
         dirty_pages_after: round.dirty_pages_after,
     });
     view.measured = true;
+    if summary.transport.is_some() {
+        view.transport = spec::transport_of(summary.transport);
+    }
     view.total_us = summary.total_us;
     view.blackout_us = summary.blackout_us;
     view.same_host = summary.same_host;

@@ -487,7 +487,7 @@ impl Executor {
                     .ok_or(StepError::BadTicket)?
                     .to_owned(),
                 listen: self.free_addresses()?,
-                post_copy: self.state.level >= POST_COPY,
+                post_copy: self.state.level >= POST_COPY && self.may_use_post_copy(vm, migration),
                 disks: along(vm).collect(),
             }),
             None => None,

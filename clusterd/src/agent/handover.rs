@@ -27,6 +27,12 @@ impl Executor {
         self.state.migrations.get(&id)
     }
 
+    /// Whether an incoming VM gets userfaultfd. QEMU keeps that access for life, so it gets it only on request.
+    pub(super) fn may_use_post_copy(&self, vm: &Vm, id: MigrationId) -> bool {
+        let policy = |known: &Migration| known.options.in_force(vm, &self.state).hot_guest;
+        vm.pc().is_none() || self.migration(id).and_then(policy) == Some(HotGuest::PostCopy)
+    }
+
     /// The ticket of a migration under way.
     pub(super) fn ticket(&self, id: MigrationId) -> Option<&str> {
         match &self.migration(id)?.state {

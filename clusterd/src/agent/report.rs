@@ -8,7 +8,7 @@ use proto::peer::SourceProgressRequest;
 use proto::peer::peer_client::PeerClient;
 
 use super::executor::{Executor, StepError};
-use super::summary::{is_whole, put_together};
+use super::summary::{is_whole, put_together, used_transport};
 
 /// The source is asked this often for what it measured; it may be gone.
 const ASK_TRIES: u32 = 5;
@@ -34,6 +34,11 @@ impl Executor {
         };
         let handover = self.context.measured.of(id).handover;
         let mut summary = put_together(source.as_ref(), &progress, &handover, same_host);
+        if self.state.level >= cluster_model::replicated::level::USED_TRANSPORTS {
+            let is_qemu = self.state.vms.get(&vm).is_some_and(|vm| vm.pc().is_some());
+            let used = |source| used_transport(source, migration.options.transport, is_qemu);
+            summary.transport = source.as_ref().and_then(used);
+        }
         // When the guest ran, on the wall's clock.
         let running_ns = progress.timings.map_or(0, |timings| timings.running_ns);
         let ago_ns = self

@@ -1,7 +1,7 @@
 //! Combines the source's and the destination's measurements into a migration summary.
 
-use cluster_model::MigrationId;
 use cluster_model::migration::summary::{MigrationSummary, Part, Round};
+use cluster_model::{MigrationId, Transport};
 use proto::monitor as wire;
 
 use super::measurements::{Handover, Measurements};
@@ -74,6 +74,25 @@ pub fn put_together(
             .collect();
     }
     summary
+}
+
+/// The transport that a source really uses instead of the `requested` one; `None` if that is not known yet.
+pub(crate) fn used_transport(
+    source: &wire::MigrationProgress,
+    requested: Option<Transport>,
+    is_qemu: bool,
+) -> Option<Transport> {
+    Some(match source.channels {
+        // Older monitors do not report it, and send a QEMU guest over one connection.
+        0 if is_qemu && source.sent_bytes > 0 => Transport::Tcp,
+        0 => return None,
+        _ if source.rdma => Transport::Rdma,
+        _ if !source.compression => Transport::Tcp,
+        _ if matches!(requested, Some(Transport::Multichannel | Transport::Rdma)) => {
+            Transport::Multichannel
+        }
+        _ => Transport::Compression,
+    })
 }
 
 /// Whether a source's figures are whole: its guest has stopped, and it has said *quiet*.

@@ -270,13 +270,56 @@ fn stop_and_copy_moves_what_does_not_converge() {
 }
 
 #[test]
-fn the_time_bound_ends_copying_too() {
+fn the_time_bound_ends_copying_only_within_the_downtime_limit() {
     let policy = Policy {
         copy_max_ms: 10_000,
         ..Policy::default()
     };
-    let verdict = judge(&policy, &progress(&[round(1, 1024, 11_000_000, 900)]));
-    assert!(matches!(verdict, Verdict::GiveUp(_)));
+    let after = |dirty_mib| judge(&policy, &progress(&[round(1, 1024, 11_000_000, dirty_mib)]));
+    assert_eq!(after(900), Verdict::AnotherRound);
+    assert!(matches!(
+        after(9),
+        Verdict::Stop(StopReason::BoundReached { .. })
+    ));
+}
+
+#[test]
+fn large_guests_that_converge_slowly_are_not_given_up() {
+    for (gib, link_mib_s, load) in [(256, 1_024, 0.45), (256, 118, 0.9), (1_024, 1_180, 0.9)] {
+        let bytes_s = (link_mib_s * MIB) as f64;
+        let guest = Guest {
+            memory_pages: gib << 18,
+            hot_pages: gib << 18,
+            writes_s: bytes_s / PAGE as f64 * load,
+            bytes_s,
+            latency_us: 300,
+        };
+        let (rounds, verdict) = guest.copy(&Policy::default());
+        assert!(
+            matches!(verdict, Verdict::Stop(_)),
+            "{gib} GiB: {verdict:?}"
+        );
+        assert!(guest.blackout_us(&rounds[rounds.len() - 1]) <= 310_000);
+        assert!(load < 0.5 || rounds.len() > 30, "{}", rounds.len());
+    }
+}
+
+#[test]
+fn short_rounds_leave_a_hypervisor_time_to_throttle() {
+    let policy = Policy {
+        downtime_max_ms: 20,
+        slow_max_percent: 95,
+        ..Policy::default()
+    };
+    let rounds = vec![round(1, 50, 50_000, 50); 700];
+    assert_eq!(
+        judge(&policy, &progress(&rounds[..100])),
+        Verdict::AnotherRound
+    );
+    assert!(matches!(
+        judge(&policy, &progress(&rounds)),
+        Verdict::GiveUp(_)
+    ));
 }
 
 #[test]
@@ -307,7 +350,7 @@ fn the_cap_bounds_the_throughput_believed_in() {
 }
 
 proptest! {
-    /// Whatever the figures, even absurd ones: no panic, and an end after the rounds allowed.
+    /// Whatever the figures, even absurd ones: no panic.
     #[test]
     fn any_figures_get_a_verdict(
         figures in proptest::collection::vec((any::<u64>(), any::<u64>(), any::<u64>(), any::<u64>()), 0..35),
@@ -323,9 +366,7 @@ proptest! {
         let verdict = judge(&policy, &progress);
         let rests = slow_down(&policy, &progress);
         prop_assert!(rests <= slow_max_percent.max(slowed_percent));
-        if rounds.len() >= 30 {
-            prop_assert!(verdict != Verdict::AnotherRound);
-        }
+        prop_assert!(verdict == Verdict::AnotherRound || !rounds.is_empty());
     }
 
     /// Against the oracle: a stop within the ceiling keeps the ceiling in truth; giving up happens
@@ -347,8 +388,9 @@ proptest! {
             bytes_s, latency_us,
         };
         let policy = Policy::default();
-        let trajectory = guest.trajectory(policy.rounds_max);
-        let (rounds, verdict) = drive(&policy, &trajectory);
+        let (done, verdict) = guest.copy(&policy);
+        let rounds = done.len();
+        let trajectory = guest.trajectory(policy.rounds_max.max(rounds as u32));
         let ceiling_us = u64::from(policy.downtime_max_ms) * 1000;
         let real_us = guest.blackout_us(&trajectory[rounds - 1]);
         let best_us = trajectory.iter().map(|r| guest.blackout_us(r)).min().unwrap();

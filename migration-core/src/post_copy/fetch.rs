@@ -37,6 +37,12 @@ const GOODBYE_MAX: Duration = Duration::from_millis(500);
 pub struct Fetching(JoinHandle<Result<(), ReceiveError>>);
 
 impl Fetching {
+    pub(crate) fn spawn(
+        work: impl Future<Output = Result<(), ReceiveError>> + Send + 'static,
+    ) -> Fetching {
+        Fetching(tokio::spawn(work))
+    }
+
     /// When everything is there.
     ///
     /// # Errors

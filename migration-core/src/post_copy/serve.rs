@@ -37,6 +37,10 @@ const WANTS_MAX: usize = 64;
 pub struct Serving(JoinHandle<()>);
 
 impl Serving {
+    pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Serving {
+        Serving(tokio::spawn(work))
+    }
+
     /// When the destination has everything.
     pub async fn over(&mut self) {
         // A panic has been told of by then, and ends it too.

@@ -2,11 +2,11 @@
 
 use super::intake::{Arrived, Intake};
 use crate::error::ReceiveError;
-use crate::frame::{Frame, Header, Kind};
+use crate::frame::{Frame, Header, Kind, encode_numbers};
 use crate::machine::MemorySink;
 use crate::wire::{FrameReader, FrameWriter, WireError};
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 /// Frames read ahead of the thread that writes memory.
@@ -26,7 +26,7 @@ pub struct Channel {
 /// Starts the tasks of an admitted channel.
 pub fn start<S: MemorySink + ?Sized>(
     channel: u16,
-    halves: (FrameReader, FrameWriter),
+    (halves, has_chunks): ((FrameReader, FrameWriter), bool),
     mut intake: Intake<S>,
     reports: mpsc::Sender<Report>,
     heartbeat: Duration,
@@ -36,7 +36,9 @@ pub fn start<S: MemorySink + ?Sized>(
     let (answers, outgoing) = mpsc::channel(ANSWERS_MAX);
     let (frames, mut incoming) = mpsc::channel::<Item>(READ_AHEAD);
     let (give_back, buffers) = mpsc::channel(READ_AHEAD + 1);
-    tasks.spawn(answer(writer, outgoing, heartbeat));
+    let inbox = intake.acknowledges().filter(|_| has_chunks);
+    let delivered = inbox.map(|inbox| inbox.watch_delivered());
+    tasks.spawn(answer(writer, outgoing, delivered, heartbeat));
     tasks.spawn(read(reader, frames, buffers));
     tasks.spawn_blocking(move || {
         while let Some(item) = incoming.blocking_recv() {
@@ -86,12 +88,32 @@ async fn read(
     }
 }
 
-async fn answer(mut writer: FrameWriter, mut outgoing: mpsc::Receiver<Frame>, heartbeat: Duration) {
+async fn answer(
+    mut writer: FrameWriter,
+    mut outgoing: mpsc::Receiver<Frame>,
+    mut delivered: Option<watch::Receiver<Vec<u64>>>,
+    heartbeat: Duration,
+) {
+    // Acknowledgements on earlier connections may have been lost.
+    let known = delivered.as_mut().filter(|it| !it.borrow().is_empty());
+    known.into_iter().for_each(watch::Receiver::mark_changed);
     loop {
-        let mut frame = match tokio::time::timeout(heartbeat, outgoing.recv()).await {
-            Err(_) => Frame::new(Kind::Heartbeat, &[]),
-            Ok(Some(frame)) => frame,
-            Ok(None) => return writer.close().await,
+        let acknowledgement = async {
+            let delivered = delivered.as_mut()?;
+            delivered.changed().await.ok()?;
+            Some(encode_numbers(
+                Kind::ChunkAck,
+                &delivered.borrow_and_update(),
+            ))
+        };
+        let mut frame = tokio::select! {
+            biased;
+            frame = outgoing.recv() => match frame {
+                Some(frame) => frame,
+                None => return writer.close().await,
+            },
+            Some(frame) = acknowledgement => frame,
+            () = tokio::time::sleep(heartbeat) => Frame::new(Kind::Heartbeat, &[]),
         };
         // A source that is gone is noticed by the reader.
         if writer.write(&mut frame).await.is_err() {

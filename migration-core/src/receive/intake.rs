@@ -9,10 +9,12 @@ use crate::delta::{is_changed, restore};
 use crate::error::{FrameError, HostError, ReceiveError};
 use crate::frame::{
     ChannelTotals, DeviceStateChunk, Final, Header, Kind, PageRun, RemainingPages, RoundMark,
-    Setup, decode_error, decode_pages, decode_zero,
+    Setup, StreamEnd, StreamOpen, decode_error, decode_pages, decode_zero,
 };
 use crate::machine::MemorySink;
 use crate::pages::{PAGE_SIZE, Region};
+use crate::stream::codec::Decoder;
+use crate::stream::inbox::Inbox;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -38,6 +40,8 @@ pub struct Whole {
     pub state: Vec<u8>,
     /// Pages that stay with the source until they are asked for; none where no memory was left there.
     pub left: Vec<Vec<u64>>,
+    /// How a hypervisor's stream ends, if it came in chunks.
+    pub stream_end: Option<StreamEnd>,
     /// When it had come, CLOCK_MONOTONIC ns.
     pub at_ns: u64,
 }
@@ -90,9 +94,28 @@ impl Shared {
     }
 }
 
+/// Where received memory goes.
+pub enum Target<S: ?Sized> {
+    Pages(Arc<S>),
+    Stream(Arc<Inbox>),
+}
+
+impl<S: ?Sized> Clone for Target<S> {
+    fn clone(&self) -> Target<S> {
+        match self {
+            Target::Pages(sink) => Target::Pages(sink.clone()),
+            Target::Stream(inbox) => Target::Stream(inbox.clone()),
+        }
+    }
+}
+
 /// One channel's protocol state.
 pub struct Intake<S: ?Sized> {
-    sink: Arc<S>,
+    target: Target<S>,
+    /// Whether the source has reconnected, and may repeat chunks.
+    rejoined: bool,
+    decoder: Decoder,
+    stream_end: Option<StreamEnd>,
     shared: Arc<Shared>,
     channel: u16,
     channels: u16,
@@ -114,8 +137,16 @@ pub struct Intake<S: ?Sized> {
 impl<S: MemorySink + ?Sized> Intake<S> {
     /// A channel that has just been admitted.
     pub fn new(sink: Arc<S>, shared: Arc<Shared>, channel: u16, channels: u16) -> Intake<S> {
+        Intake::of(Target::Pages(sink), shared, channel, channels)
+    }
+
+    /// The same for any target.
+    pub fn of(target: Target<S>, shared: Arc<Shared>, channel: u16, channels: u16) -> Intake<S> {
         Intake {
-            sink,
+            target,
+            rejoined: false,
+            decoder: Decoder::default(),
+            stream_end: None,
             shared,
             channel,
             channels,
@@ -135,7 +166,16 @@ impl<S: MemorySink + ?Sized> Intake<S> {
     pub fn rejoined(self) -> Intake<S> {
         Intake {
             round: None,
+            rejoined: true,
             ..self
+        }
+    }
+
+    /// The inbox whose deliveries this channel acknowledges.
+    pub fn acknowledges(&self) -> Option<&Inbox> {
+        match &self.target {
+            Target::Stream(inbox) if self.channel == 0 => Some(inbox),
+            _ => None,
         }
     }
 
@@ -165,6 +205,42 @@ impl<S: MemorySink + ?Sized> Intake<S> {
         }
     }
 
+    fn sink(&self) -> Result<&S, HostError> {
+        match &self.target {
+            Target::Pages(sink) => Ok(sink),
+            Target::Stream(_) => Err("the hypervisor only accepts its own stream".into()),
+        }
+    }
+
+    /// Takes a frame of a hypervisor's stream.
+    fn stream(&mut self, header: &Header, payload: &[u8]) -> Result<(), ReceiveError> {
+        let channel = self.channel;
+        let bad = |source| ReceiveError::Protocol { channel, source };
+        let failed = host("pass the stream to the hypervisor");
+        let Target::Stream(inbox) = &self.target else {
+            return Err(failed(
+                "the hypervisor does not accept a migration stream".into(),
+            ));
+        };
+        match header.kind {
+            Kind::StreamOpen => {
+                let opening = StreamOpen::decode(payload).map_err(bad)?;
+                return inbox.open(opening).map_err(bad);
+            }
+            Kind::StreamEnd => {
+                self.stream_end = Some(StreamEnd::decode(payload).map_err(bad)?);
+                return Ok(());
+            }
+            Kind::Chunk => {
+                let (prefix, data) = self.decoder.decode(payload).map_err(bad)?;
+                inbox.put(prefix, data, self.rejoined).map_err(bad)?;
+            }
+            _ => inbox.put_unnumbered(payload).map_err(failed)?,
+        }
+        self.count(header, (payload.len() / PAGE_SIZE) as u64, 0);
+        Ok(())
+    }
+
     fn understand(
         &mut self,
         header: &Header,
@@ -184,11 +260,8 @@ impl<S: MemorySink + ?Sized> Intake<S> {
             Kind::Packed => self.packed(header, payload).map(|()| None),
             Kind::Changes => self.changes(header, payload).map(|()| None),
             Kind::Zero => self.zero(header, payload).map(|()| None),
-            Kind::Stream => {
-                let taken = self.sink.take_stream(payload);
-                taken.map_err(host("pass the stream to the hypervisor"))?;
-                self.count(header, (payload.len() / PAGE_SIZE) as u64, 0);
-                Ok(None)
+            Kind::Stream | Kind::StreamOpen | Kind::Chunk | Kind::StreamEnd => {
+                self.stream(header, payload).map(|()| None)
             }
             Kind::Heartbeat => Ok(None),
             Kind::Away => Ok(Some(Arrived::Away)),
@@ -216,8 +289,8 @@ impl<S: MemorySink + ?Sized> Intake<S> {
                 }
                 self.round = Some(mark.round);
                 self.ended = mark.last;
-                if !mark.last {
-                    let arrived = self.sink.round_arrived(mark.round);
+                if let (false, Target::Pages(sink)) = (mark.last, &self.target) {
+                    let arrived = sink.round_arrived(mark.round);
                     arrived.map_err(host("finish a round"))?;
                 }
                 Ok(Some(Arrived::RoundEnd(mark, self.totals)))
@@ -258,6 +331,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
                     last,
                     state: std::mem::take(&mut self.device_state),
                     left: std::mem::take(&mut self.left),
+                    stream_end: self.stream_end.take(),
                     at_ns: monotonic_ns(),
                 })))
             }
@@ -270,6 +344,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
             | Kind::Accepted
             | Kind::Ready
             | Kind::RoundAck
+            | Kind::ChunkAck
             | Kind::Complete
             | Kind::Flushed => {
                 let what = "not valid from a source at this stage";
@@ -297,18 +372,25 @@ impl<S: MemorySink + ?Sized> Intake<S> {
             | Kind::Changes
             | Kind::Zero
             | Kind::Stream
+            | Kind::Chunk
             | Kind::RoundEnd
                 if self.ended =>
             {
                 Err("the last round has ended")
             }
-            Kind::Stream | Kind::Quiet | Kind::Left | Kind::DeviceState | Kind::Final
+            Kind::Stream
+            | Kind::StreamOpen
+            | Kind::StreamEnd
+            | Kind::Quiet
+            | Kind::Left
+            | Kind::DeviceState
+            | Kind::Final
                 if !control =>
             {
                 Err("only valid on channel 0")
             }
             Kind::Quiet if self.quiet => Err("already received"),
-            Kind::Left | Kind::DeviceState | Kind::Final if !self.quiet => {
+            Kind::Left | Kind::StreamEnd | Kind::DeviceState | Kind::Final if !self.quiet => {
                 Err("Quiet must come first")
             }
             Kind::Final if !self.ended => Err("the last round has not ended"),
@@ -343,8 +425,8 @@ impl<S: MemorySink + ?Sized> Intake<S> {
             if !is_changed(&changed, index) {
                 continue;
             }
-            self.sink
-                .arrived_pages(region, page, &mut had)
+            self.sink()
+                .and_then(|sink| sink.arrived_pages(region, page, &mut had))
                 .map_err(host("read guest memory"))?;
             restore(contents, &had);
         }
@@ -377,8 +459,8 @@ impl<S: MemorySink + ?Sized> Intake<S> {
         for run in &runs {
             let (these, rest) = data.split_at(run.count as usize * PAGE_SIZE);
             data = rest;
-            self.sink
-                .write_pages(run.region as usize, run.first_page, these)
+            self.sink()
+                .and_then(|sink| sink.write_pages(run.region as usize, run.first_page, these))
                 .map_err(host("write guest memory"))?;
             self.shared.touch(run);
             pages += u64::from(run.count);
@@ -412,7 +494,7 @@ impl<S: MemorySink + ?Sized> Intake<S> {
                 next += 1;
             }
             if touched {
-                self.sink.zero_pages(region, page, next - page)?;
+                self.sink()?.zero_pages(region, page, next - page)?;
             }
             page = next;
         }

@@ -5,14 +5,17 @@ use crate::clock::monotonic_ns;
 use crate::compression::{BatchCompressor, Link};
 use crate::error::{FrameError, SendError};
 use crate::frame::{
-    ChannelTotals, Frame, Hello, Kind, Offer, RoundMark, decode_accepted, decode_error,
+    ChannelTotals, Frame, Hello, Kind, Offer, RoundMark, SharedFrame, decode_accepted,
+    decode_error, decode_numbers,
 };
 use crate::net::Connector;
 use crate::options::{Credentials, SendOptions};
+use crate::pages::PAGE_SIZE;
 use crate::rate_limit::RateLimiter;
+use crate::stream::outbox::Outbox;
 use crate::wire::{FrameReader, FrameWriter, split};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -37,6 +40,8 @@ pub enum Outgoing {
         pages: u64,
         zero_pages: u64,
     },
+    /// Send this part of a hypervisor's stream.
+    Shared(SharedFrame),
     /// Say what was sent, once everything before was handed to the network.
     Flush(oneshot::Sender<ChannelTotals>),
 }
@@ -82,6 +87,8 @@ pub struct Common {
     pub heartbeat: Duration,
     /// Set when the attempt is over: memory that still waits is not worth sending.
     pub stop: Arc<AtomicBool>,
+    /// Takes the acknowledgements, once a hypervisor's stream has begun.
+    pub outbox: Arc<OnceLock<Arc<Outbox>>>,
 }
 
 /// The driver's end of a channel.
@@ -155,7 +162,7 @@ pub fn start(
         totals: ChannelTotals::default(),
     };
     tasks.spawn(writing.run(orders));
-    tasks.spawn(listen(channel, reader, common.heard.clone()));
+    tasks.spawn(listen(channel, reader, common.clone()));
     Channel {
         outgoing,
         buffers: Some(buffers),
@@ -184,6 +191,7 @@ impl Writing {
                     let _ = done.send(self.totals);
                     Ok(())
                 }
+                Ok(Some(Outgoing::Shared(frame))) => self.send_shared(&frame).await,
                 Ok(Some(Outgoing::Frame {
                     frame,
                     pages,
@@ -211,10 +219,7 @@ impl Writing {
 
     async fn send(&mut self, mut frame: Frame, pages: u64, zero_pages: u64) -> std::io::Result<()> {
         let began_ns = monotonic_ns();
-        let contents = matches!(
-            frame.kind(),
-            Kind::Pages | Kind::Packed | Kind::Changes | Kind::Stream
-        );
+        let contents = matches!(frame.kind(), Kind::Pages | Kind::Packed | Kind::Changes);
         let memory = contents || frame.kind() == Kind::Zero;
         if memory {
             self.wait_turn(frame.wire_bytes()).await?;
@@ -236,6 +241,18 @@ impl Writing {
             // The thread that fills them may be gone; then the buffer goes too.
             let _ = self.give_back.try_send(frame.into_bytes());
         }
+        Ok(())
+    }
+
+    async fn send_shared(&mut self, frame: &SharedFrame) -> std::io::Result<()> {
+        self.wait_turn(frame.wire_bytes()).await?;
+        if self.common.stop.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let pages = (frame.payload.len() / PAGE_SIZE) as u64;
+        self.totals.add(pages, 0, frame.payload_sum);
+        let written = self.writer.write_shared(frame).await?;
+        (self.common.counters.bytes).fetch_add(written, Ordering::Relaxed);
         Ok(())
     }
 
@@ -265,11 +282,7 @@ impl Writing {
     }
 }
 
-async fn listen(
-    channel: u16,
-    mut reader: FrameReader,
-    heard: mpsc::Sender<Result<Heard, SendError>>,
-) {
+async fn listen(channel: u16, mut reader: FrameReader, common: Common) {
     let mut buffer = Vec::new();
     loop {
         let said = match reader.next(&mut buffer).await {
@@ -277,14 +290,20 @@ async fn listen(
                 let payload = &buffer[..header.length as usize];
                 header
                     .verify(payload)
-                    .and_then(|()| understand(channel, header.kind, payload))
+                    .and_then(|()| match (header.kind, common.outbox.get()) {
+                        (Kind::ChunkAck, Some(outbox)) => {
+                            let counts = decode_numbers(Kind::ChunkAck, payload)?;
+                            outbox.acknowledge(&counts).map(|()| None)
+                        }
+                        (kind, _) => understand(channel, kind, payload),
+                    })
                     .unwrap_or_else(|source| Some(Err(SendError::Protocol { channel, source })))
             }
             Err(error) => Some(Err(error.at_source(channel))),
         };
         if let Some(said) = said {
             let over = said.is_err();
-            if heard.send(said).await.is_err() || over {
+            if common.heard.send(said).await.is_err() || over {
                 return;
             }
         }

@@ -7,7 +7,7 @@ use super::{Driver, flatten, micros};
 use crate::capabilities::Capabilities;
 use crate::error::{HostError, SendError};
 use crate::frame::{BATCH_PAGES_MAX, ChannelTotals, Frame, Kind, RoundMark};
-use crate::machine::MigrationSource;
+use crate::machine::{MachineSource, MigrationSource};
 use crate::pages::{PAGE_SIZE, count_set};
 use std::ops::Range;
 use std::sync::Arc;
@@ -193,7 +193,9 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         self.harvest_us = micros(began.elapsed());
         Ok(bitmaps)
     }
+}
 
+impl<S: MachineSource + ?Sized> Driver<S> {
     pub(super) async fn mark_round(&mut self, mark: RoundMark) -> Result<(), SendError> {
         for number in 0..self.channels.len() {
             self.say(number, mark.encode(Kind::RoundEnd)).await?;

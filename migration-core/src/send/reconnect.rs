@@ -6,7 +6,7 @@ use super::{Driver, SCANS_MAX, within};
 use crate::capabilities::Capabilities;
 use crate::error::SendError;
 use crate::frame::{Frame, Kind, RoundMark};
-use crate::machine::MigrationSource;
+use crate::machine::MachineSource;
 use crate::send::channel::EVENTS_MAX;
 use crate::stats::SendStatus;
 use std::io;
@@ -19,24 +19,37 @@ use tokio::time::{Instant, sleep, timeout};
 /// How long the destination may take to be told on the connections that are left: behind a piece of memory that is on its way.
 const AWAY_MAX: Duration = Duration::from_millis(300);
 
+/// A path that drops large packets still delivers a stream's first short chunks.
+const ARRIVED_BYTES: u64 = 16 << 10;
+
 /// Between two tries.
 const PAUSE: Duration = Duration::from_millis(300);
 
-impl<S: MigrationSource + ?Sized> Driver<S> {
-    /// Makes new connections instead of those that broke with `lost`; that error, where there is no coming back.
-    pub(super) async fn rejoin(&mut self, lost: SendError) -> Result<(), SendError> {
+impl<S: MachineSource + ?Sized> Driver<S> {
+    /// Whether new connections may overcome this error.
+    pub(super) fn may_rejoin(&self, lost: &SendError) -> bool {
         let broke = matches!(
             lost,
             SendError::Connection { .. } | SendError::PeerSilent { .. }
         );
         let agreed = self.status.borrow().agreed.capabilities;
-        if !broke || self.said_quiet || !agreed.has(Capabilities::REJOIN) {
+        broke && !self.said_quiet && agreed.has(Capabilities::REJOIN)
+    }
+
+    /// Makes new connections instead of those that broke with `lost`; that error, where there is no coming back.
+    pub(super) async fn rejoin(&mut self, lost: SendError) -> Result<(), SendError> {
+        if !self.may_rejoin(&lost) {
             return Err(lost);
         }
         let sent_bytes = self.common.counters.bytes.load(Ordering::Relaxed);
         let marks = self.acknowledged.iter();
-        let arrived = !self.acknowledged.is_empty()
+        let mut arrived = !self.acknowledged.is_empty()
             && marks.clone().all(|mark| *mark != RoundMark::default());
+        if let Some(outbox) = self.common.outbox.get() {
+            let bytes = outbox.acknowledged_bytes();
+            arrived =
+                bytes - std::mem::replace(&mut self.acknowledged_bytes, bytes) > ARRIVED_BYTES;
+        }
         match self.path.broke(arrived, sent_bytes, self.options.channels) {
             Advice::AsBefore => {}
             Advice::SmallPackets => {

@@ -1,123 +1,401 @@
-//! The source side for a hypervisor that sends the memory itself. Its stream is forwarded unchanged, and the cutover follows the
-//! same steps as for any other VM.
+//! The source side for a hypervisor's own [stream](crate::stream). The cutover follows the same steps as for any other VM.
 
-use super::{Driver, flatten};
-use crate::error::{HostError, SendError};
-use crate::frame::{Frame, Kind};
-use crate::machine::{MigrationSource, OwnStream, Streamed};
-use crate::pages::{PAGE_SIZE, total_pages};
-use crate::policy::{StopReason, Verdict};
-use crate::send::channel::Outgoing;
-use crate::stats::SendStage;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::io::WriteHalf;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
 
-/// What the hypervisor says.
-pub type Says = mpsc::Receiver<Result<Streamed, HostError>>;
+use super::channel::Outgoing;
+use super::{Driver, flatten};
+use crate::capabilities::Capabilities;
+use crate::error::{HostError, SendError};
+use crate::frame::{Kind, STREAM_HEADER_BYTES_MAX, SharedFrame, StreamEnd, StreamOpen};
+use crate::machine::MachineSource;
+use crate::net::BoxStream;
+use crate::pages::{PAGE_SIZE, total_pages};
+use crate::policy::{PostCopy, StopReason, Verdict, predict};
+use crate::stats::{RoundStats, SendStage};
+use crate::stream::codec::Encoder;
+use crate::stream::outbox::{Outbox, Phase};
+use crate::stream::post_copy::Remainder;
+use crate::stream::{StreamEvent, StreamLayout, StreamProgress, StreamSource, Switchover};
 
-/// The rounds of the protocol are the engine's; a hypervisor's own are in the stream.
+/// The protocol sees one round; the hypervisor's own rounds are inside the stream.
 const ROUND: u32 = 1;
 
-impl<S: MigrationSource + ?Sized> Driver<S> {
-    /// Carries the stream until the hypervisor has stopped the machine for the rest.
-    pub(super) async fn stream_rounds(
+/// If the hypervisor has not paused the guest this long after a request, it is allowed twice the time for the rest.
+const RELAX_EVERY: Duration = Duration::from_millis(250);
+
+/// How long the hypervisor may take to slow down when the link fails.
+const SLOW_DOWN_MAX: Duration = Duration::from_millis(200);
+
+/// A stream in progress.
+struct Transfer {
+    hypervisor: Arc<dyn StreamSource>,
+    opening: StreamOpen,
+    events: mpsc::Receiver<Result<StreamEvent, HostError>>,
+    outbox: Arc<Outbox>,
+    readers: JoinSet<()>,
+    feeders: JoinSet<()>,
+    /// The write half of lane 0.
+    requests: WriteHalf<BoxStream>,
+    progress: StreamProgress,
+    /// The expected size of the next round.
+    next_round_bytes: u64,
+    /// The wire bytes sent before the current round.
+    bytes_before: u64,
+    requested: Option<Request>,
+    began: Instant,
+}
+
+/// The latest request for the switchover.
+#[derive(Clone, Copy)]
+struct Request {
+    reason: StopReason,
+    when: Switchover,
+    at: Instant,
+}
+
+impl<S: MachineSource + ?Sized> Driver<S> {
+    pub(super) async fn run_stream(
         &mut self,
-        stream: &Arc<dyn OwnStream>,
-    ) -> Result<(StopReason, Says), SendError> {
+        hypervisor: Arc<dyn StreamSource>,
+    ) -> Result<(), SendError> {
+        self.prepare().await?;
+        let mut transfer = self.begin_stream(hypervisor).await?;
+        let reason = self.stream_rounds(&mut transfer).await?;
+        self.stop_machine(reason).await?;
+        self.stream_rest(transfer).await
+    }
+
+    fn agreed(&self, capability: Capabilities) -> bool {
+        self.status.borrow().agreed.capabilities.has(capability)
+    }
+
+    async fn begin_stream(
+        &mut self,
+        hypervisor: Arc<dyn StreamSource>,
+    ) -> Result<Transfer, SendError> {
+        self.forget_what_it_cannot();
+        let post_copy = self.options.policy.post_copy == PostCopy::Allowed;
+        let channels = self.options.channels;
+        // QEMU does not combine several lanes with post-copy.
+        let is_parallel = self.agreed(Capabilities::LANES) && channels > 1 && !post_copy;
+        let lanes = if is_parallel { channels + 1 } else { 1 };
+        let layout = StreamLayout { lanes, post_copy };
         self.set_stage(SendStage::MemoryCopy);
-        self.begin_streamed(total_pages(&self.regions));
-        let began = Instant::now();
-        let slow_max_percent = self.options.policy.slow_max_percent;
-        let (hypervisor, what) = (Arc::clone(stream), "start the hypervisor's migration");
-        let begun = self.attend(async move { hypervisor.begin(slow_max_percent).await });
-        let mut says = begun
-            .await?
-            .map_err(|source| SendError::Host { what, source })?;
-        let mut reason = None;
+        let pages = total_pages(&self.regions);
+        self.begin_streamed_round(pages);
+        let what = "start the hypervisor's migration";
+        let host = |source| SendError::Host { what, source };
+        let begun = hypervisor.begin(layout, self.options.policy.slow_max_percent);
+        let outflow = self.attend(begun).await?.map_err(host)?;
+        let backlog_bytes = pages * PAGE_SIZE as u64;
+        let outbox = Arc::new(Outbox::new(lanes, Phase::PreCopy { backlog_bytes }));
+        let is_valid = outflow.lanes.len() == usize::from(lanes)
+            && outflow.header.len() <= STREAM_HEADER_BYTES_MAX;
+        let (mut readers, mut requests) = (JoinSet::new(), None);
+        for (lane, stream) in (0..lanes).zip(outflow.lanes) {
+            let ((reader, writer), outbox) = (tokio::io::split(stream), outbox.clone());
+            readers.spawn(async move { outbox.read_lane(lane, reader).await });
+            requests.get_or_insert(writer);
+        }
+        let requests = requests.filter(|_| is_valid);
+        self.common.outbox.get_or_init(|| outbox.clone());
+        Ok(Transfer {
+            requests: requests.ok_or_else(|| host("invalid lanes or header".into()))?,
+            hypervisor,
+            opening: StreamOpen {
+                layout,
+                header: outflow.header,
+            },
+            events: outflow.events,
+            outbox,
+            readers,
+            feeders: JoinSet::new(),
+            progress: StreamProgress::default(),
+            next_round_bytes: 0,
+            bytes_before: 0,
+            requested: None,
+            began: Instant::now(),
+        })
+    }
+
+    /// Starts sending chunks on the current connections.
+    async fn feed_channels(&mut self, transfer: &mut Transfer) -> Result<(), SendError> {
+        transfer.outbox.requeue();
+        if !self.agreed(Capabilities::CHUNKS) {
+            let header = SharedFrame::new(Kind::Stream, transfer.opening.header.clone().into());
+            self.order(0, Outgoing::Shared(header)).await?;
+            let (outbox, queue) = (transfer.outbox.clone(), self.channels[0].outgoing.clone());
+            transfer.feeders.spawn(feed_unnumbered(outbox, queue));
+            return Ok(());
+        }
+        self.say(0, transfer.opening.encode()).await?;
+        for channel in &self.channels {
+            let encoder = Encoder::new(self.agreed(Capabilities::PACKED), self.options.channels);
+            let (outbox, queue) = (transfer.outbox.clone(), channel.outgoing.clone());
+            transfer.feeders.spawn(feed(outbox, queue, encoder));
+        }
+        Ok(())
+    }
+
+    /// Carries the stream until the hypervisor has paused the guest, over new connections if necessary.
+    async fn stream_rounds(&mut self, transfer: &mut Transfer) -> Result<StopReason, SendError> {
         loop {
-            match self.next_streamed(&mut says).await? {
-                Streamed::Bytes(bytes) => self.carry(&bytes).await?,
-                Streamed::Round(round) => {
-                    self.rounds.push(round);
-                    self.begin_streamed(round.dirty_pages_after);
-                    self.status.send_modify(|status| {
-                        status.slowed_percent = round.slowed_percent;
-                        status.rounds.push(round);
-                    });
-                    if reason.is_some() {
-                        continue;
-                    }
-                    match self.judge(began) {
-                        Verdict::AnotherRound => self.set_stage(SendStage::ModifiedPages),
-                        Verdict::GiveUp(why) => return Err(SendError::GaveUp(why)),
-                        Verdict::Stop(why) => {
-                            reason = Some(why);
-                            let hypervisor = Arc::clone(stream);
-                            let what = "pause the VM in the hypervisor";
-                            let told = self.attend(async move { hypervisor.stop_now().await });
-                            let told = told.await?;
-                            told.map_err(|source| SendError::Host { what, source })?;
-                        }
-                    }
+            match self.stream_until_paused(transfer).await {
+                Ok(()) => break,
+                Err(lost) => self.reconnect_stream(transfer, lost).await?,
+            }
+        }
+        Ok(self.stop_reason(transfer))
+    }
+
+    fn stop_reason(&self, transfer: &Transfer) -> StopReason {
+        let remaining_bytes = transfer.progress.remaining_bytes;
+        let little = StopReason::NothingToGain { remaining_bytes };
+        transfer.requested.map_or(little, |request| request.reason)
+    }
+
+    async fn stream_until_paused(&mut self, transfer: &mut Transfer) -> Result<(), SendError> {
+        self.feed_channels(transfer).await?;
+        loop {
+            match self.next_event(transfer).await? {
+                StreamEvent::Progress(progress) => self.note_progress(transfer, progress),
+                StreamEvent::Round(round) => {
+                    let bytes = self.common.counters.bytes.load(Ordering::Relaxed);
+                    self.end_streamed_round(transfer, round, bytes);
+                    self.begin_streamed_round(round.dirty_pages_after);
+                    self.judge_stream(transfer).await?;
                 }
-                Streamed::Stopped => {
-                    let remaining_bytes = self.status.borrow().remaining_bytes;
-                    let little = StopReason::NothingToGain { remaining_bytes };
-                    return Ok((reason.unwrap_or(little), says));
-                }
-                Streamed::Whole => return Err(ended_early()),
+                StreamEvent::Paused => return Ok(()),
+                StreamEvent::Finished => return Err(ended_early()),
             }
         }
     }
 
-    /// Says *Quiet*, and carries the rest.
-    pub(super) async fn stream_rest(&mut self, mut says: Says) -> Result<(), SendError> {
-        self.promise().await?;
-        let source = Arc::clone(&self.source);
-        let saving = tokio::spawn(async move { source.save_device_state().await });
-        let began = Instant::now();
-        let mut round = self.begin_round(self.rounds.len() as u32 + 1, &[]);
-        let before = self.common.counters.pages.load(Ordering::Relaxed);
-        loop {
-            match self.next_streamed(&mut says).await? {
-                Streamed::Bytes(bytes) => self.carry(&bytes).await?,
-                Streamed::Round(_) | Streamed::Stopped => {}
-                Streamed::Whole => break,
-            }
+    async fn reconnect_stream(
+        &mut self,
+        transfer: &mut Transfer,
+        lost: SendError,
+    ) -> Result<(), SendError> {
+        if !self.may_rejoin(&lost) || !self.agreed(Capabilities::CHUNKS) {
+            return Err(lost);
         }
-        let saved = self.attend(saving).await?;
-        let state = flatten("save the device state", saved)?;
-        round.pages = self.common.counters.pages.load(Ordering::Relaxed) - before;
-        self.conclude(ROUND, (round, began), &state, false).await
+        transfer.feeders.shutdown().await;
+        // A hypervisor that is blocked in a write may hold locks that the guest needs, so it gets room for a trickle.
+        let _ = timeout(SLOW_DOWN_MAX, transfer.hypervisor.set_link_down(true)).await;
+        transfer.outbox.set_phase(Phase::Unlimited);
+        let events = &mut transfer.events;
+        let ended = async {
+            loop {
+                match event_or_error(events.recv().await) {
+                    Ok(StreamEvent::Progress(_) | StreamEvent::Round(_)) => {}
+                    // The guest must not stay paused until the link returns.
+                    Ok(StreamEvent::Paused | StreamEvent::Finished) => {
+                        let source =
+                            "the link to the destination was down at the switchover".into();
+                        let what = "finish the migration";
+                        return SendError::Host { what, source };
+                    }
+                    Err(error) => return error,
+                }
+            }
+        };
+        tokio::select! {
+            rejoined = self.rejoin(lost) => rejoined?,
+            error = ended => return Err(error),
+        }
+        self.note_progress(transfer, transfer.progress);
+        transfer.hypervisor.set_link_down(false).await;
+        Ok(())
     }
 
-    fn begin_streamed(&mut self, pages: u64) {
+    fn note_progress(&mut self, transfer: &mut Transfer, progress: StreamProgress) {
+        transfer.progress = progress;
+        let backlog_bytes = (progress.remaining_bytes).saturating_add(transfer.next_round_bytes);
+        transfer.outbox.set_phase(Phase::PreCopy { backlog_bytes });
+        let counters = &self.common.counters;
+        counters.pages.store(progress.pages, Ordering::Relaxed);
+        (counters.zero_pages).store(progress.zero_pages, Ordering::Relaxed);
+        let remaining_pages = progress.remaining_bytes / PAGE_SIZE as u64;
+        self.meter.begin_round(remaining_pages, progress.pages);
+        self.status
+            .send_modify(|status| status.slowed_percent = progress.throttle_percent);
+        self.publish();
+    }
+
+    fn begin_streamed_round(&mut self, pages: u64) {
         let before = self.common.counters.pages.load(Ordering::Relaxed);
         self.meter.begin_round(pages, before);
         let round = self.rounds.len() as u32 + 1;
         self.status.send_modify(|status| {
             status.round = round;
-            status.remaining_bytes = pages * PAGE_SIZE as u64;
+            status.remaining_bytes = pages.saturating_mul(PAGE_SIZE as u64);
         });
     }
 
-    async fn next_streamed(&mut self, says: &mut Says) -> Result<Streamed, SendError> {
-        let said = self.attend(says.recv()).await?;
-        let what = "read the hypervisor's migration stream";
-        said.ok_or_else(ended_early)?
-            .map_err(|source| SendError::Host { what, source })
+    /// Records a round that ended when `bytes` had been sent in total.
+    fn end_streamed_round(&mut self, transfer: &mut Transfer, mut round: RoundStats, bytes: u64) {
+        round.bytes = bytes - std::mem::replace(&mut transfer.bytes_before, bytes);
+        round.number = self.rounds.len() as u32 + 1;
+        self.record_round(round);
     }
 
-    async fn carry(&mut self, bytes: &[u8]) -> Result<(), SendError> {
-        let carried = Outgoing::Frame {
-            frame: Frame::new(Kind::Stream, bytes),
-            pages: (bytes.len() / PAGE_SIZE) as u64,
-            zero_pages: 0,
+    /// Asks the policy after a round, and passes its decision to the hypervisor.
+    async fn judge_stream(&mut self, transfer: &mut Transfer) -> Result<(), SendError> {
+        let (requested, began) = (transfer.requested, transfer.began);
+        if requested.is_some_and(|request| !matches!(request.when, Switchover::Within(_))) {
+            return Ok(());
+        }
+        let (verdict, prediction) = (self.judge(began), predict(&self.progress(began)));
+        transfer.next_round_bytes = prediction.expected_bytes.min(prediction.remaining_bytes);
+        let dirty_bytes_s = match transfer.progress.dirty_bytes_s {
+            0 => prediction.dirty_bytes_s,
+            measured => measured,
         };
-        self.order(0, carried).await
+        self.status
+            .send_modify(|status| status.dirty_bytes_s = dirty_bytes_s);
+        let reason = match verdict {
+            Verdict::AnotherRound => {
+                self.set_stage(SendStage::ModifiedPages);
+                return Ok(());
+            }
+            Verdict::GiveUp(mut why) => {
+                why.dirty_bytes_s = dirty_bytes_s;
+                return Err(SendError::GaveUp(why));
+            }
+            Verdict::Stop(reason) => reason,
+        };
+        // A limit makes the hypervisor pause at the end of a pass. In mid-pass, up to twice as much would remain.
+        let when = match (reason, requested.map(|request| (request.when, request.at))) {
+            (StopReason::PostCopy { .. }, _) => Switchover::PostCopy,
+            (StopReason::StopAndCopy { .. }, _) => Switchover::Now,
+            (_, Some((_, at))) if at.elapsed() < RELAX_EVERY => return Ok(()),
+            (_, Some((Switchover::Within(limit), _))) => {
+                Switchover::Within(limit.saturating_mul(2))
+            }
+            _ => Switchover::Within(Duration::from_micros(prediction.next_round_us.max(1_000))),
+        };
+        let at = Instant::now();
+        transfer.requested = Some(Request { reason, when, at });
+        let what = "pause the VM in the hypervisor";
+        let requested = self.attend(transfer.hypervisor.request_switchover(when));
+        (requested.await?).map_err(|source| SendError::Host { what, source })
     }
+
+    /// Sends *Quiet* and the rest of the stream, or leaves the rest for post-copy.
+    async fn stream_rest(&mut self, mut transfer: Transfer) -> Result<(), SendError> {
+        let requested = transfer.requested.map(|request| request.when);
+        let follows = requested == Some(Switchover::PostCopy);
+        self.promise()?;
+        transfer.hypervisor.send_rest();
+        self.say_quiet().await?;
+        let source = Arc::clone(&self.source);
+        let saving = tokio::spawn(async move { source.save_device_state().await });
+        let (began, read_before) = (Instant::now(), transfer.outbox.read_bytes());
+        let mut round = self.begin_round(self.rounds.len() as u32 + 1, &[]);
+        let end = if follows {
+            transfer.feeders.shutdown().await;
+            let remaining_bytes = transfer.progress.remaining_bytes;
+            StreamEnd::Follows { remaining_bytes }
+        } else {
+            transfer.outbox.set_phase(Phase::Unlimited);
+            self.await_finished(&mut transfer, round.bytes).await?;
+            round.number = self.rounds.len() as u32 + 1;
+            round.zero_pages = self.common.counters.zero_pages.load(Ordering::Relaxed);
+            let counts = self.attend(transfer.outbox.drained()).await?;
+            round.pages = (transfer.outbox.read_bytes() - read_before) / PAGE_SIZE as u64;
+            (self.common.counters.pages).fetch_add(round.pages, Ordering::Relaxed);
+            StreamEnd::Complete(counts)
+        };
+        if self.agreed(Capabilities::CHUNKS) {
+            self.say(0, end.encode()).await?;
+        }
+        let state = flatten("save the device state", self.attend(saving).await?)?;
+        if follows {
+            let remainder = Remainder {
+                connector: self.connector.clone(),
+                credentials: self.credentials,
+                options: self.options.clone(),
+                compresses: self.agreed(Capabilities::PACKED),
+                outbox: transfer.outbox,
+                readers: transfer.readers,
+                requests: transfer.requests,
+            };
+            self.leave_remainder(move || remainder.serve());
+        }
+        self.conclude(ROUND, (round, began), &state).await
+    }
+
+    /// Waits until the hypervisor has written everything. It may still report the round that ended with the pause.
+    async fn await_finished(
+        &mut self,
+        transfer: &mut Transfer,
+        bytes_at_pause: u64,
+    ) -> Result<(), SendError> {
+        loop {
+            match self.next_event(transfer).await? {
+                StreamEvent::Progress(progress) => {
+                    self.note_progress(transfer, progress);
+                    transfer.outbox.set_phase(Phase::Unlimited);
+                    self.explain_stop(self.stop_reason(transfer));
+                }
+                StreamEvent::Round(round) => {
+                    self.end_streamed_round(transfer, round, bytes_at_pause);
+                    self.judge(transfer.began);
+                }
+                StreamEvent::Paused => {}
+                StreamEvent::Finished => return Ok(()),
+            }
+        }
+    }
+
+    async fn next_event(&mut self, transfer: &mut Transfer) -> Result<StreamEvent, SendError> {
+        let event = event_or_error(self.attend(transfer.events.recv()).await?)?;
+        // Events keep arriving while the stream is stuck, so `attend` cannot notice that.
+        let limit = self.options.final_timeout;
+        if transfer.outbox.stalled_for() > limit {
+            return Err(SendError::TimedOut {
+                what: "waiting for the transfer to make progress",
+                limit_ms: limit.as_millis() as u64,
+            });
+        }
+        Ok(event)
+    }
+}
+
+/// Sends chunks on one channel. A faster channel takes more of them.
+async fn feed(outbox: Arc<Outbox>, queue: mpsc::Sender<Outgoing>, mut encoder: Encoder) {
+    while let Ok(slot) = queue.reserve().await {
+        let chunk = outbox.next().await;
+        let frame = encoder.encode(&chunk, &outbox).await;
+        let wire_bytes = frame.wire_bytes();
+        slot.send(Outgoing::Shared(frame));
+        outbox.sent(chunk.prefix, wire_bytes);
+    }
+}
+
+/// Sends the only lane as *Stream* frames, which are never acknowledged.
+async fn feed_unnumbered(outbox: Arc<Outbox>, queue: mpsc::Sender<Outgoing>) {
+    while let Ok(slot) = queue.reserve().await {
+        let chunk = outbox.next().await;
+        let frame = SharedFrame::new(Kind::Stream, chunk.data());
+        let wire_bytes = frame.wire_bytes();
+        slot.send(Outgoing::Shared(frame));
+        outbox.sent(chunk.prefix, wire_bytes);
+        // The chunk exists, so this cannot fail.
+        let _ = outbox.acknowledge(&[chunk.prefix.number + 1]);
+    }
+}
+
+fn event_or_error(event: Option<Result<StreamEvent, HostError>>) -> Result<StreamEvent, SendError> {
+    let what = "read the hypervisor's migration stream";
+    (event.ok_or_else(ended_early)?).map_err(|source| SendError::Host { what, source })
 }
 
 fn ended_early() -> SendError {

@@ -5,7 +5,7 @@ use super::channel::Heard;
 use crate::clock::monotonic_ns;
 use crate::error::{FrameError, SendError};
 use crate::frame::Kind;
-use crate::machine::MigrationSource;
+use crate::machine::MachineSource;
 use crate::pages::PAGE_SIZE;
 use crate::stats::SendStage;
 use std::future::Future;
@@ -23,7 +23,7 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 /// How long a broken connection is given to yield the destination's own reason.
 const REASON_WAIT: Duration = Duration::from_millis(200);
 
-impl<S: MigrationSource + ?Sized> Driver<S> {
+impl<S: MachineSource + ?Sized> Driver<S> {
     /// Waits for `work` while listening to the destination, the caller and the clock.
     pub(super) async fn attend<F: Future>(&mut self, work: F) -> Result<F::Output, SendError> {
         let mut work = pin!(work);

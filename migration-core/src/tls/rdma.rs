@@ -77,7 +77,7 @@ pub(super) async fn detour(
     mut tls: TlsStream<BufReader<BoxStream>>,
     devices: &Devices,
     end: End,
-) -> io::Result<BoxStream> {
+) -> io::Result<(BoxStream, bool)> {
     use ::rdma::{RdmaStream, Turn, agree};
     use std::net::{IpAddr, Ipv6Addr};
 
@@ -95,7 +95,7 @@ pub(super) async fn detour(
     }
     let Some(path) = agree(&mut tls, place, peer, turn).await? else {
         tracing::warn!(%own, %peer, "migrating over TCP: RDMA is not available on both hosts");
-        return Ok(Box::new(tls));
+        return Ok((Box::new(tls), false));
     };
     let under = tls.get_mut().0;
     // What the peer says on the old connection after this may have been read already.
@@ -105,7 +105,7 @@ pub(super) async fn detour(
     let stream: BoxStream = Box::new(RdmaStream::new(path, tcp, &heard)?);
     *under = BufReader::with_capacity(super::READ_AHEAD_BYTES, stream);
     tracing::info!(%own, %peer, "migrating over RDMA");
-    Ok(Box::new(tls))
+    Ok((Box::new(tls), true))
 }
 
 /// Never called, as there are no devices.
@@ -114,6 +114,6 @@ pub(super) async fn detour(
     _: TlsStream<BufReader<BoxStream>>,
     devices: &Devices,
     _: End,
-) -> io::Result<BoxStream> {
+) -> io::Result<(BoxStream, bool)> {
     match devices.0 {}
 }

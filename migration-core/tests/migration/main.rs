@@ -4,6 +4,7 @@ mod admission;
 mod capabilities;
 mod cuts;
 mod fake;
+mod lanes;
 mod missing_pages;
 mod post_copy;
 #[cfg(feature = "rdma")]

@@ -255,7 +255,8 @@ async fn a_guest_that_does_not_converge_is_given_up_with_the_reason() {
     let SendError::GaveUp(why) = &failed.cause else {
         panic!("{failed}")
     };
-    assert_eq!(why.rounds, 4);
+    // A round that happens to leave less than all before it counts as progress.
+    assert!(why.rounds >= 4, "{why}");
     assert!(why.predicted_blackout_us > 30_000, "{why}");
     assert!(!failed.said_quiet && !failed.machine_stopped && source.is_running());
     assert!(!source.logging.load(SeqCst));

@@ -157,6 +157,10 @@ impl Monitor {
         }))
         .await?;
         self.lock().disk_token = token;
+        if present < token {
+            // Only an abort gives a source a new token. Its hypervisor cannot resume before post-copy has ended.
+            self.lock().serving = None;
+        }
         tracing::info!(%present, %token, "re-keyed");
         self.step(Event::Rekeyed)?;
         Ok(())

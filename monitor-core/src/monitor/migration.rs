@@ -17,9 +17,9 @@ use std::time::Duration;
 use cluster_model::ids::MigrationId;
 use migration_core::tls::{ExpectedSource, Fingerprint, SetupError};
 use migration_core::{
-    BandwidthCap, CopyStatus, Credentials, DiskSink, DiskStreams, MemorySink, PostCopyStatus,
-    ReceiveOptions, ReceiveStage, ReceiveStatus, SendError, SendOptions, SendStage, SendStatus,
-    Ticket, take_disks,
+    BandwidthCap, CopyStatus, Credentials, DiskSink, DiskStreams, PostCopyStatus, ReceiveOptions,
+    ReceiveStage, ReceiveStatus, SendError, SendOptions, SendStage, SendStatus, Ticket, receive,
+    receive_stream, send, send_stream, take_disks,
 };
 use proto::failpoint;
 use tokio::runtime::Handle;
@@ -29,6 +29,7 @@ use tracing::Instrument;
 
 use super::Monitor;
 use crate::dedicated_runtime;
+use crate::hypervisor::{IncomingMemory, OutgoingMemory};
 use crate::phase::{Event, Phase};
 pub use channels::ExpectError;
 pub(crate) use channels::FINGERPRINT_BYTES;
@@ -293,16 +294,20 @@ impl Monitor {
                 cancel.clone(),
             ))
         });
-        let source = Arc::new(source::Source::new(self.clone(), along.clone()));
-        let sent = migration_core::send(
-            connector,
-            credentials,
-            source,
-            request.options,
-            status,
-            cancel,
-        )
-        .await;
+        let (options, copy) = (request.options, along.clone());
+        let sent = match self.machine.outgoing() {
+            OutgoingMemory::Pages(memory) => {
+                let vm = Arc::new(source::Source::new(self.clone(), memory, copy));
+                send(connector, credentials, vm, options, status, cancel).await
+            }
+            OutgoingMemory::Stream(stream) => {
+                let vm = (
+                    Arc::new(source::Source::new(self.clone(), (), copy)),
+                    stream,
+                );
+                send_stream(connector, credentials, vm, options, status, cancel).await
+            }
+        };
         match sent {
             Ok(sent) => {
                 let agreed = sent.status.agreed;
@@ -442,10 +447,12 @@ impl Monitor {
             return Ok(());
         };
         let disks = self.take_disks_along();
-        let sink = Arc::new(sink::Sink::new(self.clone(), disks));
-        let threads = match sink.late_pages() {
-            Some(_) => dedicated_runtime::threads("memory").map_err(IncomingError::Threads)?,
-            None => Handle::current(),
+        let memory = self.machine.incoming();
+        let threads = match &memory {
+            IncomingMemory::Pages(pages) if pages.late_pages().is_some() => {
+                dedicated_runtime::threads("memory").map_err(IncomingError::Threads)?
+            }
+            _ => Handle::current(),
         };
         let listen = incoming.listen.clone();
         let binding = threads.spawn(async move { listeners::Listeners::bind(&listen).await });
@@ -493,9 +500,20 @@ impl Monitor {
                     .await
                     .map_err(|error| error.to_string())?;
                 let cancel = monitor.ended.child_token();
-                migration_core::receive(acceptor, credentials, sink, options, status, cancel)
-                    .await
-                    .map_err(|error| error.to_string())
+                let received = match memory {
+                    IncomingMemory::Pages(pages) => {
+                        let vm = Arc::new(sink::Sink::new(monitor.clone(), pages, disks));
+                        receive(acceptor, credentials, vm, options, status, cancel).await
+                    }
+                    IncomingMemory::Stream(stream) => {
+                        let vm = (
+                            Arc::new(sink::Sink::new(monitor.clone(), (), disks)),
+                            stream,
+                        );
+                        receive_stream(acceptor, credentials, vm, options, status, cancel).await
+                    }
+                };
+                received.map_err(|error| error.to_string())
             };
             match received.await {
                 Ok(received) => {

@@ -234,6 +234,9 @@ fn sending(status: &SendStatus) -> wire::MigrationProgress {
         links_lost: status.links_lost,
         link_away: status.link_away,
         bandwidth_max_bytes_s: status.cap_bytes_s,
+        channels: status.transport.channels.into(),
+        compression: status.transport.compression,
+        rdma: status.transport.rdma,
         ..Default::default()
     }
 }

@@ -46,6 +46,10 @@ const OF_ITS_PREFIX: [&str; 6] = [
     "share/seabios",
     "share/seavgabios",
 ];
+/// The directory for Unix sockets in a child's private root.
+pub const SOCKETS: &str = "/run";
+/// The device that post-copy needs.
+pub const USER_FAULTS: &str = "/dev/userfaultfd";
 /// For a child to confine itself: it takes milliseconds.
 const PATIENCE: Duration = Duration::from_secs(15);
 
@@ -60,6 +64,12 @@ pub struct Launch {
     pub kvm: bool,
     /// An empty file in memory that it may write, by its path in its own root, where it gets one.
     pub written: Option<String>,
+    /// Whether it has [`USER_FAULTS`].
+    #[serde(default)]
+    pub user_faults: bool,
+    /// Whether it may use Unix sockets in [`SOCKETS`]. That needs a private root and network, which hide all other sockets.
+    #[serde(default)]
+    pub sockets: bool,
     /// The machine's user.
     pub uid: Option<u32>,
     /// A folder that its root can be mounted over.
@@ -83,6 +93,11 @@ impl Waiting {
         has_root(&self.measures)
     }
 
+    /// Whether it can use Unix sockets, if it asked for them.
+    pub fn is_isolated(&self) -> bool {
+        is_isolated(&self.measures)
+    }
+
     /// Has it execute its program; answers where that says what goes wrong.
     ///
     /// # Errors
@@ -93,10 +108,18 @@ impl Waiting {
     }
 }
 
-fn has_root(measures: &[Measure]) -> bool {
+fn is_applied(measures: &[Measure], name: &str) -> bool {
     measures
         .iter()
-        .any(|measure| measure.name.ends_with("mounts") && measure.applied)
+        .any(|measure| measure.name.ends_with(name) && measure.applied)
+}
+
+fn has_root(measures: &[Measure]) -> bool {
+    is_applied(measures, "mounts")
+}
+
+fn is_isolated(measures: &[Measure]) -> bool {
+    has_root(measures) && is_applied(measures, "network")
 }
 
 impl Launch {
@@ -185,6 +208,7 @@ impl Launch {
         let readable = self.readable();
         let mut devices = vec!["/dev/null", "/dev/urandom"];
         devices.extend(self.kvm.then_some("/dev/kvm"));
+        devices.extend(self.user_faults.then_some(USER_FAULTS));
         proto::core_dump::rule_out();
         let mut measures = match nix::unistd::geteuid().is_root() {
             true => vec![
@@ -201,6 +225,7 @@ impl Launch {
                         &self.folder,
                         &readable,
                         (&devices, self.written.as_deref()),
+                        self.sockets.then_some(SOCKETS),
                         self.uid,
                     ),
                     |()| "a read-only root with its program, libraries and BIOS files".into(),
@@ -209,16 +234,19 @@ impl Launch {
             false => ["processes", "network", "mounts"].map(not_root).into(),
         };
         devices.extend(self.written.as_deref().filter(|_| has_root(&measures)));
+        let sockets = (self.sockets && is_isolated(&measures)).then_some(SOCKETS);
         measures.push(become_user(self.uid).map_err(io::Error::other)?);
         privileges::drop_all()?;
         measures.push(holds("capabilities", "none, and none can be gained"));
         measures.push(measure(
             "landlock",
-            files::restrict_program(&readable, &devices),
+            files::restrict_program(&readable, &devices, sockets),
             |()| "can read its own files and cannot write host files".into(),
         ));
-        measures.push(measure(SECCOMP, syscalls::enter_child(), |()| {
-            "only inherited sockets, no other processes; its own filter also applies".into()
+        let entered = syscalls::enter_child(sockets.is_some());
+        measures.push(measure(SECCOMP, entered, |()| {
+            let own = sockets.map_or("", |_| " and Unix sockets in its private root");
+            format!("only inherited sockets{own}, no other processes; its own filter also applies")
         }));
         Ok(measures)
     }

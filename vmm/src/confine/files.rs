@@ -84,10 +84,11 @@ pub(super) fn restrict<'a>(
     }
 }
 
-/// Shuts the file system for a program that is yet to be executed, but for what it reads and its `devices`.
+/// Shuts the file system for a program that is yet to be executed, but for what it reads, its `devices`, and a directory for `sockets`.
 pub(super) fn restrict_program(
     readable: &[std::path::PathBuf],
     devices: &[&str],
+    sockets: Option<&str>,
 ) -> Result<(), FilesError> {
     let use_it = AccessFs::ReadFile | AccessFs::WriteFile | AccessFs::Truncate | AccessFs::IoctlDev;
     let status = Ruleset::default()
@@ -100,6 +101,10 @@ pub(super) fn restrict_program(
             AccessFs::from_read(NEWEST),
         ))?
         .add_rules(landlock::path_beneath_rules(devices, use_it))?
+        .add_rules(landlock::path_beneath_rules(
+            sockets,
+            AccessFs::MakeSock | AccessFs::RemoveFile,
+        ))?
         .restrict_self()?;
     match status.ruleset {
         RulesetStatus::NotEnforced => Err(FilesError::Absent),

@@ -48,6 +48,7 @@ pub(super) fn of_program(
     folder: &Path,
     readable: &[PathBuf],
     (devices, written): (&[&str], Option<&str>),
+    sockets: Option<&str>,
     user: Option<u32>,
 ) -> io::Result<()> {
     let plain = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
@@ -85,6 +86,13 @@ pub(super) fn of_program(
             Some("size=1m,mode=755"),
         )?;
         std::fs::write(&place, "")?;
+        std::os::unix::fs::chown(&place, user, user)?;
+    }
+    if let Some(directory) = sockets {
+        let place = place_of(folder, directory.as_ref())?;
+        std::fs::create_dir(&place)?;
+        let (flags, options) = (plain | MsFlags::MS_NODEV, "size=4k,nr_inodes=8,mode=700");
+        mount(Some("none"), &place, Some("tmpfs"), flags, Some(options))?;
         std::os::unix::fs::chown(&place, user, user)?;
     }
     let processes = folder.join("proc");

@@ -71,7 +71,7 @@ const EVERY: [c_long; 34] = [
 ];
 
 /// Beyond [`EVERY`]: files, events, sockets that there are, and those of TCP that are made.
-const PROCESS: [c_long; 58] = [
+const PROCESS: [c_long; 59] = [
     libc::SYS_accept4,
     libc::SYS_bind,
     libc::SYS_clone3,
@@ -84,6 +84,7 @@ const PROCESS: [c_long; 58] = [
     libc::SYS_epoll_wait,
     libc::SYS_eventfd2,
     libc::SYS_fallocate,
+    libc::SYS_fchdir,
     libc::SYS_fcntl,
     libc::SYS_fdatasync,
     libc::SYS_fstat,
@@ -349,11 +350,19 @@ const NOT_FOR_CHILDREN: [c_long; 24] = [
     libc::SYS_request_key,
 ];
 
-/// Confines this process, and the program that it executes next.
-pub(super) fn enter_child() -> Result<(), FilterError> {
+/// Confines this process, and the program that it executes next. With `unix_sockets`, it may create and use those.
+pub(super) fn enter_child(unix_sockets: bool) -> Result<(), FilterError> {
     /// With it, as with a timer, a process could have the kernel send it SIGCONT.
     const F_SETSIG: u64 = 10;
     let mut refused: Rules = NOT_FOR_CHILDREN.map(|call| (call, Vec::new())).into();
+    if unix_sockets {
+        for call in [libc::SYS_connect, libc::SYS_bind, libc::SYS_listen] {
+            refused.remove(&call);
+        }
+        let unix = libc::AF_UNIX as u64;
+        let other = compare(0, SeccompCmpArgLen::Dword, SeccompCmpOp::Ne, unix)?;
+        refused.insert(libc::SYS_socket, vec![other]);
+    }
     refused.insert(libc::SYS_fcntl, vec![equals(1, F_SETSIG)?]);
     // The links of its taps are its monitor's to raise.
     let of_taps =

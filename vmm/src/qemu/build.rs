@@ -123,7 +123,11 @@ async fn build(
         gate: Gate::new(guest.clone(), held, on_lapse, events.lapsed())?,
         compatibility: Arc::new(Compatibility::of(&guest, named, qemu.hardware).await?),
         services: GuestServices::begin(guest.clone(), Agent::new(on_runtime(qemu.agent)?)),
-        drives: Drives::new(guest.clone(), exports, &media),
+        drives: Drives::new(guest.clone(), exports.clone(), &media),
+        exports,
+        listener: qemu.listener.map(Arc::new),
+        dialer: Mutex::new(qemu.dialer),
+        post_copy: qemu.has_user_faults,
         copies: Mutex::new(copies),
         regions: vec![Region {
             guest_address: 0,
@@ -150,7 +154,11 @@ async fn build(
 }
 
 async fn resume(driver: &QemuDriver, memory: &MachineImage) -> Result<(), HostError> {
-    saved_memory::load(driver.sink(), &*driver.files.open_image(memory).await?).await?;
+    saved_memory::load(
+        &driver.incoming_stream(),
+        &*driver.files.open_image(memory).await?,
+    )
+    .await?;
     let guest = driver.guest.clone();
     guest.clock_is_behind.store(true, Ordering::SeqCst);
     // It may have been saved before the thaw of an earlier snapshot had come.

@@ -15,6 +15,7 @@ mod process;
 pub mod qmp;
 mod seed;
 mod slots;
+mod sockets;
 
 use std::ffi::CStr;
 use std::fs::File;
@@ -23,22 +24,26 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use cluster_model::replicated::state::{Bus, Firmware, Pc};
+use cluster_model::replicated::state::{Bus, Firmware, HardwareRevision, NicModel, Pc};
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use proto::machine_file::MachineQemu;
 
 pub use self::arguments::cpu_model;
-use self::arguments::{CommandLine, Inherited};
+pub(crate) use self::arguments::tap_mode;
+use self::arguments::{CommandLine, Inherited, InheritedTap};
 pub use self::installed::Flash;
 use self::installed::{NotInstalled, VSOCK};
 pub use self::process::Process;
-use crate::confine::child::{Launch, Waiting};
+pub use self::sockets::{MigrationDialer, MigrationListener};
+use crate::confine::child::{Launch, SOCKETS, USER_FAULTS, Waiting};
 use crate::spec::ValidatedSpec;
 use crate::tap::PluggedTap;
 
 /// Where swtpm has its state, in its own root: a folder that AppArmor's profile for it allows.
 const TPM_STATE: &str = "/tmp/tpm";
+
+const VHOST_NET: &str = "/dev/vhost-net";
 
 /// Why there is no QEMU.
 #[derive(Debug, thiserror::Error)]
@@ -97,6 +102,12 @@ pub struct Started {
     pub tpm: Option<StartedTpm>,
     /// Its network interfaces, which it has too.
     pub taps: Vec<PluggedTap>,
+    /// For outgoing migrations with several connections; `None` unless QEMU is fully isolated.
+    pub listener: Option<MigrationListener>,
+    /// The same for its incoming migration.
+    pub dialer: Option<MigrationDialer>,
+    /// Whether it can open /dev/userfaultfd, for an incoming post-copy migration.
+    pub has_user_faults: bool,
 }
 
 /// A swtpm that waits to be let go.
@@ -210,9 +221,8 @@ impl Starter<'_> {
             variables: far_variables,
             disks: far_disks,
             cdroms: far_cdroms,
-            taps: taps
-                .iter()
-                .map(|tap| lent.lend(tap.file()))
+            taps: (taps.iter().zip(&file.nics))
+                .map(|(tap, nic)| self.lend_tap(&mut lent, tap, nic.model))
                 .collect::<Result<_, _>>()?,
             seed: self.seed()?.map(|seed| lent.lend(seed)).transpose()?,
             tpm: far_tpm.map(|far| lent.lend(far)).transpose()?,
@@ -222,12 +232,27 @@ impl Starter<'_> {
             arguments,
             hardware,
         } = CommandLine::of(file, pc, self.qemu, &inherited);
+        let user_faults = file.incoming.as_ref().is_some_and(|it| it.post_copy)
+            && File::options()
+                .read(true)
+                .write(true)
+                .open(USER_FAULTS)
+                .is_ok();
         let (pid, waiting) = Launch {
             kvm: self.qemu.kvm,
+            user_faults,
+            sockets: true,
             ..self.launch(program, arguments)
         }
         .spawn("qemu")?;
+        let sockets = process::of_youngest(&format!("root{SOCKETS}"));
+        let sockets = sockets.filter(|_| waiting.is_isolated()).map(PathBuf::from);
+        let listen = |directory| MigrationListener::open(directory, file.confinement.uid);
+        let incoming = sockets.as_deref().filter(|_| file.incoming.is_some());
         Ok(Started {
+            listener: sockets.as_deref().map(listen).transpose()?,
+            dialer: incoming.map(MigrationDialer::prepare).transpose()?,
+            has_user_faults: user_faults && (waiting.has_root() || file.confinement.uid.is_none()),
             process: Process::youngest(pid),
             waiting,
             hardware,
@@ -241,6 +266,25 @@ impl Starter<'_> {
             flash,
             tpm,
             taps,
+        })
+    }
+
+    fn lend_tap(
+        &self,
+        lent: &mut Lent,
+        tap: &PluggedTap,
+        model: NicModel,
+    ) -> io::Result<InheritedTap> {
+        let may_use_vhost = self.pc.hardware_revision >= HardwareRevision::V3
+            && model == NicModel::Virtio
+            && self.qemu.kvm;
+        let open = |_| File::options().read(true).write(true).open(VHOST_NET);
+        let vhost = may_use_vhost.then(|| tap.queues().map(open).collect::<io::Result<Vec<_>>>());
+        // Without vhost-net, QEMU moves the packets itself. The guest sees the same device.
+        let vhost = vhost.and_then(Result::ok).unwrap_or_default();
+        Ok(InheritedTap {
+            queues: (tap.queues().map(|queue| lent.lend(queue))).collect::<Result<_, _>>()?,
+            vhost: (vhost.iter().map(|device| lent.lend(device))).collect::<Result<_, _>>()?,
         })
     }
 
@@ -283,6 +327,8 @@ impl Starter<'_> {
             arguments,
             kvm: false,
             written: None,
+            user_faults: false,
+            sockets: false,
             uid: self.spec.file().confinement.uid,
             folder: self.folder.to_owned(),
         }

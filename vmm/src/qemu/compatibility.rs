@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use cluster_model::replicated::state::Qemu;
+use cluster_model::replicated::state::{Qemu, QemuVersion};
 use migration_core::HostError;
 use proto::machine_file::MachineQemu;
 use serde::{Deserialize, Serialize};
@@ -45,6 +45,11 @@ impl Compatibility {
         })
     }
 
+    /// Whether multifd is worth using: older versions look for zero pages on one thread.
+    pub fn has_multifd(&self) -> bool {
+        self.qemu.version >= QemuVersion(9, 0)
+    }
+
     /// Whether a machine of `source` can go on in this one.
     pub fn admits(&self, source: &Compatibility) -> Result<(), String> {
         self.qemu.follows(source.qemu)?;
@@ -74,8 +79,6 @@ fn only_in(these: &[String], others: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cluster_model::replicated::state::QemuVersion;
-
     use super::*;
 
     type Change = fn(&mut Compatibility);

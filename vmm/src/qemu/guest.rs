@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use migration_core::HostError;
+use migration_core::stream::StreamLayout;
 use monitor_core::hypervisor::{Guest, MachineEvent, PauseTimedOut};
 use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc, watch};
@@ -77,6 +78,11 @@ pub(super) struct MigrationProgress {
 }
 
 impl MigrationProgress {
+    /// Whether the source waits for `migrate-continue`.
+    pub fn is_paused(&self) -> bool {
+        self.status == "pre-switchover"
+    }
+
     pub fn is_over(&self) -> bool {
         ["completed", "failed", "cancelled"].contains(&self.status.as_str())
     }
@@ -305,8 +311,23 @@ impl QemuGuest {
         Ok(self.stopped_ns.load(Ordering::SeqCst))
     }
 
-    pub fn set_capabilities(&self, capabilities: &[(&str, bool)]) -> Result<(), HostError> {
-        let each = capabilities.iter();
+    /// Sets the capabilities that both sides of a migration need, and `more`. QEMU keeps those of earlier migrations.
+    pub fn configure_migration(
+        &self,
+        layout: StreamLayout,
+        more: &[(&str, bool)],
+    ) -> Result<(), HostError> {
+        let multifd = layout.lanes > 1;
+        if multifd {
+            let channels = json!({ "multifd-channels": layout.lanes - 1 });
+            self.ask("migrate-set-parameters", channels)?;
+        }
+        let common = [
+            ("events", true),
+            ("multifd", multifd),
+            ("postcopy-ram", layout.post_copy),
+        ];
+        let each = common.iter().chain(more);
         let each = each.map(|(name, on)| json!({ "capability": name, "state": on }));
         let all = json!({ "capabilities": each.collect::<Vec<_>>() });
         self.ask("migrate-set-capabilities", all).map(drop)
@@ -347,27 +368,36 @@ impl QemuGuest {
 
     /// Back to before its first instruction, of a guest that stands still.
     pub fn reset(&self) -> Result<(), HostError> {
-        // What it sends is over then: it would take the machine for one that has converged, and not reset it.
-        if *self.sends.borrow() {
-            self.ask("migrate_cancel", Value::Null)?;
-            let begun = Instant::now();
-            while *self.sends.borrow() && begun.elapsed() < COMMAND_TIMEOUT {
-                std::thread::sleep(LOOK);
-            }
-        }
         let on_reboot = |what| json!({ "reboot": what });
         self.ask("set-action", on_reboot("reset"))?;
-        self.ask("system_reset", Value::Null)?;
-        let begun = Instant::now();
-        while self.status()? != "prelaunch" {
-            if begun.elapsed() > COMMAND_TIMEOUT {
-                return Err("QEMU did not reset the VM".into());
+        // A migration continues across a reset, unless QEMU has already begun its switchover.
+        while !self.try_reset()? {
+            self.ask("migrate_cancel", Value::Null)?;
+            let begun = Instant::now();
+            while *self.sends.borrow() {
+                if begun.elapsed() > COMMAND_TIMEOUT {
+                    return Err("QEMU did not cancel its migration".into());
+                }
+                std::thread::sleep(LOOK);
             }
-            std::thread::sleep(LOOK);
         }
         self.ask("set-action", on_reboot("shutdown"))?;
         self.wants.fate.send_modify(|fate| fate.asked = None);
         Ok(())
+    }
+
+    /// Returns `false` if a migration's switchover prevents the reset.
+    fn try_reset(&self) -> Result<bool, HostError> {
+        self.ask("system_reset", Value::Null)?;
+        let begun = Instant::now();
+        while begun.elapsed() < COMMAND_TIMEOUT {
+            match self.status()?.as_str() {
+                "prelaunch" => return Ok(true),
+                "finish-migrate" if *self.sends.borrow() => return Ok(false),
+                _ => std::thread::sleep(LOOK),
+            }
+        }
+        Err("QEMU did not reset the VM".into())
     }
 }
 
@@ -400,7 +430,7 @@ impl Guest for QemuGuest {
 
     fn pause(&self, timeout: Duration) -> Result<u64, PauseTimedOut> {
         // It has stopped and flushed by itself. A `stop` would flush once more, within the blackout and into disks that are shutting.
-        if self.passage.borrow().status == "pre-switchover" {
+        if self.passage.borrow().is_paused() {
             drop(self.revoke());
             return self.shut(true, timeout);
         }

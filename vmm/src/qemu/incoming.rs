@@ -1,118 +1,143 @@
-//! Feeds an incoming migration stream to QEMU.
+//! Runs QEMU's incoming migration for the migration engine.
 
-use std::io::Write;
+use std::io;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use migration_core::{HostError, MemorySink, Region};
+use async_trait::async_trait;
+use migration_core::stream::{StreamFeatures, StreamLayout, StreamSink};
+use migration_core::{BoxStream, HostError, Region};
 use serde_json::{Value, json};
 
+use super::child::MigrationDialer;
 use super::compatibility::Compatibility;
-use super::guest::{MigrationProgress, QemuGuest};
-use crate::no_memory::NoMemory;
+use super::consoles::on_runtime;
+use super::guest::{MigrationProgress, QemuGuest, blocking};
 
 /// How long QEMU may take to load what it has been given.
 const LOAD_MAX: Duration = Duration::from_secs(20);
-/// For how long it may take nothing.
-const STUCK_MAX: Duration = Duration::from_secs(10);
+/// How often QEMU is asked whether it has loaded the devices of a post-copy migration; it sends no event for that.
+const LOAD_POLL: Duration = Duration::from_micros(500);
+/// The send buffer towards QEMU: a whole chunk is written at once.
+const SOCKET_BUFFER_BYTES: usize = 512 << 10;
 
-const ITS_OWN: NoMemory = NoMemory("QEMU receives this VM's memory itself");
-
-/// Guest memory on the destination.
-pub struct IncomingMemory {
+/// The incoming migration.
+pub(super) struct IncomingStream {
     guest: Arc<QemuGuest>,
     regions: Vec<Region>,
     compatibility: Arc<Compatibility>,
-    /// To QEMU, from the first piece on.
-    stream: Mutex<Option<UnixStream>>,
+    features: StreamFeatures,
+    dialer: std::sync::Mutex<Option<MigrationDialer>>,
 }
 
-impl IncomingMemory {
-    /// Of that size, for a QEMU that was started so.
-    pub(super) fn new(
-        guest: Arc<QemuGuest>,
+impl IncomingStream {
+    pub fn new(
+        (guest, compatibility): (Arc<QemuGuest>, Arc<Compatibility>),
         regions: Vec<Region>,
-        compatibility: Arc<Compatibility>,
-    ) -> IncomingMemory {
-        IncomingMemory {
+        dialer: Option<MigrationDialer>,
+        post_copy: bool,
+    ) -> IncomingStream {
+        IncomingStream {
+            features: StreamFeatures {
+                parallel: dialer.is_some() && compatibility.has_multifd(),
+                post_copy,
+            },
             guest,
             regions,
             compatibility,
-            stream: Mutex::default(),
+            dialer: dialer.into(),
         }
-    }
-
-    /// The first piece says what the machine comes from.
-    fn begin(&self, compatibility: &[u8]) -> Result<UnixStream, HostError> {
-        let theirs: Compatibility = serde_json::from_slice(compatibility)?;
-        self.compatibility.admits(&theirs)?;
-        let (near, far) = UnixStream::pair()?;
-        near.set_write_timeout(Some(STUCK_MAX))?;
-        self.guest.begin_to_receive(&far)?;
-        Ok(near)
     }
 }
 
-impl MemorySink for IncomingMemory {
+#[async_trait]
+impl StreamSink for IncomingStream {
     fn regions(&self) -> Vec<Region> {
         self.regions.clone()
     }
 
-    fn write_pages(&self, _: usize, _: u64, _: &[u8]) -> Result<(), HostError> {
-        ITS_OWN.refuse()
+    fn features(&self) -> StreamFeatures {
+        self.features
     }
 
-    fn arrived_pages(&self, _: usize, _: u64, _: &mut [u8]) -> Result<(), HostError> {
-        ITS_OWN.refuse()
+    async fn open(&self, header: &[u8], layout: StreamLayout) -> Result<Vec<BoxStream>, HostError> {
+        self.compatibility
+            .admits(&serde_json::from_slice(header)?)?;
+        let dialer = self.dialer.lock().ok().and_then(|mut dialer| dialer.take());
+        let (guest, dialer) = (self.guest.clone(), dialer.filter(|_| layout.lanes > 1));
+        let sockets = blocking(move || guest.begin_to_receive(layout, dialer)).await?;
+        let lane = |socket: UnixStream| {
+            rustix::net::sockopt::set_socket_send_buffer_size(&socket, SOCKET_BUFFER_BYTES)?;
+            Ok(Box::new(on_runtime(socket)?) as BoxStream)
+        };
+        sockets.into_iter().map(lane).collect()
     }
 
-    fn zero_pages(&self, _: usize, _: u64, _: u64) -> Result<(), HostError> {
-        ITS_OWN.refuse()
+    async fn explain(&self, _: io::Error) -> HostError {
+        self.failure().await
     }
 
-    fn takes_stream(&self) -> bool {
-        true
-    }
-
-    fn take_stream(&self, bytes: &[u8]) -> Result<(), HostError> {
-        let mut stream = self.stream.lock().unwrap_or_else(PoisonError::into_inner);
-        match &mut *stream {
-            None => *stream = Some(self.begin(bytes)?),
-            Some(stream) => {
-                if stream.write_all(bytes).is_err() {
-                    return Err(self.guest.why_it_failed().into());
-                }
-            }
+    async fn finished(&self) -> Result<(), HostError> {
+        let mut progress = self.guest.passage.subscribe();
+        // QEMU pauses post-copy only if its stream is invalid, because the engine hides broken connections.
+        let has_ended = |it: &MigrationProgress| it.is_over() || it.status == "postcopy-paused";
+        let is_complete = progress.wait_for(has_ended).await?.status == "completed";
+        match is_complete {
+            true => Ok(()),
+            false => Err(self.failure().await),
         }
-        Ok(())
+    }
+}
+
+impl IncomingStream {
+    async fn failure(&self) -> HostError {
+        let guest = self.guest.clone();
+        let why = blocking(move || Ok(guest.why_it_failed())).await;
+        why.map_or_else(|error| error, Into::into)
     }
 }
 
 impl QemuGuest {
-    fn begin_to_receive(&self, from: &UnixStream) -> Result<(), HostError> {
-        self.set_capabilities(&[("events", true)])?;
-        self.lend("machine", from)?;
+    /// Returns the connections to QEMU.
+    fn begin_to_receive(
+        &self,
+        layout: StreamLayout,
+        dialer: Option<MigrationDialer>,
+    ) -> Result<Vec<UnixStream>, HostError> {
+        self.configure_migration(layout, &[])?;
         self.passage.send_replace(Default::default());
-        // From 9.1 on it stays to say why it could not; older ones know no such argument.
-        let stays = json!({ "uri": "fd:machine", "exit-on-error": false });
-        if self.ask("migrate-incoming", stays).is_err() {
-            self.lend("machine", from)?;
-            self.ask("migrate-incoming", json!({ "uri": "fd:machine" }))?;
+        let (near, far) = UnixStream::pair()?;
+        let begin = |mut arguments: Value| {
+            arguments["uri"] = match dialer {
+                Some(_) => MigrationDialer::uri().into(),
+                None => self.lend("machine", &far).map(|()| "fd:machine".into())?,
+            };
+            self.ask("migrate-incoming", arguments)
+        };
+        // From 9.1 on, QEMU can stay alive to report why it failed. Older versions reject the argument.
+        begin(json!({ "exit-on-error": false })).or_else(|_| begin(json!({})))?;
+        match dialer {
+            Some(dialer) => Ok(dialer.connect(layout.lanes)?),
+            None => Ok(vec![near]),
         }
-        Ok(())
     }
 
-    /// Waits until all that it has been given is loaded, and the machine stands still; on a blocking thread of the runtime's.
+    /// Waits until the VM is loaded, except for memory that follows in post-copy. Call it on a blocking thread of the runtime.
     pub(super) fn has_received(&self) -> Result<(), HostError> {
-        let mut passage = self.passage.subscribe();
-        let over = async {
-            drop(tokio::time::timeout(LOAD_MAX, passage.wait_for(MigrationProgress::is_over)).await)
-        };
-        tokio::runtime::Handle::current().block_on(over);
+        let (mut passage, began) = (self.passage.subscribe(), Instant::now());
+        let is_loaded = |it: &MigrationProgress| it.is_over() || it.status == "postcopy-active";
+        let loaded =
+            async { drop(tokio::time::timeout(LOAD_MAX, passage.wait_for(is_loaded)).await) };
+        tokio::runtime::Handle::current().block_on(loaded);
         let status = passage.borrow().status.clone();
         match status.as_str() {
             "completed" => {}
+            "postcopy-active" => {
+                while self.status()? == "inmigrate" && began.elapsed() < LOAD_MAX {
+                    std::thread::sleep(LOAD_POLL);
+                }
+            }
             "failed" | "cancelled" => return Err(self.why_it_failed().into()),
             _ => return Err(format!("QEMU did not load the VM within {LOAD_MAX:?}").into()),
         }
@@ -137,7 +162,7 @@ impl QemuGuest {
                 why.chars().take(300).collect::<String>()
             ),
             Ok(None) => {
-                "QEMU cancelled the migration, as it does when the guest reboots; try again".into()
+                "QEMU cancelled the migration, which a guest reboot can cause; try again".into()
             }
             Err(error) => error.to_string(),
         }

@@ -1,69 +1,79 @@
-//! Reads QEMU's outgoing migration stream and passes it to the migration engine.
+//! Runs QEMU's outgoing migration for the migration engine.
 //!
 //! If the stream fails between the last pages and its end, QEMU resumes the guest on its own (migration_iteration_finish in
 //! migration/migration.c). This end of the stream therefore never fails: it is read to the end even when the destination is gone,
 //! and QEMU's migration is cancelled only before *quiet*.
 
+mod lanes;
+mod rounds;
+
+use std::convert::Infallible;
 use std::os::unix::net::UnixStream as StdStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use migration_core::{
-    HostError, MemorySource, OwnStream, PAGE_SIZE, Region, RoundStats, STREAM_BYTES_MAX, Streamed,
+use migration_core::stream::{
+    Outflow, StreamEvent, StreamFeatures, StreamLayout, StreamSource, Switchover,
 };
+use migration_core::{BoxStream, HostError, Region};
 use monitor_core::hypervisor::SENT_WHILE_PAUSED;
+use nbd::Export;
 use serde_json::{Value, json};
-use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
+use self::rounds::{Rounds, Sample};
+use super::child::MigrationListener;
 use super::compatibility::Compatibility;
 use super::consoles::on_runtime;
-use super::guest::{QemuGuest, blocking};
-use crate::no_memory::NoMemory;
+use super::guest::{MigrationProgress, QemuGuest, blocking};
 
-/// Pieces that wait for the network at most.
-const PIECES_MAX: usize = 2;
-/// QEMU stops its machine by itself when the rest takes no longer than this, ms. With 0 it would not look for the last time.
-const DOWNTIME_LEAST_MS: u64 = 1;
-/// And this is the most that it takes (MAX_MIGRATE_DOWNTIME): it stops its machine at once.
-const DOWNTIME_MOST_MS: u64 = 2_000_000;
-/// More than any link carries: the engine's own cap holds.
+/// Events that wait for the engine.
+const EVENTS_MAX: usize = 8;
+/// QEMU pauses the guest by itself when the rest takes no longer than this. With 0 it would skip its last synchronization.
+const DOWNTIME_MS_MIN: u64 = 1;
+/// QEMU's largest limit (MAX_MIGRATE_DOWNTIME), with which it pauses at once.
+const DOWNTIME_MS_MAX: u64 = 2_000_000;
+/// More than any link carries: the engine applies the bandwidth limit.
 const BYTES_S_MAX: u64 = 1 << 40;
-/// How slow QEMU makes the guest first, and by how much more each time, percent.
-const SLOW_FIRST_PERCENT: u8 = 20;
-const SLOWER_PERCENT: u8 = 10;
-/// How long QEMU may take to say how it went once its stream has ended.
-const VERDICT_MAX: Duration = Duration::from_secs(5);
+/// The lowest rate that QEMU does not treat as unlimited.
+const BYTES_S_MIN: u64 = 10;
+/// QEMU's first throttling step and the following ones, percent.
+const THROTTLE_FIRST_PERCENT: u8 = 20;
+const THROTTLE_STEP_PERCENT: u8 = 10;
+/// How long QEMU may take to connect, to answer, or to finish an earlier migration.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// QEMU's counters are read this often, and after each pass...
+const SAMPLE_EVERY: Duration = Duration::from_millis(50);
+/// ...but no more often than this, because the passes of an idle guest take microseconds.
+const SAMPLE_PAUSE: Duration = Duration::from_millis(5);
+/// Disks are flushed this often during the copy, which leaves little for the flush within the downtime.
+const FLUSH_EVERY: Duration = Duration::from_millis(500);
 
-type Says = mpsc::Sender<Result<Streamed, HostError>>;
+type Events = mpsc::Sender<Result<StreamEvent, HostError>>;
 
-const ITS_OWN: NoMemory = NoMemory("QEMU sends this VM's memory itself");
-
-/// Guest memory on the source, for one migration attempt.
-pub struct OutgoingMemory {
-    regions: Vec<Region>,
-    sending: Arc<OutgoingStream>,
-}
-
-/// One migration stream from QEMU.
+/// One outgoing migration.
+#[derive(Clone)]
 pub(super) struct OutgoingStream {
-    guest: Arc<QemuGuest>,
-    compatibility: Arc<Compatibility>,
-    /// *Quiet* was said.
-    quiet: Arc<AtomicBool>,
+    pub guest: Arc<QemuGuest>,
+    pub compatibility: Arc<Compatibility>,
+    pub regions: Vec<Region>,
+    pub disks: Arc<[Export]>,
+    pub listener: Option<Arc<MigrationListener>>,
+    pub attempt: Arc<Attempt>,
 }
 
-impl OutgoingStream {
-    pub fn new(guest: Arc<QemuGuest>, compatibility: Arc<Compatibility>) -> OutgoingStream {
-        OutgoingStream {
-            guest,
-            compatibility,
-            quiet: Arc::default(),
-        }
-    }
+/// What the engine has decided so far.
+#[derive(Default)]
+pub(super) struct Attempt {
+    quiet: AtomicBool,
+    post_copy: AtomicBool,
+    /// Cancelled when the migration ends without post-copy.
+    pre_copy: CancellationToken,
 }
 
 /// Why QEMU would not send its machine, out of its answers to `query-status` and `query-migrate`.
@@ -84,66 +94,52 @@ pub(super) fn blocked(status: &Value, migration: &Value) -> Option<String> {
     ))
 }
 
-impl OutgoingMemory {
-    /// Of the machine with that memory.
-    pub(super) fn new(sending: OutgoingStream, regions: Vec<Region>) -> OutgoingMemory {
-        OutgoingMemory {
-            regions,
-            sending: Arc::new(sending),
-        }
-    }
-}
-
-impl MemorySource for OutgoingMemory {
+#[async_trait]
+impl StreamSource for OutgoingStream {
     fn regions(&self) -> Vec<Region> {
         self.regions.clone()
     }
 
-    fn start_dirty_log(&self) -> Result<(), HostError> {
-        ITS_OWN.refuse()
+    fn features(&self) -> StreamFeatures {
+        StreamFeatures {
+            parallel: self.listener.is_some() && self.compatibility.has_multifd(),
+            post_copy: true,
+        }
     }
 
-    fn harvest_dirty(&self, _: usize) -> Result<Vec<u64>, HostError> {
-        ITS_OWN.refuse()
-    }
-
-    fn clear_dirty(&self, _: usize, _: u64, _: &[u64]) -> Result<(), HostError> {
-        ITS_OWN.refuse()
-    }
-
-    fn read_pages(&self, _: usize, _: u64, _: &mut [u8]) -> Result<(), HostError> {
-        ITS_OWN.refuse()
-    }
-
-    fn stop_dirty_log(&self) -> Result<(), HostError> {
-        ITS_OWN.refuse()
-    }
-
-    fn stream(&self) -> Option<Arc<dyn OwnStream>> {
-        Some(self.sending.clone())
-    }
-}
-
-#[async_trait]
-impl OwnStream for OutgoingStream {
     async fn begin(
         &self,
-        slow_max_percent: u8,
-    ) -> Result<mpsc::Receiver<Result<Streamed, HostError>>, HostError> {
-        // A task of its own: an attempt that is given up meanwhile leaves no stream without a reader.
-        let (guest, compatibility) = (self.guest.clone(), self.compatibility.clone());
-        let quiet = self.quiet.clone();
-        tokio::spawn(begin(guest, compatibility, quiet, slow_max_percent)).await?
+        layout: StreamLayout,
+        throttle_max_percent: u8,
+    ) -> Result<Outflow, HostError> {
+        // In its own task, so that an attempt that is dropped meanwhile leaves no stream without a reader.
+        tokio::spawn(self.clone().start(layout, throttle_max_percent)).await?
     }
 
-    async fn stop_now(&self) -> Result<(), HostError> {
-        let guest = self.guest.clone();
-        let limit = json!({ "downtime-limit": DOWNTIME_MOST_MS });
-        blocking(move || guest.ask("migrate-set-parameters", limit).map(drop)).await
+    async fn request_switchover(&self, when: Switchover) -> Result<(), HostError> {
+        let limit_ms = match when {
+            Switchover::Within(limit) => u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),
+            Switchover::Now => DOWNTIME_MS_MAX,
+            Switchover::PostCopy => {
+                self.attempt.post_copy.store(true, Ordering::SeqCst);
+                return self.ask("migrate-start-postcopy", Value::Null).await;
+            }
+        };
+        let limit_ms = limit_ms.saturating_add(1).min(DOWNTIME_MS_MAX);
+        let limit = json!({ "downtime-limit": limit_ms });
+        self.ask("migrate-set-parameters", limit).await
     }
 
-    fn let_rest_go(&self) {
-        self.quiet.store(true, Ordering::SeqCst);
+    /// QEMU holds its bitmap's mutex while a write blocks, and its auto-converge timer takes that mutex in the main loop.
+    async fn set_link_down(&self, down: bool) {
+        let limit = json!({ "max-bandwidth": if down { BYTES_S_MIN } else { BYTES_S_MAX } });
+        if let Err(error) = self.guest.qmp.give("migrate-set-parameters", limit) {
+            tracing::warn!(%error, "cannot change QEMU's migration bandwidth");
+        }
+    }
+
+    fn send_rest(&self) {
+        self.attempt.quiet.store(true, Ordering::SeqCst);
         // It may have been the kernel that stopped it.
         if let Err(error) = self.guest.process.thaw() {
             tracing::warn!(%error, "cannot resume the QEMU process");
@@ -152,190 +148,198 @@ impl OwnStream for OutgoingStream {
         if let Err(error) = self.guest.qmp.give("migrate-continue", state) {
             tracing::warn!(%error, "QEMU did not send the remaining state");
         }
+        if !self.attempt.post_copy.load(Ordering::SeqCst) {
+            self.attempt.pre_copy.cancel();
+        }
     }
 }
 
-async fn begin(
-    guest: Arc<QemuGuest>,
-    compatibility: Arc<Compatibility>,
-    quiet: Arc<AtomicBool>,
-    slow_max_percent: u8,
-) -> Result<mpsc::Receiver<Result<Streamed, HostError>>, HostError> {
-    // One that was given up may still be ending.
-    let mut sends = guest.sends.subscribe();
-    let over = sends.wait_for(|sends| !sends);
-    if tokio::time::timeout(VERDICT_MAX, over).await.is_err() {
-        return Err("QEMU is still ending the previous migration".into());
+impl OutgoingStream {
+    async fn ask(&self, command: &'static str, arguments: Value) -> Result<(), HostError> {
+        let guest = self.guest.clone();
+        blocking(move || guest.ask(command, arguments).map(drop)).await
     }
-    let (stream, far) = StdStream::pair()?;
-    let asked = guest.clone();
-    let compatibility = blocking(move || {
-        if asked.runs() {
-            compatibility.qemu.lets_go()?;
+
+    async fn start(
+        self,
+        layout: StreamLayout,
+        throttle_max_percent: u8,
+    ) -> Result<Outflow, HostError> {
+        let mut sends = self.guest.sends.subscribe();
+        if timeout(PATIENCE, sends.wait_for(|sends| !sends))
+            .await
+            .is_err()
+        {
+            return Err("QEMU is still ending the previous migration".into());
         }
-        let query = |command| asked.ask(command, Value::Null);
+        let header = serde_json::to_vec(&*self.compatibility)?;
+        let multifd = self.listener.as_deref().filter(|_| layout.lanes > 1);
+        multifd.inspect(|sockets| sockets.discard_pending());
+        let pair = multifd.is_none().then(StdStream::pair).transpose()?;
+        let (near, far) = pair.unzip();
+        let near = near.map(on_runtime).transpose()?;
+        let stream = self.clone();
+        blocking(move || stream.start_qemu(layout, throttle_max_percent, far)).await?;
+        let ((report, events), (open, closed)) = (mpsc::channel(EVENTS_MAX), mpsc::channel(1));
+        tokio::spawn(self.clone().supervise(report, closed));
+        let mut lanes = Vec::from_iter(near.map(|socket| self.lane(socket, layout, &open)));
+        if let Some(multifd) = multifd {
+            // QEMU connects its main channel first.
+            for _ in 0..layout.lanes {
+                let accepted = timeout(PATIENCE, multifd.accept()).await;
+                let socket = accepted.map_err(|_| "QEMU did not open its migration channels")??;
+                lanes.push(self.lane(socket, layout, &open));
+            }
+        }
+        Ok(Outflow {
+            header,
+            lanes,
+            events,
+        })
+    }
+
+    fn lane(&self, socket: UnixStream, layout: StreamLayout, open: &lanes::Open) -> BoxStream {
+        match layout.post_copy {
+            true => lanes::with_return_path(socket, open.clone(), self.attempt.pre_copy.clone()),
+            false => lanes::one_way(socket, open.clone()),
+        }
+    }
+
+    /// Starts the migration into `socket`, or to the listener.
+    fn start_qemu(
+        &self,
+        layout: StreamLayout,
+        throttle_max_percent: u8,
+        socket: Option<StdStream>,
+    ) -> Result<(), HostError> {
+        let guest = &self.guest;
+        if guest.runs() {
+            self.compatibility.qemu.lets_go()?;
+        }
+        let query = |command| guest.ask(command, Value::Null);
         if let Some(why) = blocked(&query("query-status")?, &query("query-migrate")?) {
             return Err(why.into());
         }
-        asked.begin_to_send(&far, slow_max_percent)?;
-        Ok::<_, HostError>(serde_json::to_vec(&*compatibility)?)
-    });
-    let compatibility = compatibility.await?;
-    let stream = on_runtime(stream)?;
-    let (says, said) = mpsc::channel(PIECES_MAX);
-    // There is room for it.
-    let _ = says.try_send(Ok(Streamed::Bytes(compatibility)));
-    tokio::spawn(follow(guest.clone(), says.clone()));
-    tokio::spawn(pump(stream, guest, quiet, says));
-    Ok(said)
-}
-
-impl QemuGuest {
-    fn begin_to_send(&self, to: &StdStream, slow_max_percent: u8) -> Result<(), HostError> {
-        let slows = slow_max_percent >= SLOW_FIRST_PERCENT;
-        self.set_capabilities(&[
-            ("events", true),
-            ("pause-before-switchover", true),
-            ("auto-converge", slows),
-        ])?;
+        let throttles = throttle_max_percent >= THROTTLE_FIRST_PERCENT;
+        guest.configure_migration(
+            layout,
+            &[
+                ("pause-before-switchover", true),
+                ("auto-converge", throttles),
+            ],
+        )?;
         let mut parameters = json!({
-            "downtime-limit": DOWNTIME_LEAST_MS,
+            "downtime-limit": DOWNTIME_MS_MIN,
             "max-bandwidth": BYTES_S_MAX,
         });
-        if slows {
-            parameters["cpu-throttle-initial"] = SLOW_FIRST_PERCENT.into();
-            parameters["cpu-throttle-increment"] = SLOWER_PERCENT.into();
-            parameters["max-cpu-throttle"] = slow_max_percent.min(99).into();
+        if throttles {
+            parameters["cpu-throttle-initial"] = THROTTLE_FIRST_PERCENT.into();
+            parameters["cpu-throttle-increment"] = THROTTLE_STEP_PERCENT.into();
+            parameters["max-cpu-throttle"] = throttle_max_percent.min(99).into();
         }
-        self.ask("migrate-set-parameters", parameters)?;
-        self.lend("machine", to)?;
-        self.passage.send_replace(Default::default());
-        self.sends.send_replace(true);
-        let begun = self.ask("migrate", json!({ "uri": "fd:machine" }));
+        guest.ask("migrate-set-parameters", parameters)?;
+        let uri = match socket {
+            Some(socket) => guest
+                .lend("machine", socket)
+                .map(|()| "fd:machine".into())?,
+            None => MigrationListener::uri(),
+        };
+        guest.passage.send_replace(Default::default());
+        guest.sends.send_replace(true);
+        let begun = guest.ask("migrate", json!({ "uri": uri }));
         if begun.is_err() {
-            self.sends.send_replace(false);
+            guest.sends.send_replace(false);
         }
         begun.map(drop)
     }
-}
 
-/// Reads the stream to its end, whoever listens.
-async fn pump(mut stream: UnixStream, guest: Arc<QemuGuest>, quiet: Arc<AtomicBool>, says: Says) {
-    let mut listens = true;
-    loop {
-        let mut bytes = Vec::with_capacity(STREAM_BYTES_MAX);
-        let read = tokio::select! {
-            read = stream.read_buf(&mut bytes) => read,
-            () = says.closed(), if listens => {
-                listens = false;
-                if !quiet.load(Ordering::SeqCst) {
-                    let guest = guest.clone();
-                    let told = blocking(move || guest.ask("migrate_cancel", Value::Null)).await;
-                    if let Err(error) = told {
-                        tracing::warn!(error = &*error, "cannot cancel QEMU's migration");
-                    }
-                }
-                continue;
-            }
-        };
-        match read {
-            Ok(0) | Err(_) => break,
-            Ok(_) if listens => drop(says.send(Ok(Streamed::Bytes(bytes))).await),
-            Ok(_) => {}
-        }
-    }
-    let mut passage = guest.passage.subscribe();
-    let over = passage.wait_for(|passage| passage.is_over());
-    let _ = tokio::time::timeout(VERDICT_MAX, over).await;
-    let whole = passage.borrow().status == "completed";
-    guest.sends.send_replace(false);
-    guest.stirred.notify_one();
-    let last = if whole {
-        Ok(Streamed::Whole)
-    } else {
-        let why = blocking(move || Ok::<_, HostError>(guest.why_it_failed())).await;
-        why.and_then(|why| Err(why.into()))
-    };
-    // Nobody may listen any more.
-    let _ = says.send(last).await;
-}
-
-/// Tells how far QEMU has come, until it has stopped its machine.
-async fn follow(guest: Arc<QemuGuest>, says: Says) {
-    let mut passage = guest.passage.subscribe();
-    let (mut pass, mut counted) = (1, Counted::default());
-    loop {
-        let now = passage.borrow_and_update().clone();
-        if now.is_over() {
-            return;
-        }
-        let stopped = now.status == "pre-switchover";
-        if stopped || now.pass > pass {
-            pass = now.pass;
-            let asked = guest.clone();
-            let Ok(told) = blocking(move || asked.ask("query-migrate", Value::Null)).await else {
-                return;
-            };
-            let round = counted.round(&told);
-            // It may have stopped as a round ended, which has been told.
-            let is_news = round.pages > 0 || round.number == 1;
-            if is_news && says.send(Ok(Streamed::Round(round))).await.is_err() {
-                return;
-            }
-        }
-        if stopped {
-            let _ = says.send(Ok(Streamed::Stopped)).await;
-            return;
-        }
+    /// Reports on QEMU's migration while the engine listens, and sees it to its end in any case.
+    async fn supervise(self, events: Events, mut lanes_closed: mpsc::Receiver<Infallible>) {
+        let copying = CancellationToken::new();
+        tokio::spawn(flush_ahead(self.disks.clone(), copying.clone()));
         tokio::select! {
-            changed = passage.changed() => if changed.is_err() { return },
-            () = says.closed() => return,
+            () = self.report(&events, copying.drop_guard()) => {}
+            () = events.closed() => {}
         }
-    }
-}
-
-/// What QEMU has counted by the end of its last round.
-struct Counted {
-    rounds: u32,
-    at: Instant,
-    pages: u64,
-    zero_pages: u64,
-    bytes: u64,
-}
-
-impl Default for Counted {
-    fn default() -> Counted {
-        Counted {
-            rounds: 0,
-            at: Instant::now(),
-            pages: 0,
-            zero_pages: 0,
-            bytes: 0,
+        let is_over = self.guest.passage.borrow().is_over();
+        if !is_over
+            && !self.attempt.quiet.load(Ordering::SeqCst)
+            && let Err(error) = self.ask("migrate_cancel", Value::Null).await
+        {
+            tracing::warn!(error = &*error, "cannot cancel QEMU's migration");
         }
+        // QEMU closes its connections last, and accepts `cont` only after that.
+        lanes_closed.recv().await;
+        let mut progress = self.guest.passage.subscribe();
+        let _ = timeout(PATIENCE, progress.wait_for(MigrationProgress::is_over)).await;
+        self.guest.sends.send_replace(false);
+        self.guest.stirred.notify_one();
     }
-}
 
-impl Counted {
-    /// The round that has ended, out of the answer to `query-migrate`.
-    fn round(&mut self, told: &Value) -> RoundStats {
-        let count = |name: &str| told["ram"][name].as_u64().unwrap_or_default();
-        let now = Counted {
-            rounds: self.rounds + 1,
-            at: Instant::now(),
-            pages: count("normal").saturating_add(count("duplicate")),
-            zero_pages: count("duplicate"),
-            bytes: count("transferred"),
+    async fn report(&self, events: &Events, copying: impl Send) {
+        self.report_rounds(events).await;
+        drop(copying);
+        let mut progress = self.guest.passage.subscribe();
+        let is_complete = (progress.wait_for(MigrationProgress::is_over).await)
+            .is_ok_and(|progress| progress.status == "completed");
+        let last = if is_complete {
+            Ok(StreamEvent::Finished)
+        } else {
+            let guest = self.guest.clone();
+            blocking(move || Err(guest.why_it_failed().into())).await
         };
-        let before = std::mem::replace(self, now);
-        let slowed = told["cpu-throttle-percentage"].as_u64().unwrap_or_default();
-        RoundStats {
-            number: self.rounds,
-            pages: self.pages.saturating_sub(before.pages),
-            zero_pages: self.zero_pages.saturating_sub(before.zero_pages),
-            bytes: self.bytes.saturating_sub(before.bytes),
-            duration_us: u64::try_from((self.at - before.at).as_micros()).unwrap_or(u64::MAX),
-            dirty_pages_after: count("remaining") / PAGE_SIZE as u64,
-            slowed_percent: u8::try_from(slowed).unwrap_or(100),
+        let _ = events.send(last).await;
+    }
+
+    /// Reports QEMU's counters until it has paused the guest or failed.
+    async fn report_rounds(&self, events: &Events) -> Option<()> {
+        let mut progress = self.guest.passage.subscribe();
+        let (began, mut rounds) = (Instant::now(), Rounds::default());
+        let report = async |event| events.send(Ok(event)).await.ok();
+        loop {
+            let now = progress.borrow_and_update().clone();
+            if now.is_over() {
+                return None;
+            }
+            // At the switchover, the query precedes `migrate-continue` without delaying it.
+            let (query, at) = (
+                self.guest.qmp.give("query-migrate", Value::Null),
+                began.elapsed(),
+            );
+            if now.is_paused() {
+                report(StreamEvent::Paused).await?;
+            }
+            let reply = blocking(move || Ok(query?.answer(PATIENCE)?)).await;
+            if let Some(sample) = reply.ok().and_then(|reply| Sample::of(&reply, at)) {
+                report(StreamEvent::Progress(sample.progress)).await?;
+                let round = match now.is_paused() {
+                    true => rounds.finish(sample),
+                    false => rounds.observe(sample),
+                };
+                if let Some(round) = round {
+                    report(StreamEvent::Round(round)).await?;
+                }
+            }
+            if now.is_paused() {
+                return Some(());
+            }
+            let has_stopped = |it: &MigrationProgress| it.is_paused() || it.is_over();
+            drop(timeout(SAMPLE_PAUSE, progress.wait_for(has_stopped)).await);
+            let has_news = |it: &MigrationProgress| has_stopped(it) || it.pass != now.pass;
+            drop(timeout(SAMPLE_EVERY, progress.wait_for(has_news)).await);
+        }
+    }
+}
+
+async fn flush_ahead(disks: Arc<[Export]>, copying: CancellationToken) {
+    while copying
+        .run_until_cancelled(sleep(FLUSH_EVERY))
+        .await
+        .is_some()
+    {
+        for export in disks.iter() {
+            // The flush at the switchover reports failures.
+            let _ = export.disk.flush().await;
         }
     }
 }
@@ -356,28 +360,5 @@ mod tests {
             why.unwrap(),
             "QEMU cannot migrate the VM: non-migratable CPU (invtsc)"
         );
-    }
-
-    #[test]
-    fn a_round_is_what_qemu_has_counted_since_the_one_before() {
-        let mut counted = Counted::default();
-        let told = |normal: u64, duplicate: u64, remaining: u64| json!({ "ram": { "normal": normal, "duplicate": duplicate, "transferred": normal * 4096, "remaining": remaining } });
-        let first = counted.round(&told(100, 900, 40_960));
-        assert_eq!(
-            (
-                first.number,
-                first.pages,
-                first.zero_pages,
-                first.dirty_pages_after
-            ),
-            (1, 1000, 900, 10)
-        );
-        let mut told = told(110, 900, 0);
-        told["cpu-throttle-percentage"] = 20.into();
-        let second = counted.round(&told);
-        assert_eq!((second.number, second.pages, second.zero_pages), (2, 10, 0));
-        assert_eq!((second.bytes, second.slowed_percent), (40_960, 20));
-        // A QEMU that says nothing of the kind has done nothing.
-        assert_eq!(counted.round(&Value::Null).pages, 0);
     }
 }

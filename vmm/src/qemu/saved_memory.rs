@@ -5,15 +5,15 @@
 //! ```
 //! Numbers are 64-bit little-endian. The checksum (XXH3) covers the record and the stream. The header is written last.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
-use migration_core::{HostError, MemorySink, OwnStream, Streamed};
+use bytes::Buf;
+use migration_core::HostError;
+use migration_core::stream::{StreamEvent, StreamLayout, StreamSink, StreamSource};
 use storage_disk::disk::{Disk, DiskError};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
 use xxhash_rust::xxh3::Xxh3;
-
-use super::guest::blocking;
 
 const HEAD_BYTES: u64 = 64 << 10;
 /// What is written and read at a time; the disk has several requests under way for it.
@@ -22,40 +22,41 @@ const PIECE_BYTES: usize = 4 << 20;
 const PATIENCE: Duration = Duration::from_secs(20);
 
 async fn in_time<T>(asked: impl Future<Output = Result<T, DiskError>>) -> Result<T, HostError> {
-    let answer = tokio::time::timeout(PATIENCE, asked).await;
+    let answer = timeout(PATIENCE, asked).await;
     Ok(answer.map_err(|_| "the volume is full or not responding")??)
 }
 
 /// Has a QEMU whose guest stands still send its machine into `file`.
-pub(super) async fn save(stream: &dyn OwnStream, file: &dyn Disk) -> Result<(), HostError> {
-    let mut says = stream.begin(0).await?;
-    let (mut sum, mut piece, mut length, mut compatibility) =
-        (Xxh3::new(), BytesMut::new(), 0, None);
-    loop {
-        let said = tokio::time::timeout(PATIENCE, says.recv()).await;
-        let said = said.ok().flatten().ok_or("QEMU's stream ended early")??;
-        let is_whole = matches!(said, Streamed::Whole);
-        match said {
-            Streamed::Bytes(bytes) => {
-                sum.update(&bytes);
-                match compatibility {
-                    None => compatibility = Some(bytes),
-                    Some(_) => piece.extend_from_slice(&bytes),
-                }
+pub(super) async fn save(stream: &dyn StreamSource, file: &dyn Disk) -> Result<(), HostError> {
+    const ENDED_EARLY: &str = "QEMU's stream ended early";
+    let mut outflow = stream.begin(StreamLayout::SINGLE, 0).await?;
+    let (compatibility, mut sum, mut length) = (outflow.header, Xxh3::new(), 0);
+    sum.update(&compatibility);
+    let mut lane = outflow.lanes.pop().ok_or(ENDED_EARLY)?;
+    let copy = async {
+        loop {
+            let mut piece = Vec::with_capacity(PIECE_BYTES);
+            let mut next = (&mut lane).take(PIECE_BYTES as u64);
+            let count = timeout(PATIENCE, next.read_to_end(&mut piece)).await;
+            let count = count.map_err(|_| ENDED_EARLY)??;
+            if count == 0 {
+                return Ok::<_, HostError>(());
             }
-            Streamed::Stopped => stream.let_rest_go(),
-            Streamed::Round(_) | Streamed::Whole => {}
-        }
-        while piece.len() >= PIECE_BYTES || (is_whole && !piece.is_empty()) {
-            let count = piece.len().min(PIECE_BYTES);
-            in_time(file.write(HEAD_BYTES + length, piece.split_to(count).freeze())).await?;
+            sum.update(&piece);
+            in_time(file.write(HEAD_BYTES + length, piece.into())).await?;
             length += count as u64;
         }
-        if is_whole {
-            break;
+    };
+    let follow = async {
+        loop {
+            match outflow.events.recv().await.ok_or(ENDED_EARLY)?? {
+                StreamEvent::Paused => stream.send_rest(),
+                StreamEvent::Finished => return Ok(()),
+                StreamEvent::Progress(_) | StreamEvent::Round(_) => {}
+            }
         }
-    }
-    let compatibility = compatibility.unwrap_or_default();
+    };
+    tokio::try_join!(copy, follow)?;
     let numbers = [sum.digest(), length, compatibility.len() as u64].map(u64::to_le_bytes);
     let head = [numbers.as_flattened(), &compatibility].concat();
     if head.len() as u64 > HEAD_BYTES {
@@ -66,7 +67,7 @@ pub(super) async fn save(stream: &dyn OwnStream, file: &dyn Disk) -> Result<(), 
 }
 
 /// Gives what `file` has to a QEMU that waits for a machine. After an error that must not run.
-pub(super) async fn load(sink: Arc<dyn MemorySink>, file: &dyn Disk) -> Result<(), HostError> {
+pub(super) async fn load(sink: &dyn StreamSink, file: &dyn Disk) -> Result<(), HostError> {
     const DAMAGED: &str = "the memory file is damaged";
     let mut head = in_time(file.read(0, HEAD_BYTES as u32)).await?;
     let (expected, length, compatibility) =
@@ -74,17 +75,18 @@ pub(super) async fn load(sink: Arc<dyn MemorySink>, file: &dyn Disk) -> Result<(
     if !(1..=head.len() as u64).contains(&compatibility) || length > file.size_bytes() {
         return Err(DAMAGED.into());
     }
-    let (mut sum, mut piece, mut done) = (Xxh3::new(), head.split_to(compatibility as usize), 0);
-    while !piece.is_empty() {
+    let (mut sum, compatibility) = (Xxh3::new(), head.split_to(compatibility as usize));
+    sum.update(&compatibility);
+    let mut lanes = sink.open(&compatibility, StreamLayout::SINGLE).await?;
+    let mut lane = lanes.pop().ok_or("QEMU accepts no stream")?;
+    for offset in (0..length).step_by(PIECE_BYTES) {
+        let count = (length - offset).min(PIECE_BYTES as u64);
+        let piece = in_time(file.read(HEAD_BYTES + offset, count as u32)).await?;
         sum.update(&piece);
-        let sink = sink.clone();
-        blocking(move || sink.take_stream(&piece)).await?;
-        let count = (length - done).min(PIECE_BYTES as u64);
-        piece = match count {
-            0 => Default::default(),
-            _ => in_time(file.read(HEAD_BYTES + done, count as u32)).await?,
-        };
-        done += count;
+        let written = timeout(PATIENCE, lane.write_all(&piece)).await;
+        if let Err(error) = written.map_err(|_| "QEMU has stopped reading")? {
+            return Err(sink.explain(error).await);
+        }
     }
     match sum.digest() == expected {
         true => Ok(()),

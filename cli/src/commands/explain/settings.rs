@@ -103,16 +103,15 @@ pub(crate) const SETTINGS: &[Setting] = &[
     Setting {
         name: "migration_channels",
         meaning: "The number of connections per migration.",
-        details: "It applies to the built-in VMM. The `tcp` transport uses one, and `multichannel` and `rdma` \
+        details: "The `tcp` transport uses one, and `multichannel` and `rdma` \
                   use at least four. `migrate --channels` overrides it.",
         allowed: Allowed::Range(1, 16),
         read: |settings| json!(settings.migration_channels),
     },
     Setting {
         name: "migration_timeout_s",
-        meaning: "How long a migration may run before it is aborted.",
-        details: "A storage migration gets additional time for the size of its disks. A queued migration may \
-                  wait 12 times as long.",
+        meaning: "How long a migration may make no progress before it is aborted.",
+        details: "A queued migration may wait 12 times as long.",
         allowed: Allowed::Range(10, 86_400),
         read: |settings| json!(settings.migration_timeout_s),
     },
@@ -120,7 +119,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
         name: "hot_guest",
         meaning: "The convergence policy, for guests that write memory faster than it is copied.",
         details: "`slow` throttles the guest. `leave` aborts without throttling. `stop` throttles, then pauses \
-                  the guest for up to a minute. `post-copy` (built-in VMM only) resumes on the destination and \
+                  the guest for up to a minute. `post-copy` resumes on the destination and \
                   fetches memory on demand; until that completes, a failure of either node loses the running VM. \
                   A VM's own setting and `migrate --hot-guest` override it.",
         allowed: Allowed::OneOf(&["slow", "leave", "stop", "post-copy"]),
@@ -128,7 +127,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "migration_transport",
-        meaning: "How migrations of the built-in VMM transfer memory.",
+        meaning: "How migrations transfer memory.",
         details: "`tcp` uses one uncompressed connection. `compression` compresses when that is faster. \
                   `multichannel` also spreads connections over the destination's addresses. `rdma` uses RDMA and \
                   falls back to TCP. The source's `clusterd.toml`, a VM's own setting and `migrate --transport` \

@@ -53,6 +53,9 @@ pub const LARGE_MEMBERSHIP: u32 = 3;
 /// Nodes report which optional migration features they support.
 pub const MIGRATION_SUPPORT: u32 = 3;
 
+/// QEMU guests use every transport, and a migration's summary records the transport that was really used.
+pub const USED_TRANSPORTS: u32 = 3;
+
 /// From here on the log knows of machines whose disks may be another's since a recovery ([`crate::cluster::recovery::UnknownTokens`]).
 pub const ASKS_FOR_DISKS: u32 = 2;
 

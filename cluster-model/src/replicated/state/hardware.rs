@@ -14,6 +14,8 @@ pub enum HardwareRevision {
     V1 = 1,
     /// No HPET; [`CpuExtras`]; an MTU for virtio NICs; a recorded flash size; more vCPUs and disks.
     V2 = 2,
+    /// Network offloads, multiqueue NICs and I/O threads.
+    V3 = 3,
 }
 
 /// A revision number that this release does not know.
@@ -23,7 +25,7 @@ pub struct UnknownRevision(u32);
 
 impl HardwareRevision {
     /// The newest revision of this release.
-    pub const NEWEST: HardwareRevision = HardwareRevision::V2;
+    pub const NEWEST: HardwareRevision = HardwareRevision::V3;
 }
 
 impl TryFrom<u32> for HardwareRevision {
@@ -33,6 +35,7 @@ impl TryFrom<u32> for HardwareRevision {
         match number {
             1 => Ok(HardwareRevision::V1),
             2 => Ok(HardwareRevision::V2),
+            3 => Ok(HardwareRevision::V3),
             other => Err(UnknownRevision(other)),
         }
     }

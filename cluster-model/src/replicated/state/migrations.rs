@@ -12,6 +12,7 @@ use crate::ids::{LogIndex, MigrationId, NodeId, Token, VmId};
 use crate::migration::networks::Networks;
 use crate::migration::summary::MigrationSummary;
 use crate::replicated::event::AlertKind;
+use crate::replicated::level::USED_TRANSPORTS;
 use crate::replicated::settings::{HotGuest, Transport};
 use crate::storage::migration::StorageMove;
 
@@ -47,8 +48,10 @@ impl MigrationOptions {
             .or(vm.spec.migration_transport)
             .or_else(|| owner?.facts.migration_transport)
             .unwrap_or(settings.migration_transport);
-        // QEMU's stream is one, and is carried as it is.
-        let transport = vm.pc().map_or(transport, |_| Transport::Tcp);
+        let transport = match vm.pc().is_some() && state.level < USED_TRANSPORTS {
+            true => Transport::Tcp,
+            false => transport,
+        };
         let or = |asked: u32, otherwise: u32| if asked == 0 { otherwise } else { asked };
         let downtime_max_ms = vm.spec.downtime_max_ms.unwrap_or(settings.downtime_max_ms);
         MigrationOptions {

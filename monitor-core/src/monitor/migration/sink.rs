@@ -11,16 +11,15 @@ use proto::failpoint;
 use super::super::{Monitor, blocking};
 use crate::phase::Event;
 
-/// The machine that is to arrive.
-pub(super) struct Sink {
+/// The incoming VM. `M` is its pages, or `()` if the hypervisor receives those itself.
+pub(super) struct Sink<M> {
     monitor: Arc<Monitor>,
-    memory: Arc<dyn MemorySink>,
+    memory: M,
     disks: Option<DiskStreams>,
 }
 
-impl Sink {
-    pub(super) fn new(monitor: Arc<Monitor>, disks: Option<DiskStreams>) -> Sink {
-        let memory = monitor.machine.sink();
+impl<M> Sink<M> {
+    pub(super) fn new(monitor: Arc<Monitor>, memory: M, disks: Option<DiskStreams>) -> Self {
         Sink {
             monitor,
             memory,
@@ -29,7 +28,7 @@ impl Sink {
     }
 }
 
-impl MemorySink for Sink {
+impl MemorySink for Sink<Arc<dyn MemorySink>> {
     fn regions(&self) -> Vec<Region> {
         self.memory.regions()
     }
@@ -71,7 +70,7 @@ impl MemorySink for Sink {
 }
 
 #[async_trait]
-impl MachineSink for Sink {
+impl<M: Send + Sync + 'static> MachineSink for Sink<M> {
     fn disks(&self) -> Option<DiskStreams> {
         self.disks.clone()
     }

@@ -47,19 +47,18 @@ impl Drop for TakenAlong<'_> {
     }
 }
 
-/// One attempt's view of the machine.
-pub(super) struct Source {
+/// One attempt's view of the VM. `M` is its pages, or `()` if the hypervisor sends those itself.
+pub(super) struct Source<M> {
     monitor: Arc<Monitor>,
-    memory: Arc<dyn MemorySource>,
+    memory: M,
     /// Whether it has slowed the guest down, and nobody has let it go again.
     slowed: AtomicBool,
     /// Disks that go along, where some do.
     along: Option<Arc<StorageCopy>>,
 }
 
-impl Source {
-    pub(super) fn new(monitor: Arc<Monitor>, along: Option<Arc<StorageCopy>>) -> Source {
-        let memory = monitor.machine.source();
+impl<M> Source<M> {
+    pub(super) fn new(monitor: Arc<Monitor>, memory: M, along: Option<Arc<StorageCopy>>) -> Self {
         let slowed = AtomicBool::new(false);
         Source {
             monitor,
@@ -95,7 +94,7 @@ impl Source {
     }
 }
 
-impl Drop for Source {
+impl<M> Drop for Source<M> {
     /// An attempt that was dropped half way leaves no guest slow.
     fn drop(&mut self) {
         if *self.slowed.get_mut() {
@@ -104,7 +103,7 @@ impl Drop for Source {
     }
 }
 
-impl MemorySource for Source {
+impl MemorySource for Source<Arc<dyn MemorySource>> {
     fn regions(&self) -> Vec<Region> {
         self.memory.regions()
     }
@@ -144,7 +143,7 @@ impl MemorySource for Source {
 }
 
 #[async_trait]
-impl MachineSource for Source {
+impl<M: Send + Sync + 'static> MachineSource for Source<M> {
     fn slow_down(&self, percent: u8) {
         self.slowed.store(percent != 0, Ordering::Relaxed);
         self.monitor.machine.slow_down(percent);

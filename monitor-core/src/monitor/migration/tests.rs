@@ -15,7 +15,7 @@ use crate::testing;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reset_after_quiet_is_saved_and_takes_effect_here_once_the_log_has_said_abort() {
     let (monitor, machine) = running().await;
-    let source = Source::new(monitor.clone(), None);
+    let source = Source::new(monitor.clone(), (), None);
     source.pause().await.unwrap();
     source.drain_disks().await.unwrap();
     source.mark_quiet().unwrap();
@@ -36,7 +36,7 @@ async fn a_reset_after_quiet_is_saved_and_takes_effect_here_once_the_log_has_sai
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shutdown_as_the_machine_stops_for_its_cutover_takes_effect_when_that_is_given_up() {
     let (monitor, machine) = running().await;
-    let source = Source::new(monitor.clone(), None);
+    let source = Source::new(monitor.clone(), (), None);
     source.pause().await.unwrap();
     machine.guest.say(MachineEvent::ShutDown);
     // Its disks drain and nothing disturbs the attempt, which then fails.
@@ -51,7 +51,7 @@ async fn a_shutdown_as_the_machine_stops_for_its_cutover_takes_effect_when_that_
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_that_stays_after_all_tells_the_network_that_it_is_still_there() {
     let (monitor, machine) = running().await;
-    let source = Source::new(monitor.clone(), None);
+    let source = Source::new(monitor.clone(), (), None);
     source.pause().await.unwrap();
     let before = *machine.announced.borrow();
     monitor.give_up_cutover().await;
@@ -63,7 +63,7 @@ async fn a_machine_that_stays_after_all_tells_the_network_that_it_is_still_there
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_whose_promised_writes_are_refused_is_not_stopped_for_a_move() {
     let (monitor, machine) = running().await;
-    let source = Source::new(monitor.clone(), None);
+    let source = Source::new(monitor.clone(), (), None);
     let says = |unpromised| {
         let reason = "the volume is full".to_owned();
         machine.disk.status.send_modify(|status| {
@@ -85,7 +85,7 @@ async fn a_machine_whose_promised_writes_are_refused_is_not_stopped_for_a_move()
 async fn a_lease_that_runs_out_while_the_disks_drain_holds_them_and_no_quiet_is_said() {
     let deadline_ns = clock::boottime_ns() + 500_000_000;
     let (monitor, machine) = running_until(deadline_ns).await;
-    let source = Source::new(monitor.clone(), None);
+    let source = Source::new(monitor.clone(), (), None);
     source.pause().await.unwrap();
     let disks = machine.disks();
     until(&monitor, Phase::Frozen).await;
@@ -101,7 +101,7 @@ async fn a_lease_that_runs_out_while_the_disks_drain_holds_them_and_no_quiet_is_
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drain_that_outlives_its_stop_leaves_the_disks_to_the_guest_and_no_quiet_is_said() {
     let (monitor, machine) = running().await;
-    let source = Source::new(monitor.clone(), None);
+    let source = Source::new(monitor.clone(), (), None);
     source.pause().await.unwrap();
     assert_eq!(monitor.lock().phase, Phase::Stopping);
 
@@ -121,7 +121,7 @@ async fn a_drain_that_outlives_its_stop_leaves_the_disks_to_the_guest_and_no_qui
     }
 
     // The next attempt is not held up by what became of this one.
-    let source = Source::new(monitor.clone(), None);
+    let source = Source::new(monitor.clone(), (), None);
     source.pause().await.unwrap();
     source.drain_disks().await.unwrap();
     assert!(disks.iter().all(|disk| disk.is_held()));
@@ -138,7 +138,7 @@ async fn a_drain_that_outlives_its_stop_leaves_the_disks_to_the_guest_and_no_qui
 async fn a_cutover_that_is_given_up_goes_on_by_a_lease_that_was_extended_while_the_disks_drained() {
     let deadline_ns = clock::boottime_ns() + 2_000_000_000;
     let (monitor, machine) = running_until(deadline_ns).await;
-    let source = Source::new(monitor.clone(), None);
+    let source = Source::new(monitor.clone(), (), None);
     source.pause().await.unwrap();
     let extended_ns = clock::boottime_ns() + LEASE_NS;
     let later = deadline(&monitor, extended_ns, 1);
@@ -161,7 +161,7 @@ async fn a_cutover_that_is_given_up_goes_on_by_a_lease_that_was_extended_while_t
 async fn a_cutover_that_is_given_up_leaves_a_machine_frozen_whose_deadline_was_moved_back_meanwhile()
  {
     let (monitor, machine) = running().await;
-    let source = Source::new(monitor.clone(), None);
+    let source = Source::new(monitor.clone(), (), None);
     source.pause().await.unwrap();
     source.drain_disks().await.unwrap();
     monitor.shorten(deadline(&monitor, 1, 9)).unwrap();

@@ -14,13 +14,14 @@ use std::os::fd::RawFd;
 
 use cluster_model::replicated::limits::{CDROMS, XAPIC_VCPUS_MAX};
 use cluster_model::replicated::state::{Bus, Firmware, HardwareRevision, NicModel, Os, Pc, VmUuid};
-use proto::machine_file::{MachineFile, MachineQemu};
+use proto::machine_file::{MachineFile, MachineNic, MachineQemu};
 
 use super::slots;
+use crate::tap::TapMode;
 
 const FIRST_CARD: usize = 0x08;
 
-/// Queues of a virtio storage device. QEMU's default is one per vCPU, which takes 16,000 descriptors in the largest VM.
+/// Queues of a virtio device, and I/O threads. QEMU's default is one per vCPU, which takes 16,000 descriptors in the largest VM.
 const QUEUES_MAX: u32 = 4;
 
 /// Above this much memory, the 40 address bits of an emulated CPU may not cover the PCI window too.
@@ -46,12 +47,20 @@ pub(super) struct Inherited {
     pub variables: Option<RawFd>,
     pub disks: Vec<RawFd>,
     pub cdroms: Vec<RawFd>,
-    pub taps: Vec<RawFd>,
+    pub taps: Vec<InheritedTap>,
     /// A file with the disk that cloud-init looks for.
     pub seed: Option<RawFd>,
     /// swtpm's control channel.
     pub tpm: Option<RawFd>,
     pub vsock: Option<RawFd>,
+}
+
+/// The descriptors of one NIC.
+#[derive(Clone, Debug, Default)]
+pub(super) struct InheritedTap {
+    pub queues: Vec<RawFd>,
+    /// A vhost-net device for each queue, or none.
+    pub vhost: Vec<RawFd>,
 }
 
 /// The command line of a QEMU that starts with its guest paused.
@@ -75,8 +84,9 @@ impl CommandLine {
         line.board(file, pc, qemu);
         line.firmware(pc, qemu, inherited);
         line.devices(file, inherited);
-        line.drives(file, pc, inherited);
-        line.cards(file, inherited);
+        let io_threads = line.io_threads(file, pc, qemu);
+        line.drives(file, pc, inherited, io_threads);
+        line.cards(file, pc, inherited);
         line.host("-chardev", format!("socket,id=qmp,fd={}", inherited.qmp));
         line.host("-mon", "chardev=qmp,mode=control");
         // What the guest asks for by itself is carried out by the monitor, which knows of the machine's policies.
@@ -218,7 +228,25 @@ impl CommandLine {
         }
     }
 
-    fn drives(&mut self, file: &MachineFile, pc: &Pc, inherited: &Inherited) {
+    /// Takes disk I/O out of QEMU's main loop. Returns the number of threads.
+    fn io_threads(&mut self, file: &MachineFile, pc: &Pc, qemu: &MachineQemu) -> usize {
+        if pc.hardware_revision < HardwareRevision::V3 {
+            return 0;
+        }
+        let count = (file.vcpus.min(QUEUES_MAX) as usize).min(file.disks.len().max(1));
+        // Polling would take CPU time from emulated vCPUs.
+        let polling = if qemu.kvm { "" } else { ",poll-max-ns=0" };
+        for number in 0..count {
+            self.host("-object", format!("iothread,id=io{number}{polling}"));
+        }
+        count
+    }
+
+    fn drives(&mut self, file: &MachineFile, pc: &Pc, inherited: &Inherited, io_threads: usize) {
+        let io_thread = |disk: usize| {
+            let thread = disk.checked_rem(io_threads);
+            thread.map_or(String::new(), |thread| format!(",iothread=io{thread}"))
+        };
         let seen = file
             .disks
             .iter()
@@ -233,10 +261,13 @@ impl CommandLine {
         let mut controllers: BTreeSet<String> = needed.collect();
         let queues = |property: &str| match pc.hardware_revision {
             HardwareRevision::V1 => String::new(),
-            HardwareRevision::V2 => format!(",{property}={}", file.vcpus.min(QUEUES_MAX)),
+            _ => format!(",{property}={}", file.vcpus.min(QUEUES_MAX)),
         };
         if controllers.remove(slots::SCSI) || cdroms_on_scsi {
-            self.device(&format!("{}{}", slots::SCSI, queues("num_queues")), "");
+            self.device(
+                &format!("{}{}", slots::SCSI, queues("num_queues")),
+                &io_thread(0),
+            );
         }
         for controller in &controllers {
             self.device(controller, "");
@@ -248,8 +279,10 @@ impl CommandLine {
                 format!("driver=raw,node-name=disk{number},file=nbd{number},discard=unmap"),
             );
             let (mut kind, _) = slots::disk(disk.bus, slot);
+            let mut thread = String::new();
             if disk.bus == Bus::Virtio {
                 kind += &queues("num-queues");
+                thread = io_thread(number);
             }
             // Told its geometry, QEMU does not look for one on a disk that it may not read yet. Cylinders come with a disk that grows.
             let cylinders = (disk.size_bytes / CYLINDER_BYTES).clamp(1, CYLINDERS_MAX);
@@ -257,7 +290,7 @@ impl CommandLine {
             // Its exports wait where others fail; QEMU is never to stop a guest, and have it go on, by itself.
             self.device(
                 &format!("{kind},drive=disk{number},bootindex={order},serial=disk-{slot},werror=report,rerror=report,heads=16,secs=63"),
-                &format!(",cyls={cylinders}"),
+                &format!(",cyls={cylinders}{thread}"),
             );
         }
         for number in 0..CDROMS {
@@ -285,9 +318,9 @@ impl CommandLine {
         }
     }
 
-    fn cards(&mut self, file: &MachineFile, inherited: &Inherited) {
+    fn cards(&mut self, file: &MachineFile, pc: &Pc, inherited: &Inherited) {
         for (number, (tap, nic)) in inherited.taps.iter().zip(&file.nics).enumerate() {
-            self.host("-netdev", format!("tap,id=net{number},fd={tap}"));
+            self.host("-netdev", format!("tap,id=net{number},{}", tap.options()));
             let address = FIRST_CARD + nic.slot.map_or(number, usize::from);
             let kind = match nic.model {
                 NicModel::Virtio => "virtio-net-pci",
@@ -296,13 +329,78 @@ impl CommandLine {
             let mtu = nic.mtu.map(|mtu| format!(",host_mtu={mtu}"));
             self.device(
                 &format!(
-                    "{kind},netdev=net{number},mac={},addr={address:#x},romfile={}",
+                    "{kind},netdev=net{number},mac={},addr={address:#x},romfile={}{}",
                     nic.mac,
-                    mtu.unwrap_or_default()
+                    mtu.unwrap_or_default(),
+                    nic_features(file, pc, nic)
                 ),
                 "",
             );
         }
+    }
+}
+
+impl InheritedTap {
+    /// The options of `-netdev tap` that name the descriptors.
+    fn options(&self) -> String {
+        let list = |descriptors: &[RawFd]| {
+            let each: Vec<String> = descriptors.iter().map(RawFd::to_string).collect();
+            each.join(":")
+        };
+        let plural = if self.queues.len() > 1 { "s" } else { "" };
+        let mut options = format!("fd{plural}={}", list(&self.queues));
+        if !self.vhost.is_empty() {
+            options += &format!(",vhost=on,vhostfd{plural}={}", list(&self.vhost));
+        }
+        options
+    }
+}
+
+/// How a NIC's tap must be opened. The guest sees both properties.
+pub(crate) fn tap_mode(file: &MachineFile, nic: &MachineNic) -> TapMode {
+    match file.boot.pc() {
+        Some(pc) if pc.hardware_revision >= HardwareRevision::V3 => TapMode {
+            offloads: true,
+            queues: match nic.model {
+                NicModel::Virtio => file.vcpus.min(QUEUES_MAX),
+                NicModel::E1000e => 1,
+            },
+        },
+        _ => TapMode::PLAIN,
+    }
+}
+
+/// Enables multiqueue, and disables the features that depend on the host's kernel, so that the VM can migrate to any node.
+fn nic_features(file: &MachineFile, pc: &Pc, nic: &MachineNic) -> String {
+    let mode = tap_mode(file, nic);
+    if !mode.offloads || nic.model != NicModel::Virtio {
+        return String::new();
+    }
+    let mut features = String::new();
+    if mode.queues > 1 {
+        features += &format!(",mq=on,vectors={}", 2 * mode.queues + 2);
+    }
+    // An older QEMU lacks these properties, and its machine types have the features off.
+    let (upstream, enterprise) = machine_version(pc.machine_type.as_deref().unwrap_or_default());
+    if upstream >= (7, 2) || enterprise >= (9, 2) {
+        features += ",queue_reset=off";
+    }
+    if upstream >= (8, 1) || enterprise >= (9, 4) {
+        features += ",host_uso=off,guest_uso4=off,guest_uso6=off";
+    }
+    features
+}
+
+/// The version in a machine type such as `pc-q35-8.2`, and in one such as `pc-q35-rhel9.4.0`. The other is (0, 0).
+fn machine_version(machine_type: &str) -> ((u32, u32), (u32, u32)) {
+    let parse = |version: &str| {
+        let mut numbers = version.split('.').map(|number| number.parse().unwrap_or(0));
+        (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
+    };
+    let version = machine_type.rsplit('-').next().unwrap_or_default();
+    match version.strip_prefix("rhel") {
+        Some(version) => ((0, 0), parse(version)),
+        None => (parse(version), (0, 0)),
     }
 }
 
@@ -377,7 +475,10 @@ mod tests {
             vsock: some,
             disks: vec![number; 4],
             cdroms: vec![number; cdroms],
-            taps: vec![number],
+            taps: vec![InheritedTap {
+                queues: vec![number],
+                vhost: Vec::new(),
+            }],
         };
         CommandLine::of(
             file,
@@ -430,6 +531,48 @@ mod tests {
             found == include_str!("../../../tests/levels/3/pc.txt").trim_end(),
             "\n{found}\n"
         );
+    }
+
+    #[test]
+    fn revision_3_does_not_change() {
+        let mut file = linux(HardwareRevision::V3);
+        file.nics[0].model = NicModel::Virtio;
+        let found = hardware(&file, 3, 1).join("\n");
+        assert!(
+            found == include_str!("../../../tests/levels/3/pc-revision-3.txt").trim_end(),
+            "\n{found}\n"
+        );
+    }
+
+    #[test]
+    fn a_nic_disables_only_the_features_that_its_machine_type_has() {
+        let mut file = linux(HardwareRevision::V3);
+        file.nics[0].model = NicModel::Virtio;
+        for (machine_type, disabled) in [
+            ("pc-q35-6.2", 0),
+            ("pc-q35-7.2", 1),
+            ("pc-q35-10.0", 4),
+            ("pc-q35-rhel9.2.0", 1),
+            ("pc-q35-rhel10.0.0", 4),
+        ] {
+            let pc = Pc {
+                machine_type: Some(machine_type.into()),
+                ..Pc::default()
+            };
+            let features = nic_features(&file, &pc, &file.nics[0]);
+            assert_eq!(features.matches("=off").count(), disabled, "{machine_type}");
+        }
+    }
+
+    #[test]
+    fn each_queue_gets_its_vhost_device() {
+        let tap = |queues: &[RawFd], vhost: &[RawFd]| {
+            let (queues, vhost) = (queues.into(), vhost.into());
+            InheritedTap { queues, vhost }.options()
+        };
+        assert_eq!(tap(&[3], &[]), "fd=3");
+        assert_eq!(tap(&[3], &[4]), "fd=3,vhost=on,vhostfd=4");
+        assert_eq!(tap(&[3, 4], &[5, 6]), "fds=3:4,vhost=on,vhostfds=5:6");
     }
 
     #[test]

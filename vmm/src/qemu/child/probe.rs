@@ -13,7 +13,7 @@ use migration_core::HostError;
 use proto::machine_file::{MachineFile, VERSION_OF_PCS};
 use serde_json::{Value, json};
 
-use super::arguments::{CommandLine, Inherited};
+use super::arguments::{CommandLine, Inherited, InheritedTap};
 use super::installed::{self, PATIENCE};
 use super::qmp::Qmp;
 
@@ -58,7 +58,7 @@ fn arguments([os, firmware, bus, model]: [&str; 4], kvm: bool) -> Result<Vec<Str
     let inherited = Inherited {
         variables: pc.has_nvram().then_some(0),
         disks: vec![0],
-        taps: vec![0],
+        taps: vec![InheritedTap::default()],
         ..Inherited::default()
     };
     let mut arguments = CommandLine::of(&file, pc, qemu, &inherited).arguments;

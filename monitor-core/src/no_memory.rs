@@ -1,4 +1,4 @@
-//! A memory source and sink for drivers that cannot give the migration engine access to guest pages.
+//! A memory source and sink for monitors that have no guest.
 
 use std::sync::Arc;
 

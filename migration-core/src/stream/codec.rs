@@ -1,0 +1,187 @@
+//! Turns chunks into frames and back, and compresses them when that is faster.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use zstd::bulk::{Compressor, Decompressor};
+
+use super::outbox::{Chunk, Outbox};
+use crate::error::FrameError;
+use crate::frame::{ChunkPrefix, Kind, SharedFrame};
+
+/// zstd's fastest level with entropy coding.
+const LEVEL: i32 = 1;
+/// While chunks are sent uncompressed, the start of one in this many is compressed as a sample.
+const SAMPLE_EVERY: u32 = 8;
+const SAMPLE_BYTES: usize = 16 << 10;
+/// Data that keeps more of its size than this, in thousandths, is not worth compressing.
+const RATIO_MAX: u64 = 950;
+
+/// Encodes the chunks of one channel.
+pub struct Encoder {
+    /// `None` if compression is off.
+    compression: Option<Box<Compression>>,
+}
+
+struct Compression {
+    zstd: Compressor<'static>,
+    /// How many compressors can run at the same time.
+    threads: u64,
+    /// Moving averages; 0 until measured.
+    ns_per_kib: u64,
+    ratio: u64,
+    chunks: u32,
+}
+
+impl Encoder {
+    /// An encoder for one of `channels` channels.
+    pub fn new(compresses: bool, channels: u16) -> Encoder {
+        // Half of the CPUs are left for encryption, the hypervisor and the guests.
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from) as u64;
+        let zstd = compresses.then(|| Compressor::new(LEVEL).ok()).flatten();
+        let compression = zstd.map(|zstd| Compression {
+            zstd,
+            threads: u64::from(channels).min(cpus / 2).max(1),
+            ns_per_kib: 0,
+            ratio: 0,
+            chunks: 0,
+        });
+        Encoder {
+            compression: compression.map(Box::new),
+        }
+    }
+
+    pub async fn encode(&mut self, chunk: &Chunk, outbox: &Outbox) -> SharedFrame {
+        let compressed = self.compress(chunk, outbox).await;
+        let payload = compressed.unwrap_or_else(|| chunk.payload.clone());
+        SharedFrame::new(Kind::Chunk, payload)
+    }
+
+    async fn compress(&mut self, chunk: &Chunk, outbox: &Outbox) -> Option<Bytes> {
+        let (compression, data) = (self.compression.as_mut()?, chunk.data());
+        // Short chunks hold protocol messages, which say nothing about the guest's memory.
+        if data.len() < SAMPLE_BYTES {
+            return None;
+        }
+        if !compression.pays(data.len(), outbox) {
+            if compression.chunks.is_multiple_of(SAMPLE_EVERY) {
+                compression.compress(chunk.prefix, &data[..SAMPLE_BYTES]);
+            }
+            compression.chunks = compression.chunks.wrapping_add(1);
+            return None;
+        }
+        let (mut compression, prefix) = (self.compression.take()?, chunk.prefix);
+        let work = move || (compression.compress(prefix, &data), compression);
+        let (payload, compression) = tokio::task::spawn_blocking(work).await.ok()?;
+        self.compression = Some(compression);
+        payload
+    }
+}
+
+impl Compression {
+    fn pays(&self, bytes: usize, outbox: &Outbox) -> bool {
+        if !(1..=RATIO_MAX).contains(&self.ratio) {
+            return false;
+        }
+        let (flow, in_flight_bytes) = outbox.flow();
+        let bytes_s = self.threads * 1_024_000_000_000 / self.ns_per_kib.max(1);
+        // An uncompressed chunk for a link that would otherwise idle also shows when the link has become faster.
+        let gap_ns = self.ns_per_kib * bytes as u64 / 1_024 / self.threads;
+        flow.is_slower_than(bytes_s) && flow.stays_busy(in_flight_bytes, gap_ns)
+    }
+
+    /// Returns the payload, if it is shorter than the data.
+    fn compress(&mut self, prefix: ChunkPrefix, data: &[u8]) -> Option<Bytes> {
+        let began = Instant::now();
+        let prefix = ChunkPrefix {
+            compressed: true,
+            ..prefix
+        };
+        let bound = zstd::zstd_safe::compress_bound(data.len());
+        let mut payload = Vec::with_capacity(ChunkPrefix::BYTES + bound);
+        payload.extend(prefix.encode());
+        let mut rest = std::io::Cursor::new(&mut payload);
+        rest.set_position(ChunkPrefix::BYTES as u64);
+        let length = self.zstd.compress_to_buffer(data, &mut rest).ok()?;
+        let ns_per_kib = began.elapsed().as_nanos() as u64 * 1_024 / data.len() as u64;
+        // A thread that was preempted is not a slow compressor.
+        let limit = Some(self.ns_per_kib * 2).filter(|limit| *limit != 0);
+        average(
+            &mut self.ns_per_kib,
+            ns_per_kib.min(limit.unwrap_or(u64::MAX)),
+        );
+        average(&mut self.ratio, (length * 1_000 / data.len()) as u64);
+        (length < data.len()).then(|| payload.into())
+    }
+}
+
+fn average(mean: &mut u64, sample: u64) {
+    *mean = match *mean {
+        0 => sample,
+        known => (known * 3 + sample) / 4,
+    }
+    .max(1);
+}
+
+/// Decodes the chunks of one channel.
+#[derive(Default)]
+pub struct Decoder {
+    zstd: Option<Decompressor<'static>>,
+}
+
+impl Decoder {
+    /// Returns the prefix and the uncompressed data.
+    pub fn decode(&mut self, payload: &[u8]) -> Result<(ChunkPrefix, Vec<u8>), FrameError> {
+        let (prefix, data) = ChunkPrefix::decode(payload)?;
+        if !prefix.compressed {
+            return Ok((prefix, data.to_vec()));
+        }
+        let mut raw = Vec::with_capacity(prefix.length as usize);
+        let zstd = self.zstd.get_or_insert_default();
+        match zstd.decompress_to_buffer(data, &mut raw) {
+            Ok(length) if length == prefix.length as usize => Ok((prefix, raw)),
+            _ => Err(FrameError::Malformed {
+                kind: Kind::Chunk.label(),
+                what: "invalid zstd data, or not of its declared size",
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frame::CHUNK_BYTES_MAX;
+
+    fn payload(compressed: bool, length: usize, data: &[u8]) -> Vec<u8> {
+        let prefix = ChunkPrefix {
+            lane: 0,
+            compressed,
+            length: length as u32,
+            number: 0,
+        };
+        let data = match compressed {
+            true => zstd::bulk::compress(data, LEVEL).unwrap(),
+            false => data.to_vec(),
+        };
+        [&prefix.encode()[..], &data].concat()
+    }
+
+    #[test]
+    fn a_chunk_must_have_its_declared_size_which_is_limited() {
+        let (mut decoder, bomb) = (Decoder::default(), vec![7; 8 * CHUNK_BYTES_MAX]);
+        for compressed in [false, true] {
+            let good = decoder.decode(&payload(compressed, 100, &bomb[..100]));
+            assert_eq!(good.unwrap().1, &bomb[..100]);
+            for (length, real) in [
+                (bomb.len(), bomb.len()),
+                (100, bomb.len()),
+                (100, 99),
+                (0, 0),
+            ] {
+                let bad = decoder.decode(&payload(compressed, length, &bomb[..real]));
+                assert!(bad.is_err(), "{compressed}, {length}, {real}");
+            }
+        }
+    }
+}
