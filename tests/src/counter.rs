@@ -90,7 +90,15 @@ pub fn children(cluster: &TestCluster, node: &str, program: &str) -> anyhow::Res
 /// When the machine is not known, or has no disk.
 pub async fn counted(cluster: &TestCluster, name: &str) -> anyhow::Result<Counted> {
     let disk = cluster.vm(name).await?.disks[0].path.clone();
-    let content = std::fs::read(cluster.local.nfs_root().join(disk))?;
+    read_counted(&cluster.local.nfs_root().join(disk))
+}
+
+/// What the disk in that file says.
+///
+/// # Errors
+/// When it cannot be read.
+pub fn read_counted(disk: &Path) -> anyhow::Result<Counted> {
+    let content = std::fs::read(disk)?;
     let number = |at: usize| content.get(at..)?.first_chunk().copied();
     Ok(Counted {
         number: u32::from_le_bytes(number(512).context("a disk")?),

@@ -228,6 +228,14 @@ impl Row {
 /// # Errors
 /// With every row that failed.
 pub async fn play(guest: Guest, rows: &[&Row]) -> anyhow::Result<()> {
+    play_over(None, guest, rows).await
+}
+
+/// Like [`play`], with that value of `migration_transport`.
+///
+/// # Errors
+/// See [`play`].
+pub async fn play_over(transport: Option<&str>, guest: Guest, rows: &[&Row]) -> anyhow::Result<()> {
     let mut wrong = Vec::new();
     for patient in [false, true] {
         let mut stage: Option<Stage> = None;
@@ -235,7 +243,7 @@ pub async fn play(guest: Guest, rows: &[&Row]) -> anyhow::Result<()> {
             let begun = std::time::Instant::now();
             let mut here = match stage.take() {
                 Some(stage) => stage,
-                None => Stage::set(guest, patient).await?,
+                None => Stage::set(guest, patient, transport).await?,
             };
             match here.play(row).await {
                 Ok(outcome) => {

@@ -20,6 +20,8 @@ use tokio::process::{Child, Command};
 /// How long anything may take.
 const PATIENCE: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_millis(5);
+/// Where a destination listens. Replies go to 127.0.0.1, so a bench can shape one direction.
+pub const DESTINATION: &str = "127.0.0.2";
 const PROGRAM: &str = "qemu-system-x86_64";
 
 /// How memory is to get across.
@@ -141,6 +143,28 @@ impl Machine {
     /// # Errors
     /// When QEMU refuses or fails.
     pub async fn migrate(&mut self, way: Way) -> anyhow::Result<Moved> {
+        let moved = self.try_migrate(way, PATIENCE).await?;
+        moved.context("QEMU's migration does not converge")
+    }
+
+    /// Pauses or resumes the guest.
+    ///
+    /// # Errors
+    /// When QEMU has ended.
+    pub async fn set_paused(&mut self, paused: bool) -> anyhow::Result<()> {
+        let command = if paused { "stop" } else { "cont" };
+        self.process.ask(command, json!({})).await.map(drop)
+    }
+
+    /// Like [`migrate`](Self::migrate), but cancels after `patience` and returns `None`.
+    ///
+    /// # Errors
+    /// When QEMU refuses or fails.
+    pub async fn try_migrate(
+        &mut self,
+        way: Way,
+        patience: Duration,
+    ) -> anyhow::Result<Option<Moved>> {
         let mut there = Process::start(
             &self.folder,
             &self.arguments,
@@ -153,19 +177,22 @@ impl Machine {
             process.prepare(way).await?;
         }
         let port = free_port()?;
-        let uri = format!("tcp:127.0.0.1:{port}");
+        let uri = format!("tcp:{DESTINATION}:{port}");
         there.ask("migrate-incoming", json!({ "uri": uri })).await?;
         let began = Instant::now();
         self.process.ask("migrate", json!({ "uri": uri })).await?;
+        let mut is_cancelled = false;
         let said = loop {
             let said = self.process.ask("query-migrate", json!({})).await?;
             match said["status"].as_str() {
                 Some("completed") => break said,
+                Some("cancelled") if is_cancelled => return Ok(None),
                 Some("failed" | "cancelled") => bail!("QEMU's migration: {said}"),
-                _ => ensure!(
-                    began.elapsed() < PATIENCE,
-                    "QEMU does not get through: {said}"
-                ),
+                _ if began.elapsed() > patience && !is_cancelled => {
+                    is_cancelled = true;
+                    self.process.ask("migrate_cancel", json!({})).await?;
+                }
+                _ => {}
             }
             tokio::time::sleep(LOOK).await;
         };
@@ -183,7 +210,7 @@ impl Machine {
         };
         let mut old = std::mem::replace(&mut self.process, there);
         old.child.kill().await?;
-        Ok(moved)
+        Ok(Some(moved))
     }
 }
 

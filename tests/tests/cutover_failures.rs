@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use anyhow::ensure;
 use tests::cutover::matrix::{FAULTS, STEPS, UNPLAYED};
-use tests::cutover::{Guest, Outcome, Row, play, rows};
+use tests::cutover::{Guest, Outcome, Row, play, play_over, rows};
 
 /// Plays those rows alone, of either tier, whose titles contain one of these words, parted by commas.
 const ONLY: &str = "BATON_ROWS";
@@ -58,7 +58,23 @@ fn is_known_to_qemu(row: &Row) -> bool {
 
 #[ignore = "takes minutes: .ci/long qemu-cutover"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_row_holds_for_a_machine_on_qemu_too() -> anyhow::Result<()> {
+async fn every_row_holds_on_qemu_too_with_tcp() -> anyhow::Result<()> {
+    every_row_on_qemu("tcp").await
+}
+
+#[ignore = "takes minutes: .ci/long qemu-cutover"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_row_holds_on_qemu_too_with_compression() -> anyhow::Result<()> {
+    every_row_on_qemu("compression").await
+}
+
+#[ignore = "takes minutes: .ci/long qemu-cutover"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_row_holds_on_qemu_too_with_multichannel() -> anyhow::Result<()> {
+    every_row_on_qemu("multichannel").await
+}
+
+async fn every_row_on_qemu(transport: &str) -> anyhow::Result<()> {
     if !tests::counter::has_qemu() {
         proto::skip!(
             "every_row_on_qemu",
@@ -73,7 +89,7 @@ async fn every_row_holds_for_a_machine_on_qemu_too() -> anyhow::Result<()> {
         .filter(chosen)
         .filter(|row| is_known_to_qemu(row))
         .collect();
-    play(Guest::Counting, &rows).await
+    play_over(Some(transport), Guest::Counting, &rows).await
 }
 
 /// The names in `failpoint::reach("…")` in the sources of one program.

@@ -256,13 +256,13 @@ const SUITES: &[Suite] = &[
     },
     Suite {
         name: "qemu",
-        tries: "machines on QEMU: fifty moves under load, Secure Boot and a TPM through a failover, a boot from CD, 32 disks, 256 vCPUs, a slow shutdown and freeze, from QEMU 7.2 to the installed one under KVM",
+        tries: "machines on QEMU: fifty moves under load, Secure Boot and a TPM through a failover, a boot from CD, 32 disks, 256 vCPUs, a slow shutdown and freeze, throttling, a scale model of a large guest, from QEMU 7.2 to the installed one under KVM",
         chores: &["test --all --run-ignored all -E binary_id(tests::field)&test(/^qemu::/)"],
         figures: " run: ",
     },
     Suite {
         name: "qemu-cutover",
-        tries: "every row of the cutover's failure table with a machine on QEMU",
+        tries: "every row of the cutover's failure table with a QEMU guest, on each TCP transport",
         chores: &["test --all --run-ignored only -E test(on_qemu_too)"],
         figures: " run: ",
     },

@@ -20,6 +20,8 @@ use vmm::builtin::guest::abi::{BlockContents, PAGE_WORDS, block_slot, read_block
 use super::World;
 use super::copies::Copies;
 use super::logs::Logs;
+use super::qemu_guest;
+use crate::counter::Counted;
 
 /// Blocks of a disk that the guest writes, if the disk has as many.
 const BLOCKS_MAX: u64 = vmm::builtin::guest::DISK_BLOCKS;
@@ -40,6 +42,8 @@ pub struct Checker {
     /// When guests executed.
     pub copies: Copies,
     logs: Logs,
+    /// The QEMU guest's disk at the last check.
+    counted: Counted,
 }
 
 impl Checker {
@@ -91,6 +95,7 @@ impl Checker {
                 );
             }
         }
+        qemu_guest::check(world, vms, &mut self.counted).await?;
         self.check_journals(world).await
     }
 
@@ -183,7 +188,7 @@ impl Checker {
     /// # Errors
     /// With the violation.
     pub async fn check_disks(&mut self, world: &World, vms: &[VmView]) -> anyhow::Result<()> {
-        for vm in vms {
+        for vm in vms.iter().filter(|vm| vm.name != qemu_guest::NAME) {
             for disk in &vm.disks {
                 let root = world.server.root(&world.cluster.local, &disk.volume);
                 let path = root.join(&disk.path);

@@ -14,6 +14,7 @@ mod faults;
 mod logs;
 pub mod network;
 mod operators;
+mod qemu_guest;
 pub mod server;
 mod timeline;
 
@@ -165,6 +166,12 @@ const STORM_S: std::ops::Range<u64> = 25..60;
 /// The disks are read at the server after so many storms, and at the end.
 const DISKS_EVERY: u64 = 6;
 
+/// The names of all VMs; a host without QEMU has no QEMU guest.
+fn machine_names() -> impl Iterator<Item = &'static str> {
+    let qemu = crate::counter::has_qemu().then_some(qemu_guest::NAME);
+    MACHINES.iter().map(|machine| machine.0).chain(qemu)
+}
+
 /// Runs it. The caller has entered the network ([`network::enter`]) before its runtime began.
 ///
 /// # Errors
@@ -202,10 +209,7 @@ async fn storms(
             .map(|node| (node.name.clone(), node.address))
             .collect(),
         token: world.cluster.local.token()?,
-        machines: MACHINES
-            .iter()
-            .map(|machine| machine.0.to_owned())
-            .collect(),
+        machines: machine_names().map(str::to_owned).collect(),
         restless: RESTLESS.to_owned(),
         has_two_volumes: world.server.second().is_some(),
         gate: tokio::sync::RwLock::new(()),
@@ -354,6 +358,9 @@ impl World {
             };
             cluster.create(&machine).await?;
         }
+        if machine_names().any(|name| name == qemu_guest::NAME) {
+            crate::counter::start(&cluster, qemu_guest::NAME, "n1").await?;
+        }
         Ok(World {
             cluster,
             networks,
@@ -430,7 +437,7 @@ impl World {
 
     /// Starts what is stopped or held, and waits until every guest has worked and nothing moves.
     async fn start_all(&self) -> anyhow::Result<Vec<VmView>> {
-        for (name, ..) in MACHINES {
+        for name in machine_names() {
             self.cluster
                 .wait(&format!("{name} running"), async || {
                     let vm = self.cluster.vm(name).await?;
@@ -447,7 +454,10 @@ impl World {
                     Ok((vm.state() == VmState::Running).then_some(()))
                 })
                 .await?;
-            self.cluster.wait_progress(name).await?;
+            match name {
+                qemu_guest::NAME => qemu_guest::wait_progress(self).await?,
+                _ => drop(self.cluster.wait_progress(name).await?),
+            }
         }
         self.cluster
             .wait("every migration to end", async || {
@@ -467,6 +477,11 @@ impl World {
     async fn stop_all(&self) -> anyhow::Result<Vec<VmView>> {
         for (name, ..) in MACHINES {
             self.cluster.stop(name).await?;
+        }
+        // The QEMU guest ignores the power button.
+        if machine_names().any(|name| name == qemu_guest::NAME) {
+            let stop = format!("vm stop {} --force", qemu_guest::NAME);
+            self.cluster.does(&stop).await?;
         }
         self.machines().await
     }

@@ -102,7 +102,11 @@ impl std::fmt::Display for Played {
 
 impl Stage {
     /// A cluster with the machine; a patient one counts nobody as lost for some seconds.
-    pub(super) async fn set(guest: Guest, patient: bool) -> anyhow::Result<Stage> {
+    pub(super) async fn set(
+        guest: Guest,
+        patient: bool,
+        transport: Option<&str>,
+    ) -> anyhow::Result<Stage> {
         let setup = Setup {
             fast: !patient,
             ..Setup::default()
@@ -114,6 +118,7 @@ impl Stage {
             settings: Some(Settings {
                 losses_max: Some(200),
                 crashes_max: Some(200),
+                migration_transport: transport.map(Into::into),
                 ..Settings::default()
             }),
         };

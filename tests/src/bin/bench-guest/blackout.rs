@@ -4,17 +4,21 @@
 //! the machine, so the gap tells what the guest suffers around a blackout, and not the blackout itself.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use tests::figures::{self, percentile};
 use tests::linux::PROMPT;
 use tests::pc::Status;
+use tests::qemu::Machine;
 
-use crate::ours::{Ours, VM};
+use crate::ours::{Options, Ours, VM};
 use crate::twin::{Twin, sealed};
 
 /// Of QEMU's own blackout so much is allowed for; what Baton takes beyond is the price of claim and commit.
 const ALLOWED: f64 = 1.1;
+
+const CONVERGES_WITHIN: Duration = Duration::from_secs(10);
 
 /// One side's migrations, ms.
 #[derive(Default)]
@@ -25,16 +29,24 @@ struct Seen {
     details: BTreeMap<String, Vec<f64>>,
 }
 
-pub async fn measure(
-    result: &mut figures::Result,
-    migrations: u32,
-    downtime_ms: u32,
-) -> anyhow::Result<()> {
+pub async fn measure(result: &mut figures::Result, migrations: u32) -> anyhow::Result<()> {
     let ours = Ours::worker().await?;
     let twin = Twin::of(&ours).await?;
-    // A guest that works takes a processor from whoever is measured: each is there alone.
-    let ours = of_ours(ours, migrations, downtime_ms).await?;
-    let plain = of_plain(twin, migrations, downtime_ms).await?;
+    // A guest that works takes a CPU from the one that is measured, so the other is paused.
+    ours.set_paused(true).await?;
+    let mut machine = twin.boot(PROMPT).await?;
+    let limit_ms = lowest_limit(&mut machine).await?;
+    result.add("plain_qemu_downtime_limit_ms", limit_ms.into(), "ms");
+    let (mut seen, mut plain) = (Seen::default(), Seen::default());
+    for _ in 0..migrations {
+        machine.set_paused(true).await?;
+        ours.set_paused(false).await?;
+        migrate_ours(&ours, &mut seen).await?;
+        ours.set_paused(true).await?;
+        machine.set_paused(false).await?;
+        migrate_plain(&mut machine, limit_ms, &mut plain).await?;
+    }
+    let ours = seen;
 
     let median = |all: &[f64]| percentile(all, 0.5);
     let (ours_ms, plain_ms) = (median(&ours.blackouts), median(&plain.blackouts));
@@ -48,40 +60,53 @@ pub async fn measure(
         result.add(name, median(all), "ms");
     }
     let (ours_ms, plain_ms) = (median(&ours.gaps), median(&plain.gaps));
-    result.add_beside("guest_longest_gap_ms", ours_ms, "ms", "QEMU", plain_ms);
+    for name in ["guest_longest_gap_ms", "downtime_over_qemu_tuned"] {
+        result.add_beside(name, ours_ms, "ms", "QEMU", plain_ms);
+    }
     Ok(())
 }
 
-async fn of_ours(ours: Ours, migrations: u32, downtime_ms: u32) -> anyhow::Result<Seen> {
-    let mut seen = Seen::default();
-    for _ in 0..migrations {
-        ours.cluster.shell(VM, "worker reset").await?;
-        let end = ours.migrate(downtime_ms).await?;
-        seen.blackouts.push(end.blackout_us as f64 / 1e3);
-        seen.gaps.push(ours.cluster.worker(VM).await?.gap_ms as f64);
-        for part in end.parts {
-            let name = format!("blackout_{}_ms", part.name.replace(' ', "_"));
-            let all = seen.details.entry(name).or_default();
-            all.push(part.us as f64 / 1e3);
+/// QEMU's lowest downtime limit with which the guest migrates.
+async fn lowest_limit(machine: &mut Machine) -> anyhow::Result<u32> {
+    for limit_ms in [1, 2, 5, 10, 20, 50] {
+        if machine
+            .try_migrate(sealed(limit_ms), CONVERGES_WITHIN)
+            .await?
+            .is_some()
+        {
+            return Ok(limit_ms);
         }
     }
-    Ok(seen)
+    bail!("plain QEMU does not converge")
 }
 
-async fn of_plain(twin: Twin, migrations: u32, downtime_ms: u32) -> anyhow::Result<Seen> {
-    let mut machine = twin.boot(PROMPT).await?;
-    let mut seen = Seen::default();
-    for _ in 0..migrations {
-        machine.type_line("worker reset").await?;
-        machine.wait_for(PROMPT).await?;
-        let moved = machine.migrate(sealed(downtime_ms)).await?;
-        machine.type_line("worker status").await?;
-        let status = Status::parse(&machine.wait_for(PROMPT).await?).context("no status")?;
-        ensure!(status.is_sound(), "under plain QEMU: {status:?}");
-        seen.blackouts.push(moved.blackout.as_secs_f64() * 1e3);
-        seen.gaps.push(status.gap_ms as f64);
-        let said = seen.details.entry("plain_qemu_says_downtime_ms".into());
-        said.or_default().push(moved.downtime.as_secs_f64() * 1e3);
+async fn migrate_ours(ours: &Ours, seen: &mut Seen) -> anyhow::Result<()> {
+    ours.cluster.shell(VM, "worker reset").await?;
+    let end = ours.migrate(Options::default(), 0).await?;
+    seen.blackouts.push(end.blackout_us as f64 / 1e3);
+    seen.gaps.push(ours.cluster.worker(VM).await?.gap_ms as f64);
+    for part in end.parts {
+        let name = format!("blackout_{}_ms", part.name.replace(' ', "_"));
+        let all = seen.details.entry(name).or_default();
+        all.push(part.us as f64 / 1e3);
     }
-    Ok(seen)
+    Ok(())
+}
+
+async fn migrate_plain(
+    machine: &mut Machine,
+    limit_ms: u32,
+    seen: &mut Seen,
+) -> anyhow::Result<()> {
+    machine.type_line("worker reset").await?;
+    machine.wait_for(PROMPT).await?;
+    let moved = machine.migrate(sealed(limit_ms)).await?;
+    machine.type_line("worker status").await?;
+    let status = Status::parse(&machine.wait_for(PROMPT).await?).context("no status")?;
+    ensure!(status.is_sound(), "under plain QEMU: {status:?}");
+    seen.blackouts.push(moved.blackout.as_secs_f64() * 1e3);
+    seen.gaps.push(status.gap_ms as f64);
+    let said = seen.details.entry("plain_qemu_says_downtime_ms".into());
+    said.or_default().push(moved.downtime.as_secs_f64() * 1e3);
+    Ok(())
 }

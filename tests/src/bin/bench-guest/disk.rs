@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use cluster_model::Token;
 use futures::StreamExt;
 use nbd::Export;
@@ -35,19 +35,8 @@ const LOADS: [(&str, u32, &str); 5] = [
     ("flushed_4k", 500, "-s 4k -d 1 -w --flush-interval 1"),
 ];
 
-/// QEMU's driver knows only the usual ports, so this takes a network of its own, which a thread has for itself and those it starts.
-pub fn measure(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()> {
-    let apart = || {
-        tests::lab::enter()?;
-        let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(2).enable_all().build()?;
-        runtime.block_on(compare(result, rounds))
-    };
-    let ended = std::thread::scope(|scope| scope.spawn(apart).join());
-    ended.map_err(|_| anyhow!("the disk's part panicked"))?
-}
-
-async fn compare(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()> {
+/// QEMU's driver knows only the standard ports, so this needs its own network namespace.
+pub async fn measure(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     // The server opens its folder to everybody, and the two above it.
     let home = folder.path().join("storage/ganesha");
@@ -62,7 +51,7 @@ async fn compare(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()
     let (file, gid) = (file.display(), TOKEN.gid());
     let native = format!("nfs://127.0.0.1{file}?uid={UID}&gid={gid}");
 
-    let mut product = 1.0;
+    let mut worst = f64::INFINITY;
     for (name, count, how) in LOADS {
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
         for _ in 0..rounds {
@@ -72,10 +61,9 @@ async fn compare(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()
         }
         let [ours, theirs] = [ours, theirs].map(|all| percentile(&all, 0.5));
         result.add_beside(&format!("nbd_{name}"), ours, "IOPS", "QEMU's nfs", theirs);
-        product *= ours / theirs;
+        worst = worst.min(ours / theirs);
     }
-    let mean = f64::powf(product, 1.0 / LOADS.len() as f64);
-    result.add("nbd_over_native", mean, "× (geometric mean)");
+    result.add("nbd_over_native", worst, "× (the worst load)");
     Ok(())
 }
 

@@ -3,6 +3,8 @@
 mod blackout;
 mod disk;
 mod freeze;
+mod links;
+mod network;
 mod ours;
 mod start;
 mod stream;
@@ -24,12 +26,12 @@ struct Args {
     #[arg(long, value_delimiter = ',')]
     only: Vec<Part>,
     /// Starts, streams and runs on a disk, of each kind; the median counts.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Migrations on either side whose blackout is measured.
     #[arg(long, default_value_t = 11, value_parser = clap::value_parser!(u32).range(1..))]
     migrations: u32,
-    /// The longest blackout that either side may choose, ms.
+    /// The downtime limit of both sides while throughput is measured, ms.
     #[arg(long, default_value_t = 50)]
     downtime_ms: u32,
     /// Leases that lapse.
@@ -45,6 +47,10 @@ enum Part {
     Blackout,
     /// How fast its memory gets across.
     Stream,
+    /// Compression and several channels, on shaped links (root).
+    Links,
+    /// The guest's TCP throughput (root).
+    Network,
     /// How long after the end of its lease it stands still.
     Freeze,
     /// Its disk by NBD beside QEMU's own NFS client (root, nfs-ganesha, qemu-block-extra).
@@ -72,11 +78,30 @@ async fn measure(args: &Args, result: &mut figures::Result) -> anyhow::Result<()
         eprintln!("{part:?}");
         match part {
             Part::Start => start::measure(result, args.rounds).await,
-            Part::Blackout => blackout::measure(result, args.migrations, args.downtime_ms).await,
+            Part::Blackout => blackout::measure(result, args.migrations).await,
             Part::Stream => stream::measure(result, args.rounds, args.downtime_ms).await,
+            Part::Links => in_own_network(|| links::measure(result, args.rounds, args.downtime_ms)),
+            Part::Network => in_own_network(|| network::measure(result, args.rounds)),
             Part::Freeze => freeze::measure(result, args.freezes).await,
-            Part::Disk => disk::measure(result, args.rounds),
+            Part::Disk => in_own_network(|| disk::measure(result, args.rounds)),
         }?;
     }
     Ok(())
+}
+
+/// Runs a part in a new network namespace, which only its own threads and processes share.
+fn in_own_network<F: Future<Output = anyhow::Result<()>>>(
+    part: impl FnOnce() -> F + Send,
+) -> anyhow::Result<()> {
+    let run = || {
+        tests::lab::enter()?;
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        runtime
+            .worker_threads(2)
+            .enable_all()
+            .build()?
+            .block_on(part())
+    };
+    let ended = std::thread::scope(|scope| scope.spawn(run).join());
+    ended.map_err(|_| anyhow::anyhow!("the part panicked"))?
 }

@@ -5,12 +5,34 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clusterctl::client::change;
-use proto::admin::{MigrationState, MigrationView, Transport, VmMigrateRequest};
+use proto::admin::{HotGuest, MigrationState, MigrationView, Transport, VmMigrateRequest};
 use tests::cluster::{Setup, TestCluster};
+use tests::loopback::Contents;
 use tests::pc;
+use tests::writer::{Under, Writer};
 
 /// The machine's name.
 pub const VM: &str = "measured";
+
+/// What the guest of [`Ours::random`] prints when it has filled its memory.
+pub const FILLED: &str = "R";
+
+/// How Baton migrates. The default is the cluster's.
+#[derive(Clone, Copy, Default)]
+pub struct Options {
+    pub transport: Transport,
+    pub channels: u32,
+    pub hot_guest: HotGuest,
+}
+
+impl Options {
+    pub fn over(transport: Transport) -> Options {
+        Options {
+            transport,
+            ..Options::default()
+        }
+    }
+}
 
 /// Baton's side of a comparison.
 pub struct Ours {
@@ -22,26 +44,39 @@ pub struct Ours {
 impl Ours {
     /// With the worker, ready.
     pub async fn worker() -> anyhow::Result<Ours> {
-        Ours::boot(&pc::worker_image()?, 256, pc::READY).await
+        Ours::boot(&pc::worker_image()?, "--memory 256", pc::READY).await
+    }
+
+    /// With an idle guest whose memory is full of random data.
+    pub async fn random(folder: &Path, memory_mib: u64) -> anyhow::Result<Ours> {
+        let guest = Writer {
+            memory_mib,
+            contents: Some(Contents::Random),
+            dirty_mib_s: 0,
+            working_set_mib: 0,
+        };
+        let image = guest.build(folder, Under::Qemu)?;
+        // A BIOS does not boot from a disk of less than a cylinder.
+        fs::File::options()
+            .write(true)
+            .open(&image)?
+            .set_len(2 << 20)?;
+        Ours::boot(&image, &format!("--memory {memory_mib}"), FILLED).await
     }
 
     /// With a machine that has booted from that image until it said `ready`.
-    pub async fn boot(image: &Path, memory_mib: u64, ready: &str) -> anyhow::Result<Ours> {
+    pub async fn boot(image: &Path, options: &str, ready: &str) -> anyhow::Result<Ours> {
         let setup = Setup {
             fast: false,
             relay: false,
             ..Setup::default()
         };
         let cluster = TestCluster::start(setup).await?;
-        let (file, memory) = (image.display().to_string(), memory_mib.to_string());
+        let file = image.display().to_string();
         let import = ["image", "import", &file, "--name", "guest"];
         cluster.ctl(&import).await?.ended(0)?;
-        let create = ["vm", "create", VM, "--firmware", "bios"];
-        let sizes = ["--memory", &memory, "--disk", "vol-a:40MiB:guest"];
-        cluster
-            .ctl(&[&create[..], &sizes].concat())
-            .await?
-            .ended(0)?;
+        let create = format!("vm create {VM} --firmware bios --disk vol-a:40MiB:guest {options}");
+        cluster.does(&create).await?;
         cluster.terminal(VM).await?.wait_for(ready).await?;
         Ok(Ours {
             cluster,
@@ -49,12 +84,26 @@ impl Ours {
         })
     }
 
-    /// Moves it, over one connection.
-    pub async fn migrate(&self, downtime_max_ms: u32) -> anyhow::Result<MigrationView> {
+    pub async fn set_paused(&self, paused: bool) -> anyhow::Result<()> {
+        let verb = if paused { "pause" } else { "resume" };
+        self.cluster
+            .does(&format!("vm {verb} {VM}"))
+            .await
+            .map(drop)
+    }
+
+    /// Migrates the VM; a downtime limit of 0 is the default.
+    pub async fn migrate(
+        &self,
+        how: Options,
+        downtime_max_ms: u32,
+    ) -> anyhow::Result<MigrationView> {
         let request = VmMigrateRequest {
             change: Some(change(None, "bench")),
             name: VM.into(),
-            transport: Transport::Tcp.into(),
+            transport: how.transport.into(),
+            channels: how.channels,
+            hot_guest: how.hot_guest.into(),
             downtime_max_ms,
             ..Default::default()
         };
@@ -87,9 +136,29 @@ impl Process {
         Ok(self.read("cmdline")?.split('\0').map(Into::into).collect())
     }
 
+    /// The CPU time of all its threads (proc_pid_stat(5), fields 14 and 15).
+    pub fn cpu_s(&self) -> anyhow::Result<f64> {
+        let stat = self.read("stat")?;
+        let (_, fields) = stat.rsplit_once(')').context("no statistics")?;
+        let ticks = fields
+            .split_whitespace()
+            .skip(11)
+            .take(2)
+            .map(str::parse::<f64>);
+        Ok(ticks.sum::<Result<f64, _>>()? / 100.0)
+    }
+
     pub fn resident_mib(&self) -> anyhow::Result<f64> {
+        self.memory_mib("VmRSS:")
+    }
+
+    pub fn peak_mib(&self) -> anyhow::Result<f64> {
+        self.memory_mib("VmHWM:")
+    }
+
+    fn memory_mib(&self, field: &str) -> anyhow::Result<f64> {
         let status = self.read("status")?;
-        let (_, rest) = status.split_once("VmRSS:").context("it has ended")?;
+        let (_, rest) = status.split_once(field).context("it has ended")?;
         let kib: f64 = rest.split_whitespace().next().unwrap_or_default().parse()?;
         Ok(kib / 1024.0)
     }

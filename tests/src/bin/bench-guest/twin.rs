@@ -31,6 +31,12 @@ impl Twin {
         Ok(Twin { folder, arguments })
     }
 
+    /// Connects its NIC to a tap of that name, which QEMU creates with offloads.
+    pub fn add_tap(&mut self, name: &str) {
+        let tap = format!("tap,id=net0,ifname={name},script=no,downscript=no");
+        self.arguments.extend(["-netdev".into(), tap]);
+    }
+
     /// Boots it until it says `ready`.
     pub async fn boot(&self, ready: &str) -> anyhow::Result<Machine> {
         let mut machine = Machine::start(self.folder.path(), self.arguments.clone()).await?;
@@ -39,7 +45,7 @@ impl Twin {
     }
 }
 
-/// As Baton's memory travels: over one connection, under TLS.
+/// One connection with TLS.
 pub fn sealed(downtime_ms: u32) -> Way {
     Way {
         multifd: 0,

@@ -31,9 +31,19 @@ async fn scenario() -> anyhow::Result<()> {
         .await?;
     boot(
         &cluster,
-        "--firmware bios --memory 256 --nic prod --nic prod,model=e1000e",
+        "--firmware bios --memory 256 --vcpus 2 --nic prod --nic prod,model=e1000e",
     )
     .await?;
+    // Feature bits 0, 11 and 22: checksum offload, segmentation offload and multiqueue.
+    let features = cluster
+        .shell(VM, "cat /sys/class/net/eth0/device/features")
+        .await?;
+    ensure!(
+        [0, 11, 22]
+            .iter()
+            .all(|bit| features.as_bytes()[*bit] == b'1'),
+        "{features}"
+    );
     let load = "worker pause 10; ip addr add 10.77.0.2/24 dev eth0; ping -i 0.05 10.77.0.1 >/dev/null 2>&1 &";
     cluster.shell(VM, load).await?;
     for round in 0..by_tier(1, 50) {
