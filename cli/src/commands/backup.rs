@@ -215,7 +215,9 @@ fn row(backup: &VmBackupView) -> Vec<String> {
     let note = match (backup.problem.as_str(), backup.verdict.as_str()) {
         ("", "needed") => "keep as a base".to_owned(),
         ("", verdict) => verdict.to_owned(),
-        (problem, _) => format!("DAMAGED: {problem}"),
+        (problem, "") => format!("DAMAGED: {problem}"),
+        (problem, "needed") => format!("keep as a base; DAMAGED: {problem}"),
+        (problem, verdict) => format!("{verdict}; DAMAGED: {problem}"),
     };
     if backup.vm.is_empty() {
         // The manifest is unreadable.

@@ -692,7 +692,7 @@ async fn begin_migration(c: &Context, request: VmMigrateRequest) -> Result<ExitC
             }
         }
         eprintln!(
-            "Predicted {} · downtime target {} ms",
+            "Predicted duration {} · downtime target {} ms",
             output::millis(reply.predicted_ms),
             reply.predicted_blackout_ms
         );

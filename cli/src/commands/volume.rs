@@ -125,7 +125,7 @@ pub(super) async fn only_one(connection: &mut Connection) -> Result<String, CliE
             "there is no volume; add one: clusterctl volume add".into(),
         )),
         _ => Err(CliError::Local(
-            "the cluster has several volumes; choose one with --volume NAME; see: clusterctl volume list".into(),
+            "the cluster has several volumes; choose one with --volume NAME, or in `vm create` with --disk VOLUME:SIZE; see: clusterctl volume list".into(),
         )),
     }
 }

@@ -48,6 +48,11 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
     let (manifest, place) = match (&args.to, args.to_volume.clone()) {
         (Some(directory), _) => {
             warn_if_volume(&mut connection, directory).await;
+            if c.no_wait {
+                eprintln!(
+                    "warning: --no-wait has no effect, because this command writes the files; use --to-volume"
+                );
+            }
             let manifest = local::back_up(c, &mut connection, &args, directory).await?;
             let file = directory.join(format!("{}.json", manifest.name));
             (manifest, file.display().to_string())
