@@ -65,7 +65,8 @@ impl Rounds {
         let since_sync = (sample.at).saturating_sub(std::mem::replace(&mut self.synced, sample).at);
         let due_pages = self.start.progress.remaining_bytes / PAGE_SIZE as u64;
         let has_sent_all = self.sent_pages(sample) >= due_pages / 100 * SENT_PERCENT;
-        (has_sent_all || since_sync < TIMER_MIN).then(|| self.end(sample))
+        let has_ended = has_sent_all || since_sync < TIMER_MIN;
+        (has_ended && self.sent_pages(sample) > 0).then(|| self.end(sample))
     }
 
     /// Returns the round that the switchover has ended, unless it is empty.
