@@ -1,5 +1,6 @@
 //! Serves a VM's disks over NBD to QEMU or to other programs. No request reaches a disk while the VM's gate is closed.
 
+use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -9,6 +10,8 @@ use cluster_model::ids::Token;
 use futures::future::try_join_all;
 use monitor_core::hypervisor::{Disk, DrainError, RekeyError, WatchedDisk};
 use nbd::Export;
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::{SndBuf, SndBufForce};
 use storage_disk::disk::{DiskError, DiskStatistics, DiskStatus, Drained, Extent};
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, watch};
 
@@ -17,6 +20,23 @@ use crate::qemu::nvram::Nvram;
 // Former name, kept for compatibility.
 #[doc(hidden)]
 pub use self::RequestGate as Asking;
+
+/// The send buffer of each end of a disk's connection. With the default, a 1 MiB request takes five wakeups.
+const SOCKET_BUFFER_BYTES: usize = 2 << 20;
+
+/// Creates a disk's connection to QEMU.
+///
+/// # Errors
+/// When the process has no descriptors left.
+pub fn socket_pair() -> std::io::Result<(UnixStream, UnixStream)> {
+    let (near, far) = UnixStream::pair()?;
+    for end in [&near, &far] {
+        // Without privileges, `net.core.wmem_max` limits the size.
+        setsockopt(end, SndBufForce, &SOCKET_BUFFER_BYTES)
+            .or_else(|_| setsockopt(end, SndBuf, &SOCKET_BUFFER_BYTES))?;
+    }
+    Ok((near, far))
+}
 
 /// Admits or blocks the requests of NBD clients, and tracks those in flight.
 #[derive(Debug)]

@@ -37,6 +37,7 @@ use self::installed::{NotInstalled, VSOCK};
 pub use self::process::Process;
 pub use self::sockets::{MigrationDialer, MigrationListener};
 use crate::confine::child::{Launch, SOCKETS, USER_FAULTS, Waiting};
+use crate::disk_server::socket_pair;
 use crate::spec::ValidatedSpec;
 use crate::tap::PluggedTap;
 
@@ -199,7 +200,7 @@ impl Starter<'_> {
         let seen = (0..file.disks.len()).filter(|number| file.disks[*number].bus != Bus::Nvram);
         let (disks, far_disks): (Vec<_>, _) = seen
             .clone()
-            .map(|_| lent.pair())
+            .map(|_| socket_pair().and_then(|(near, far)| Ok((near, lent.lend(far)?))))
             .collect::<io::Result<_>>()?;
         let (cdroms, far_cdroms) = file
             .wishes

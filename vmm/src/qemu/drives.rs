@@ -11,7 +11,8 @@ use serde_json::json;
 use storage_disk::disk::{Disk, StorageRoutes};
 
 use super::consoles::on_runtime;
-use super::guest::QemuGuest;
+use super::guest::{QemuGuest, blocking};
+use crate::disk_server::socket_pair;
 use crate::disks::OtherFiles;
 use crate::spec::MachineImage;
 
@@ -90,7 +91,10 @@ impl Drives {
     /// Gives QEMU one more connection to a disk; answers what it calls it.
     async fn add(&self, disk: Arc<dyn Disk>, read_only: bool) -> Result<String, HostError> {
         let node = format!("added{}", self.added.fetch_add(1, Ordering::Relaxed));
-        serve(self.guest.connect(&node).await?, disk, read_only)?;
+        let (near, far) = socket_pair()?;
+        let (guest, name) = (self.guest.clone(), node.clone());
+        blocking(move || guest.lend(&name, far)).await?;
+        serve(near, disk, read_only)?;
         let added = json!({
             "driver": "nbd", "node-name": node, "server": { "type": "fd", "str": node }, "read-only": read_only, "discard": "unmap",
         });

@@ -2,13 +2,13 @@
 //! supervisor serves it, and by QEMU's own NFS driver.
 
 use std::fs::{self, Permissions};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::process::Stdio;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use cluster_model::Token;
-use futures::StreamExt;
 use nbd::Export;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{DiskSpec, open_disk};
@@ -17,6 +17,8 @@ use tests::figures::{self, percentile};
 use tokio::process::Command;
 
 const NAME: &str = "disk.raw";
+/// The NBD server on standard input.
+const BY_NBD: &str = r#"json:{"file":{"driver":"nbd","server":{"type":"fd","str":"0"}}}"#;
 const FILE_BYTES: usize = 256 << 20;
 /// Who both ask as.
 const UID: u32 = 5000;
@@ -47,7 +49,7 @@ pub async fn measure(result: &mut figures::Result, rounds: u32) -> anyhow::Resul
     std::os::unix::fs::chown(&file, None, Some(TOKEN.gid()))?;
     fs::File::open(&file)?.sync_all()?;
     server.start()?;
-    let by_nbd = serve(&server.url(), &folder.path().join("nbd.sock")).await?;
+    let exports = open(&server.url()).await?;
     let (file, gid) = (file.display(), TOKEN.gid());
     let native = format!("nfs://127.0.0.1{file}?uid={UID}&gid={gid}");
 
@@ -55,8 +57,8 @@ pub async fn measure(result: &mut figures::Result, rounds: u32) -> anyhow::Resul
     for (name, count, how) in LOADS {
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
         for _ in 0..rounds {
-            ours.push(rate(&by_nbd, count, how).await?);
-            let rate = rate(&native, count, how).await;
+            ours.push(rate(BY_NBD, connect(&exports)?, count, how).await?);
+            let rate = rate(&native, Stdio::null(), count, how).await;
             theirs.push(rate.context("QEMU's NFS driver (Debian: qemu-block-extra) fails")?);
         }
         let [ours, theirs] = [ours, theirs].map(|all| percentile(&all, 0.5));
@@ -67,33 +69,36 @@ pub async fn measure(result: &mut figures::Result, rounds: u32) -> anyhow::Resul
     Ok(())
 }
 
-/// Serves the file of that volume; answers its address for QEMU.
-async fn serve(volume: &str, socket: &Path) -> anyhow::Result<String> {
+async fn open(volume: &str) -> anyhow::Result<Arc<[Export]>> {
     let spec = DiskSpec::new(volume.parse()?, NAME.parse()?, UID, TOKEN);
-    let exports: Arc<[Export]> = Arc::new([Export {
-        name: NAME.into(),
+    Ok(Arc::new([Export {
+        name: String::new(),
         disk: open_disk(&spec, &Dialer::default()).await?,
         read_only: false,
-    }]);
-    let mut clients = proto::unix::listen(socket).await?;
+    }]))
+}
+
+/// Serves one connection as a monitor does, and returns QEMU's end.
+fn connect(exports: &Arc<[Export]>) -> anyhow::Result<Stdio> {
+    let ((near, far), exports) = (vmm::disk_server::socket_pair()?, exports.clone());
+    near.set_nonblocking(true)?;
+    let near = tokio::net::UnixStream::from_std(near)?;
     tokio::spawn(async move {
-        while let Some(Ok(client)) = clients.next().await {
-            if let Err(error) = nbd::serve(client, &exports).await {
-                eprintln!("NBD: {error}");
-            }
+        if let Err(error) = nbd::serve_child(near, &exports).await {
+            eprintln!("NBD: {error}");
         }
     });
-    Ok(format!("nbd+unix:///{NAME}?socket={}", socket.display()))
+    Ok(OwnedFd::from(far).into())
 }
 
 /// Requests a second.
-async fn rate(disk: &str, count: u32, how: &str) -> anyhow::Result<f64> {
+async fn rate(disk: &str, input: Stdio, count: u32, how: &str) -> anyhow::Result<f64> {
     let mut command = Command::new("qemu-img");
     command.args(["bench", "-f", "raw", "-t", "none", "--pattern", "7"]);
     command
         .args(["-c", &count.to_string()])
         .args(how.split(' '));
-    let run = command.arg(disk).kill_on_drop(true).output();
+    let run = command.arg(disk).stdin(input).kill_on_drop(true).output();
     let output = tokio::time::timeout(tests::cluster::PATIENCE, run).await??;
     let complaint = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{disk}: {complaint}");
