@@ -2,4 +2,5 @@
 
 pub mod agent;
 pub mod flow;
+pub mod hotplug;
 pub mod phase;

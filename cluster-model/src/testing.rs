@@ -322,7 +322,10 @@ impl World {
         let mut command = World::queue_command(vm, to, MigrationCause::Asked);
         if let Command::QueueMigration { options, .. } = &mut command {
             let volume = Some(volume);
-            options.storage = Some(crate::storage::migration::StorageMove { volume });
+            options.storage = Some(crate::storage::migration::StorageMove {
+                volume,
+                in_place: false,
+            });
         }
         self.done(command);
         let migration = MigrationId(self.state.applied.0);

@@ -9,6 +9,7 @@
 //! Disks use their own connection to the same listener, so that late writes do not queue behind memory. After a reconnect, the
 //! source resends unacknowledged data. A disk's blocks arrive in the order in which they were read, so the last read wins.
 
+mod local;
 mod receive;
 mod send;
 mod throttle;
@@ -23,6 +24,7 @@ use tokio::sync::{mpsc, watch};
 use crate::error::HostError;
 use crate::wire::{FrameReader, FrameWriter};
 
+pub use local::local_sinks;
 pub use receive::take_disks;
 pub use send::copy_disks;
 

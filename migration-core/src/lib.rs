@@ -59,7 +59,7 @@ pub use capabilities::{Agreed, Capabilities};
 pub use clock::monotonic_ns;
 pub use disks::{
     CopyStage, CopyStatus, DiskSink, DiskSource, DiskStream, DiskStreams, Finish, copy_disks,
-    take_disks,
+    local_sinks, take_disks,
 };
 pub use error::{FrameError, HostError, ReceiveError, SendError};
 pub use frame::STREAM_BYTES_MAX;

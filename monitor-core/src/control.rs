@@ -24,9 +24,9 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::console::ConsoleWriter;
 use crate::gate::GateRefused;
 use crate::monitor::{
-    ActionError, ActiveSnapshot, CallRejected, CancelError, ExpectError, FINGERPRINT_BYTES,
-    Monitor, MonitorRekeyError, NewDeadline, RunError, SendRefused, SendRequest, SnapshotError,
-    StopError, WatchedState,
+    ActionError, ActiveSnapshot, CallRejected, CancelError, CopyRequest, DeviceError, ExpectError,
+    FINGERPRINT_BYTES, Monitor, MonitorRekeyError, MovedSnapshotFile, NewDeadline, RunError,
+    SendRefused, SendRequest, SnapshotError, StopError, WatchedState,
 };
 use crate::permit::{Offered, PermitRefused};
 
@@ -143,9 +143,47 @@ impl monitor_server::Monitor for Control {
         request: Request<wire::RekeyRequest>,
     ) -> Result<Response<wire::RekeyReply>, Status> {
         let monitor = self.monitor.clone();
-        let wire::RekeyRequest { token, nonce } = *request.get_ref();
-        finish(async move { monitor.rekey(Token(token), nonce).await }).await??;
+        let request = request.into_inner();
+        let call = (Token(request.token), request.nonce);
+        let devices = (!request.devices.is_empty()).then(|| from_json(&request.devices));
+        let devices = devices.transpose()?;
+        finish(async move { monitor.rekey_devices(call, devices.as_ref()).await }).await??;
         Ok(Response::new(wire::RekeyReply {}))
+    }
+
+    async fn set_devices(
+        &self,
+        request: Request<wire::SetDevicesRequest>,
+    ) -> Result<Response<wire::SetDevicesReply>, Status> {
+        let (monitor, request) = (self.monitor.clone(), request.into_inner());
+        let (call, wanted) = (
+            (Token(request.token), request.nonce),
+            from_json(&request.devices)?,
+        );
+        let set = finish(async move { monitor.set_devices(call, request.entry, &wanted).await });
+        match set.await? {
+            Ok(()) => Ok(Response::new(wire::SetDevicesReply {})),
+            Err(DeviceError::Refused(why)) => Err(Status::aborted(why)),
+            Err(DeviceError::NotForUs(error)) => Err(error.into()),
+            Err(error) => Err(refused(error)),
+        }
+    }
+
+    async fn copy_disks(
+        &self,
+        request: Request<wire::CopyDisksRequest>,
+    ) -> Result<Response<wire::CopyDisksReply>, Status> {
+        let request = request.into_inner();
+        let targets = request.targets.iter();
+        let targets = targets.map(|target| Ok((target.disk, from_json(&target.file)?)));
+        self.monitor.copy_disks(CopyRequest {
+            id: MigrationId(request.migration_id),
+            targets: targets.collect::<Result<_, Status>>()?,
+            token: Token(request.token),
+            snapshot_files: request.snapshot_files.iter().map(moved_file).collect(),
+            cap: BandwidthCap::new(request.bandwidth_max_bytes_s),
+        })?;
+        Ok(Response::new(wire::CopyDisksReply {}))
     }
 
     async fn take_ways(
@@ -301,8 +339,7 @@ impl monitor_server::Monitor for Control {
         request: Request<wire::TellWishesRequest>,
     ) -> Result<Response<wire::TellWishesReply>, Status> {
         let (monitor, request) = (self.monitor.clone(), request.into_inner());
-        let wanted = serde_json::from_slice(&request.wishes);
-        let wanted = wanted.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let wanted = from_json(&request.wishes)?;
         let call = (Token(request.token), request.nonce);
         finish(async move { monitor.take_wishes(call, &wanted).await }).await??;
         Ok(Response::new(wire::TellWishesReply {}))
@@ -514,18 +551,24 @@ impl TryFrom<&wire::SendMigrationRequest> for SendRequest {
             destination,
             options,
             disks: request.disks.clone(),
-            snapshot_files: (request.snapshot_files.iter())
-                .map(|file| crate::monitor::MovedSnapshotFile {
-                    disk: file.disk as usize,
-                    snapshot: SnapshotId(file.snapshot),
-                    path: file.path.clone(),
-                    token: Token(file.token),
-                })
-                .collect(),
+            snapshot_files: request.snapshot_files.iter().map(moved_file).collect(),
             by_rdma: asked.rdma,
             traceparent: request.traceparent.clone(),
         })
     }
+}
+
+fn moved_file(file: &wire::MovedSnapshotFile) -> MovedSnapshotFile {
+    MovedSnapshotFile {
+        disk: file.disk as usize,
+        snapshot: SnapshotId(file.snapshot),
+        path: file.path.clone(),
+        token: Token(file.token),
+    }
+}
+
+fn from_json<T: serde::de::DeserializeOwned>(json: &[u8]) -> Result<T, Status> {
+    serde_json::from_slice(json).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 /// A run permit as it came.

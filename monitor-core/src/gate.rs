@@ -68,7 +68,8 @@ pub enum PauseReason {
 /// The gate of one machine.
 pub struct Gate {
     guest: Arc<dyn Guest>,
-    disks: Vec<Arc<dyn Disk>>,
+    /// Locked only with the fuse.
+    disks: Mutex<Vec<Arc<dyn Disk>>>,
     on_lapse: OnLapse,
     fuse: Mutex<LeaseDeadline>,
     /// A bit for each [`PauseReason`]; changed with the fuse locked.
@@ -111,7 +112,7 @@ impl Gate {
         )?);
         let gate = Arc::new(Gate {
             guest: guest.clone(),
-            disks,
+            disks: Mutex::new(disks),
             on_lapse,
             fuse: Mutex::default(),
             standstills: AtomicU8::new(0),
@@ -134,6 +135,28 @@ impl Gate {
             .unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
+    fn disks(&self) -> MutexGuard<'_, Vec<Arc<dyn Disk>>> {
+        self.disks
+            .lock()
+            .unwrap_or_else(|poisoned| poisoned.into_inner())
+    }
+
+    /// Puts one more disk under the gate's control, before the guest can reach it.
+    pub(crate) fn add_disk(&self, disk: Arc<dyn Disk>) {
+        let fuse = self.lock();
+        if !fuse.is_open() {
+            disk.hold();
+        }
+        self.disks().push(disk);
+    }
+
+    /// Holds a disk for good, and forgets it.
+    pub(crate) fn remove_disk(&self, disk: &Arc<dyn Disk>) {
+        let _fuse = self.lock();
+        disk.hold();
+        self.disks().retain(|known| !Arc::ptr_eq(known, disk));
+    }
+
     /// Lets the guest run, and uses the permit up; answers when (CLOCK_MONOTONIC ns). With the gate
     /// open already it moves the deadline.
     ///
@@ -147,7 +170,7 @@ impl Gate {
         let Some(permit) = fuse.permit().filter(|_| !was_open) else {
             return Ok(clock::monotonic_ns());
         };
-        for disk in &self.disks {
+        for disk in self.disks().iter() {
             disk.release();
         }
         if !self.stands_still() {
@@ -269,7 +292,7 @@ impl Gate {
     }
 
     fn hold_disks(&self) {
-        for disk in &self.disks {
+        for disk in self.disks().iter() {
             disk.hold();
         }
     }

@@ -6,6 +6,8 @@
 //!  the VM ────► EventChannels: lease expiry, shutdown, reset, failure
 //! ```
 
+mod devices;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +27,7 @@ use crate::console::Console;
 use crate::gate::Gate;
 use crate::no_memory::NoMemory;
 
+pub use self::devices::{DiskFiles, Hotplug, PlugError, PlugState};
 pub use crate::guest::{
     Disk, DiskState, DrainError, Guest, PauseTimedOut, RekeyError, WatchedDisk,
 };
@@ -39,8 +42,25 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     /// Its gate; always the same one.
     fn gate(&self) -> &Arc<Gate>;
 
-    /// Its disks; those that its gate holds and releases.
-    fn disks(&self) -> &[Arc<WatchedDisk>];
+    /// Its disks, if they never change. A driver implements either this or [`current_disks`](Self::current_disks).
+    fn disks(&self) -> &[Arc<WatchedDisk>] {
+        &[]
+    }
+
+    /// The disks that its gate holds and releases.
+    fn current_disks(&self) -> Vec<Arc<WatchedDisk>> {
+        self.disks().to_vec()
+    }
+
+    /// Opens further disk files, if the driver can.
+    fn disk_files(&self) -> Option<&dyn DiskFiles> {
+        None
+    }
+
+    /// Adds and removes devices, if the VM's hardware allows it.
+    fn hotplug(&self) -> Option<&dyn Hotplug> {
+        None
+    }
 
     /// Other handles of those of its disks that come along with it, which its gate does not hold; once.
     fn take_copies(&self) -> Vec<Arc<dyn Disk>> {

@@ -12,6 +12,7 @@
 //! and never across an await. The *quiet* promise takes only the state lock, because it must neither wait nor fail.
 
 mod actions;
+mod devices;
 mod events;
 mod lease;
 mod migration;
@@ -21,10 +22,11 @@ mod snapshots;
 mod status;
 
 pub use actions::ActionError;
+pub(crate) use devices::DeviceError;
 pub use events::EventChannels;
 pub use lease::{CallRejected, MonitorRekeyError, NewDeadline};
 pub use migration::{CancelError, ExpectError, IncomingError, SendRefused, SendRequest};
-pub(crate) use migration::{FINGERPRINT_BYTES, MovedSnapshotFile};
+pub(crate) use migration::{CopyRequest, FINGERPRINT_BYTES, MovedSnapshotFile};
 pub use run::RunError;
 pub use shutdown::StopError;
 pub use snapshots::{ActiveSnapshot, SnapshotError};
@@ -72,6 +74,7 @@ pub struct Monitor {
     operation: tokio::sync::Mutex<()>,
     /// Held while wishes are carried out.
     wishing: tokio::sync::Mutex<()>,
+    events: events::EventSender,
     changed: watch::Sender<u64>,
     ended: CancellationToken,
 }
@@ -94,6 +97,10 @@ struct State {
     serving: Option<Serving>,
     /// Puts disks in their place that come along.
     taking: Option<JoinHandle<()>>,
+    /// The complete copies of a move in place, from *quiet* until the guest runs again.
+    disk_copies: Vec<migration::DiskCopy>,
+    /// The log entry of the last device that could not be added, and why.
+    refused_device: Option<(LogIndex, String)>,
     /// How the servers of its disks are reached, if anybody has said so.
     ways: Option<StorageRoutes>,
     /// What the log had when it was decided which snapshots its disks keep up.
@@ -161,6 +168,8 @@ impl Monitor {
             migration: None,
             serving: None,
             taking: None,
+            disk_copies: Vec::new(),
+            refused_device: None,
             ways: None,
             snapshots_by: 0,
             saving: None,
@@ -189,6 +198,7 @@ impl Monitor {
             state: Mutex::new(state),
             operation: tokio::sync::Mutex::default(),
             wishing: tokio::sync::Mutex::default(),
+            events: events.sender(),
             changed: watch::Sender::new(0),
             ended: CancellationToken::new(),
         });
@@ -278,7 +288,7 @@ impl Monitor {
         }
         self.lock().ways = Some(ways.clone());
         self.machine.take_ways(ways);
-        for disk in self.machine.disks() {
+        for disk in self.machine.current_disks() {
             disk.take_ways(ways);
         }
         Ok(())

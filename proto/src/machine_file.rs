@@ -12,9 +12,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use cluster_model::ids::{MigrationId, NodeId, SnapshotId, Token, VmId};
+use cluster_model::ids::{LogIndex, MigrationId, NodeId, SnapshotId, Token, VmId};
 use cluster_model::replicated::state::{
-    Boot, Bus, CpuExtras, Keeps, NicModel, OnEnd, OnIsolation, VmUuid, Wishes,
+    Boot, Bus, CpuExtras, Device, Keeps, NicModel, OnEnd, OnIsolation, VmUuid, Wishes,
 };
 use cluster_model::scheduling::cpu::CpuFeatures;
 use serde::{Deserialize, Serialize};
@@ -294,6 +294,54 @@ pub struct MachineNic {
     /// Where the guest has it; `None`: by its place among the interfaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot: Option<u8>,
+}
+
+/// The disks and NICs of a running VM, as its monitor is told them after a change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MachineDevices {
+    /// All disks, in order.
+    pub disks: Vec<MachineDisk>,
+    /// All NICs.
+    pub nics: Vec<MachineNic>,
+    /// Of those, the ones that the guest should release.
+    pub removed: Vec<Device>,
+    /// The one that is being added, and the log entry that added it.
+    pub attaching: Option<(Device, LogIndex)>,
+    /// Why its file or tap could not be passed to the monitor.
+    pub problem: Option<String>,
+}
+
+impl MachineDevices {
+    /// Lists the devices that the guest sees.
+    pub fn devices(&self) -> impl Iterator<Item = Device> + '_ {
+        let nics = self.nics.iter().filter_map(MachineNic::device);
+        self.disks
+            .iter()
+            .filter_map(MachineDisk::device)
+            .chain(nics)
+    }
+
+    /// Finds a disk and its number.
+    pub fn disk(&self, device: Device) -> Option<(usize, &MachineDisk)> {
+        let mut disks = self.disks.iter().enumerate();
+        disks.find(|(_, disk)| disk.device() == Some(device))
+    }
+}
+
+impl MachineDisk {
+    /// The device that the guest sees; `None` for the NVRAM, and without a slot.
+    pub fn device(&self) -> Option<Device> {
+        let slot = self.slot.filter(|_| self.bus != Bus::Nvram);
+        slot.map(Device::Disk)
+    }
+}
+
+impl MachineNic {
+    /// The device that the guest sees; `None` without a slot.
+    pub fn device(&self) -> Option<Device> {
+        self.slot.map(Device::Nic)
+    }
 }
 
 fn is_false(flag: &bool) -> bool {

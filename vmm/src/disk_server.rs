@@ -1,5 +1,10 @@
 //! Serves a VM's disks over NBD to QEMU or to other programs. No request reaches a disk while the VM's gate is closed.
 
+#[cfg(test)]
+mod tests;
+mod write_queue;
+
+use std::ops::Range;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -13,8 +18,9 @@ use nbd::Export;
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::{SndBuf, SndBufForce};
 use storage_disk::disk::{DiskError, DiskStatistics, DiskStatus, Drained, Extent};
-use tokio::sync::{OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, watch};
+use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, watch};
 
+use self::write_queue::WriteQueue;
 use crate::qemu::nvram::Nvram;
 
 // Former name, kept for compatibility.
@@ -88,6 +94,18 @@ impl RequestGate {
         }
     }
 
+    /// Like [`RequestGate::admitted`], for a request that outlives its caller.
+    async fn admitted_owned(&self) -> OwnedRwLockReadGuard<()> {
+        let mut may = self.may.subscribe();
+        loop {
+            let _ = may.wait_for(|may| *may).await;
+            let admitted = self.requests.clone().read_owned().await;
+            if *self.may.borrow() {
+                return admitted;
+            }
+        }
+    }
+
     fn keep_shut(&self, shut: Option<OwnedRwLockWriteGuard<()>>) {
         *self.shut.lock().unwrap_or_else(PoisonError::into_inner) = shut;
     }
@@ -126,18 +144,75 @@ pub fn exports(
             disk: disk.clone(),
             asking: asking.clone(),
             nvram: nvram.cloned(),
+            queue: None,
         }),
         read_only: false,
     });
     exports.collect()
 }
 
+/// A disk as QEMU uses it: behind the gate, and with a deep write queue. A flush covers `nvram` too.
+pub fn for_qemu(
+    disk: &Arc<WatchedDisk>,
+    asking: &Arc<RequestGate>,
+    nvram: Option<&Arc<Nvram>>,
+) -> Arc<dyn Disk> {
+    Arc::new(ServedDisk {
+        disk: disk.clone(),
+        asking: asking.clone(),
+        nvram: nvram.cloned(),
+        queue: Some(Arc::default()),
+    })
+}
+
 /// A disk as others have it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct ServedDisk {
     disk: Arc<WatchedDisk>,
     asking: Arc<RequestGate>,
     nvram: Option<Arc<Nvram>>,
+    queue: Option<Arc<WriteQueue>>,
+}
+
+fn bytes(offset: u64, length: u64) -> Range<u64> {
+    offset..offset.saturating_add(length)
+}
+
+impl ServedDisk {
+    /// Waits for the queued writes to `range`. No admission is held meanwhile, because they may need one.
+    async fn settled(&self, range: Range<u64>) -> Result<(), DiskError> {
+        match &self.queue {
+            Some(queue) => queue.settled(range).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn request<T, F>(&self, range: Range<u64>, run: impl Fn() -> F) -> Result<T, DiskError>
+    where
+        F: Future<Output = Result<T, DiskError>>,
+    {
+        self.settled(range).await?;
+        self.complete(self.asking.admitted_owned().await, run).await
+    }
+
+    /// A write to a full volume is given back so that the disks can drain. It is repeated when the guest resumes, possibly on
+    /// another volume, because QEMU would report an I/O error.
+    async fn complete<T, F>(
+        &self,
+        mut admitted: OwnedRwLockReadGuard<()>,
+        run: impl Fn() -> F,
+    ) -> Result<T, DiskError>
+    where
+        F: Future<Output = Result<T, DiskError>>,
+    {
+        loop {
+            match run().await {
+                Err(DiskError::GivenBack) if self.queue.is_some() => drop(admitted),
+                result => return result,
+            }
+            admitted = self.asking.admitted_owned().await;
+        }
+    }
 }
 
 #[async_trait]
@@ -147,13 +222,28 @@ impl Disk for ServedDisk {
     }
 
     async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError> {
-        let _admitted = self.asking.admitted().await;
-        self.disk.read(offset, length).await
+        let read = || self.disk.read(offset, length);
+        self.request(bytes(offset, length.into()), read).await
     }
 
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
-        let _admitted = self.asking.admitted().await;
-        self.disk.write(offset, data).await
+        let range = bytes(offset, data.len() as u64);
+        let room = match &self.queue {
+            Some(queue) => queue.reserve(&range, self.size_bytes()).await,
+            None => None,
+        };
+        let Some((queue, room)) = self.queue.as_ref().zip(room) else {
+            let write = || self.disk.write(offset, data.clone());
+            return self.request(range, write).await;
+        };
+        queue.settled(range.clone()).await?;
+        // The admission lasts until the write has completed, so a drain waits for it.
+        let (admitted, served) = (self.asking.admitted_owned().await, self.clone());
+        queue.spawn((range, room), async move {
+            let write = || served.disk.write(offset, data.clone());
+            served.complete(admitted, write).await
+        });
+        Ok(())
     }
 
     async fn write_zeroes(
@@ -162,26 +252,28 @@ impl Disk for ServedDisk {
         length: u64,
         may_free: bool,
     ) -> Result<(), DiskError> {
-        let _admitted = self.asking.admitted().await;
-        self.disk.write_zeroes(offset, length, may_free).await
+        let write = || self.disk.write_zeroes(offset, length, may_free);
+        self.request(bytes(offset, length), write).await
     }
 
     async fn discard(&self, offset: u64, length: u64) -> Result<(), DiskError> {
-        let _admitted = self.asking.admitted().await;
-        self.disk.discard(offset, length).await
+        let discard = || self.disk.discard(offset, length);
+        self.request(bytes(offset, length), discard).await
     }
 
     async fn extents(&self, offset: u64, length: u64) -> Result<Vec<Extent>, DiskError> {
-        let _admitted = self.asking.admitted().await;
-        self.disk.extents(offset, length).await
+        let extents = || self.disk.extents(offset, length);
+        self.request(bytes(offset, length), extents).await
     }
 
     async fn flush(&self) -> Result<(), DiskError> {
-        let _admitted = self.asking.admitted().await;
-        if let Some(nvram) = &self.nvram {
-            nvram.save().await?;
-        }
-        self.disk.flush().await
+        let flush = || async {
+            if let Some(nvram) = &self.nvram {
+                nvram.save().await?;
+            }
+            self.disk.flush().await
+        };
+        self.request(0..u64::MAX, flush).await
     }
 
     fn hold(&self) {

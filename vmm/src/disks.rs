@@ -1,9 +1,11 @@
 //! Opens the disks and snapshot files that the machine file lists.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use async_trait::async_trait;
 use cluster_model::ids::Token;
 use migration_core::HostError;
+use monitor_core::hypervisor::DiskFiles;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::watched::WatchedDisk;
 use storage_disk::disk::{Disk, DiskSpec, LocalDisk, LocalFile, StorageRoutes, open_disk};
@@ -12,7 +14,7 @@ use storage_disk::volume::VolumeUrl;
 
 use crate::build_error::BuildError;
 use crate::passed_files::PassedFiles;
-use crate::spec::{MachineImage, ValidatedSpec};
+use crate::spec::{MachineDisk, MachineImage, ValidatedSpec};
 
 /// Opens files beside the disks: those of snapshots that are taken while the machine runs, and images.
 #[derive(Clone, Debug)]
@@ -20,12 +22,40 @@ pub struct OtherFiles {
     spec: ValidatedSpec,
     /// Files that came after it had given up opening any.
     handed: PassedFiles,
+    /// Where each disk is now.
+    disks: Arc<Mutex<Vec<DiskSpec>>>,
 }
 
 impl OtherFiles {
     /// Of the machine of that file.
     pub fn new(spec: ValidatedSpec, handed: PassedFiles) -> OtherFiles {
-        OtherFiles { spec, handed }
+        let disks = Arc::new(Mutex::new(spec.disks().to_vec()));
+        OtherFiles {
+            spec,
+            handed,
+            disks,
+        }
+    }
+
+    fn disks(&self) -> MutexGuard<'_, Vec<DiskSpec>> {
+        self.disks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn passed(&self) -> &PassedFiles {
+        &self.handed
+    }
+
+    /// Records a hot-added disk.
+    pub(crate) fn insert(&self, number: usize, disk: &MachineDisk) -> Result<(), HostError> {
+        let (disk, mut disks) = (self.spec.later_disk(disk, Token::NONE)?, self.disks());
+        let number = number.min(disks.len());
+        disks.insert(number, disk);
+        Ok(())
+    }
+
+    /// Forgets a hot-removed disk.
+    pub(crate) fn remove(&self, number: usize) {
+        self.disks().remove(number);
     }
 
     /// Opens one on the volume of a disk.
@@ -39,7 +69,7 @@ impl OtherFiles {
         token: Token,
         ways: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError> {
-        let known = self.spec.disks().get(disk).ok_or("no such disk")?;
+        let known = self.disks().get(disk).cloned().ok_or("no such disk")?;
         let mut open = known.snapshot(path.parse()?, token);
         open.arrives = false;
         if let Some(ways) = ways {
@@ -63,6 +93,27 @@ impl OtherFiles {
         let file = self.handed.take(open.path.as_str());
         let file = file.ok_or("clusterd has not passed the file to the monitor")?;
         Ok(Arc::new(LocalDisk::from_file(file, open)))
+    }
+}
+
+#[async_trait]
+impl DiskFiles for OtherFiles {
+    async fn open(&self, file: &MachineDisk, token: Token) -> Result<Arc<dyn Disk>, HostError> {
+        let opened = self.open_as(&self.spec.later_disk(file, token)?).await?;
+        let (found, expected) = (opened.size_bytes(), file.size_bytes);
+        if found != expected {
+            return Err(format!("{} has {found} bytes, expected {expected}", file.path).into());
+        }
+        Ok(opened)
+    }
+
+    fn relocate(&self, disk: usize, file: &MachineDisk) {
+        // It was validated when it was opened.
+        if let Ok(moved) = self.spec.later_disk(file, Token::NONE)
+            && let Some(known) = self.disks().get_mut(disk)
+        {
+            *known = moved;
+        }
     }
 }
 

@@ -12,6 +12,7 @@ pub mod disks;
 pub mod exports;
 pub mod handles;
 pub mod passed_files;
+pub mod passed_taps;
 pub mod qemu;
 pub mod reserved_ports;
 pub mod run_log;

@@ -45,6 +45,9 @@ struct Cli {
     /// Start a QEMU binary with the hardware of each guest profile, print the failures as JSON, and exit.
     #[arg(long, exclusive = true, num_args = 2, value_names = ["PROGRAM", "ACCELERATOR"])]
     qemu_probe: Vec<String>,
+    /// Create the tap of a NIC, given as JSON, pass it to a running monitor, and exit.
+    #[arg(long, exclusive = true, num_args = 3, value_names = ["CONFIG", "CONTROL", "NIC"])]
+    pass_tap: Vec<String>,
     #[command(flatten)]
     machine: Option<Arguments>,
 }
@@ -75,6 +78,9 @@ fn main() -> ExitCode {
     if let [program, accelerator] = &cli.qemu_probe[..] {
         let failures = probe::failures(program.as_ref(), accelerator == "kvm");
         return print(failures.map(|failures| serde_json::json!(failures)));
+    }
+    if let [config, control, nic] = &cli.pass_tap[..] {
+        return print(pass_tap(config, control, nic).map(|()| "passed"));
     }
     let arguments = match (cli.machine, &cli.qemu_facts[..]) {
         (Some(arguments), _) => arguments,
@@ -122,6 +128,14 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn pass_tap(config: &str, control: &str, nic: &str) -> anyhow::Result<()> {
+    let (spec, nic) = (
+        ValidatedSpec::read(config.as_ref())?,
+        serde_json::from_str(nic)?,
+    );
+    Ok(vmm::passed_taps::pass(&spec, control.as_ref(), &nic)?)
 }
 
 fn print(answer: Result<impl Display, impl Display>) -> ExitCode {

@@ -3,15 +3,18 @@
 //! Each connection to `ctl.files`, next to the control socket, passes one file name and its descriptor (unix(7), SCM_RIGHTS). The
 //! file is kept until a call on the control socket refers to it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
-use std::io::{self, IoSliceMut};
+use std::io::{self, IoSlice, IoSliceMut, Read};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, recvmsg};
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+};
 use storage_disk::disk::LocalFile;
 use tokio::io::Interest;
 use tokio::net::UnixStream;
@@ -23,6 +26,12 @@ pub use self::PassedFiles as Handed;
 
 /// Files that nobody has spoken of yet: a storage move hands over every snapshot file of every disk.
 const WAITING_MAX: usize = 32 * cluster_model::storage::snapshots::SNAPSHOTS_MAX;
+
+/// The prefix of the names of descriptors that are not files. No file name has a colon.
+pub(crate) const DESCRIPTOR: &str = "fd:";
+
+/// Descriptors that wait to be used: a NIC has at most eight.
+const DESCRIPTORS_MAX: usize = 256;
 
 /// The longest name, bytes.
 const NAME_BYTES_MAX: usize = 256;
@@ -36,6 +45,7 @@ pub fn socket(control: &Path) -> PathBuf {
 #[derive(Clone, Debug, Default)]
 pub struct PassedFiles {
     waiting: Arc<Mutex<VecDeque<(String, LocalFile)>>>,
+    descriptors: Arc<Mutex<BTreeMap<String, File>>>,
 }
 
 impl PassedFiles {
@@ -56,7 +66,12 @@ impl PassedFiles {
                 // The connection ends when the file is here: whoever sent it waits for that.
                 let taken = async {
                     let connection = connection?;
-                    handed.add(take(&connection).await?);
+                    match take(&connection).await? {
+                        (name, file) if name.starts_with(DESCRIPTOR) => {
+                            handed.add_descriptor(name, file)
+                        }
+                        (name, file) => handed.add((name, LocalFile::handed(file)?)),
+                    }
                     io::Result::Ok(())
                 };
                 if let Err(error) = taken.await {
@@ -73,6 +88,27 @@ impl PassedFiles {
         waiting.retain(|(name, _)| *name != file.0);
         waiting.truncate(WAITING_MAX - 1);
         waiting.push_front(file);
+    }
+
+    fn add_descriptor(&self, name: String, file: File) {
+        let mut all = self
+            .descriptors
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if all.len() >= DESCRIPTORS_MAX {
+            all.clear();
+        }
+        all.insert(name, file);
+    }
+
+    /// Takes all descriptors that are not files.
+    pub(crate) fn take_descriptors(&self) -> BTreeMap<String, File> {
+        std::mem::take(
+            &mut self
+                .descriptors
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner),
+        )
     }
 
     /// The file of that name, if it has come.
@@ -107,10 +143,24 @@ pub(crate) async fn receive(
         .await
 }
 
-async fn take(connection: &UnixStream) -> io::Result<(String, LocalFile)> {
+async fn take(connection: &UnixStream) -> io::Result<(String, File)> {
     let mut name = [0; NAME_BYTES_MAX];
     let (length, file) = receive(connection, &mut name).await?;
     let file = file.ok_or_else(|| io::Error::other("received no descriptor"))?;
     let name = String::from_utf8_lossy(&name[..length]).into_owned();
-    Ok((name, LocalFile::handed(File::from(file))?))
+    Ok((name, File::from(file)))
+}
+
+/// Passes a descriptor to the monitor that listens on `control`, and waits until it has arrived.
+pub(crate) fn send(control: &Path, name: &str, file: &File) -> io::Result<()> {
+    let mut connection = std::os::unix::net::UnixStream::connect(socket(control))?;
+    let files = [file.as_fd()];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut beside = SendAncillaryBuffer::new(&mut space);
+    if !beside.push(SendAncillaryMessage::ScmRights(&files)) {
+        return Err(io::Error::other("cannot attach the file descriptor"));
+    }
+    let name = [IoSlice::new(name.as_bytes())];
+    sendmsg(&connection, &name, &mut beside, SendFlags::NOSIGNAL)?;
+    connection.read_to_end(&mut Vec::new()).map(drop)
 }

@@ -13,12 +13,15 @@
 
 mod agent;
 mod build;
+mod cdroms;
 pub mod child;
 mod compatibility;
 mod consoles;
-mod drives;
+mod disks;
+mod exports;
 mod guest;
 mod guest_services;
+mod hotplug;
 mod incoming;
 pub mod nvram;
 mod outgoing;
@@ -33,8 +36,8 @@ use async_trait::async_trait;
 use cluster_model::ids::Token;
 use migration_core::{HostError, Region, TransferTimes};
 use monitor_core::hypervisor::{
-    Disk, DrainError, GuestReport, HostUsage, Hypervisor, HypervisorReport, IncomingMemory,
-    MachineEvent, OutgoingMemory, WatchedDisk,
+    Disk, DiskFiles, DrainError, GuestReport, HostUsage, Hotplug, Hypervisor, HypervisorReport,
+    IncomingMemory, MachineEvent, OutgoingMemory, WatchedDisk,
 };
 use proto::machine_file::MachineWishes;
 use serde::{Deserialize, Serialize};
@@ -44,11 +47,13 @@ use tokio::io::DuplexStream;
 use tokio::sync::Semaphore;
 
 pub use self::build::start;
+use self::cdroms::Cdroms;
 use self::child::{MigrationDialer, MigrationListener};
 use self::compatibility::Compatibility;
-use self::drives::Drives;
+use self::disks::Disks;
 use self::guest::QemuGuest;
 use self::guest_services::GuestServices;
+use self::hotplug::Devices;
 use self::incoming::IncomingStream;
 use self::nvram::Nvram;
 use self::outgoing::OutgoingStream;
@@ -71,10 +76,13 @@ const VIEWERS_MAX: usize = 8;
 struct QemuDriver {
     guest: Arc<QemuGuest>,
     gate: Arc<Gate>,
-    compatibility: Arc<Compatibility>,
+    /// Without the pluggable devices.
+    compatibility: Compatibility,
     services: Arc<GuestServices>,
-    disks: Vec<Arc<WatchedDisk>>,
-    drives: Drives,
+    disks: Arc<Disks>,
+    cdroms: Cdroms,
+    /// `None` below hardware revision 4.
+    devices: Option<Arc<Devices>>,
     files: OtherFiles,
     nvram: Arc<Nvram>,
     console: Arc<Console>,
@@ -85,7 +93,6 @@ struct QemuDriver {
     regions: Vec<Region>,
     memory_mib: u64,
     measures: Vec<Measure>,
-    exports: Arc<[nbd::Export]>,
     listener: Option<Arc<MigrationListener>>,
     dialer: Mutex<Option<MigrationDialer>>,
     /// Whether its incoming migration may use post-copy.
@@ -93,12 +100,17 @@ struct QemuDriver {
 }
 
 impl QemuDriver {
+    fn compatibility(&self) -> Arc<Compatibility> {
+        let devices = self.devices.iter().flat_map(|devices| devices.hardware());
+        Arc::new(self.compatibility.with_devices(devices))
+    }
+
     fn outgoing_stream(&self) -> OutgoingStream {
         OutgoingStream {
             guest: self.guest.clone(),
-            compatibility: self.compatibility.clone(),
+            compatibility: self.compatibility(),
             regions: self.regions.clone(),
-            disks: self.exports.clone(),
+            disks: self.disks.each(|drive| drive.served.clone()).into(),
             listener: self.listener.clone(),
             attempt: Arc::default(),
         }
@@ -110,7 +122,7 @@ impl QemuDriver {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
-        let qemu = (self.guest.clone(), self.compatibility.clone());
+        let qemu = (self.guest.clone(), self.compatibility());
         IncomingStream::new(qemu, self.regions.clone(), dialer, self.post_copy)
     }
 }
@@ -129,8 +141,16 @@ impl Hypervisor for QemuDriver {
         &self.gate
     }
 
-    fn disks(&self) -> &[Arc<WatchedDisk>] {
-        &self.disks
+    fn current_disks(&self) -> Vec<Arc<WatchedDisk>> {
+        self.disks.each(|drive| drive.disk.clone())
+    }
+
+    fn disk_files(&self) -> Option<&dyn DiskFiles> {
+        Some(&self.files)
+    }
+
+    fn hotplug(&self) -> Option<&dyn Hotplug> {
+        Some(self.devices.as_deref()?)
     }
 
     fn take_copies(&self) -> Vec<Arc<dyn Disk>> {
@@ -148,11 +168,11 @@ impl Hypervisor for QemuDriver {
     }
 
     async fn disk_has_grown(&self, disk: usize) -> Result<(), HostError> {
-        self.drives.has_grown(disk).await
+        self.disks.has_grown(&self.guest, disk).await
     }
 
     fn take_ways(&self, ways: &StorageRoutes) {
-        self.drives.take_ways(ways);
+        self.cdroms.take_ways(ways);
     }
 
     async fn attend(&self, wanted: &MachineWishes) -> Result<(), HostError> {
@@ -164,7 +184,7 @@ impl Hypervisor for QemuDriver {
         self.guest
             .call("balloon", json!({ "value": left_mib << 20 }))
             .await?;
-        let loaded = self.drives.load(&wanted.cdroms, &self.files).await;
+        let loaded = self.cdroms.load(&wanted.cdroms, &self.files).await;
         loaded.map_err(|error| format!("cannot change the CD: {error}").into())
     }
 
@@ -234,7 +254,10 @@ impl Hypervisor for QemuDriver {
             Ok(Err(error)) => return Err(error.into()),
             Err(_) => return Err(DrainError::TimedOut(timeout)),
         }
-        self.guest.asking.drain(&self.disks, timeout).await
+        self.guest
+            .asking
+            .drain(&self.current_disks(), timeout)
+            .await
     }
 
     /// All else is in QEMU's own stream.
@@ -283,7 +306,7 @@ impl Hypervisor for QemuDriver {
 
     fn reset(&self) -> Result<(), HostError> {
         // QEMU completes what the guest had asked of its disks first. Those of a frozen machine are held all the same.
-        if !self.disks.iter().any(|disk| disk.is_held()) {
+        if !self.current_disks().iter().any(|disk| disk.is_held()) {
             self.guest.asking.allow();
         }
         let reset = self.guest.reset();
@@ -303,7 +326,7 @@ impl Hypervisor for QemuDriver {
     fn slow_down(&self, _: u8) {}
 
     async fn announce(&self) {
-        if self.guest.taps.is_empty() {
+        if !self.guest.has_taps() {
             return;
         }
         let once = json!({ "initial": 1, "max": 1, "rounds": 1, "step": 1 });

@@ -210,6 +210,19 @@ impl ValidatedSpec {
         check_disk(&reader, 0, &image.file)
     }
 
+    /// What to open for a disk that is added or moved later, and is under `token`.
+    pub(crate) fn later_disk(
+        &self,
+        disk: &MachineDisk,
+        token: Token,
+    ) -> Result<DiskSpec, SpecError> {
+        Ok(DiskSpec {
+            token,
+            arrives: false,
+            ..check_disk(&self.file, 0, disk)?
+        })
+    }
+
     /// The snapshots of each disk.
     pub fn snapshots(&self) -> &[Vec<SnapshotSpec>] {
         &self.snapshots

@@ -192,6 +192,17 @@ impl PluggedTap {
         })
     }
 
+    /// A tap that another process has opened and plugged in; `None` without a queue. Its MTU is unknown.
+    pub(crate) fn from_queues(name: &str, queues: Vec<File>) -> Option<PluggedTap> {
+        let mut queues = queues.into_iter();
+        Some(PluggedTap {
+            name: name.into(),
+            file: queues.next()?,
+            more_queues: queues.collect(),
+            mtu: 0,
+        })
+    }
+
     /// The MTU of the tap, which it took from its bridge.
     pub fn mtu(&self) -> u16 {
         self.mtu

@@ -144,6 +144,7 @@ const CONFINED: [Confined; 5] = [
             "migration-core/src/net.rs",               // memory channels
             "proto/src/unix.rs",                       // to a socket of the same host
             "storage-broker/disk/src/dialer.rs",       // to storage
+            "vmm/src/passed_files.rs",                 // passes a monitor its taps
         ],
     },
     Confined {

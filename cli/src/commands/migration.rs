@@ -369,6 +369,18 @@ pub fn print_end(c: &Context, end: &MigrationView) -> Result<ExitCode, CliError>
 pub fn describe(m: &MigrationView) -> String {
     let mut lines = Vec::new();
     match m.state() {
+        MigrationState::CutOver if m.in_place => {
+            lines.push(format!(
+                "✔ {} runs on {} with its new disks, token t{} (was t{}); cutover was log entry {}",
+                m.vm, m.to, m.token_after, m.token_before, m.cutover_index
+            ));
+            if m.total_us > 0 {
+                let [total, downtime] = [m.total_us, m.blackout_us].map(output::micros);
+                lines.push(format!(
+                    "  {total} · no memory copied · downtime {downtime}"
+                ));
+            }
+        }
         MigrationState::CutOver => {
             lines.push(format!(
                 "✔ {} runs on {}, token t{} (was t{} on {}); cutover was log entry {}",

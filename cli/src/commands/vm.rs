@@ -10,6 +10,7 @@ pub mod create;
 mod devices;
 pub(crate) mod disk_files;
 mod export;
+mod hotplug;
 mod import;
 mod power;
 mod restore;

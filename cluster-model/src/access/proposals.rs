@@ -232,7 +232,9 @@ impl ClusterState {
             Command::RegisterNode { node, .. }
             | Command::Absent { node, .. }
             | Command::Returned { node, .. } => *node == me,
-            Command::DisksMade { vm, .. } | Command::DisksGrown { vm, .. } => owns(vm),
+            Command::DisksMade { vm, .. }
+            | Command::DisksGrown { vm, .. }
+            | Command::Hotplug { vm, .. } => owns(vm),
             Command::Snapshot {
                 vm,
                 change: SnapshotChange::Merge(_),
@@ -248,6 +250,7 @@ impl ClusterState {
             | Command::Rekey { vm, node, .. } => *node == me && owns(vm),
             Command::RenewMigrationToken { migration, .. }
             | Command::Cutover { migration, .. }
+            | Command::SwitchDisks { migration, .. }
             | Command::ReportMigration { migration, .. }
             | Command::LeaveCopies { migration }
             | Command::EndPostCopy {
@@ -372,6 +375,8 @@ impl ClusterState {
             | Command::StartVm { .. }
             | Command::DisksMade { .. }
             | Command::DisksGrown { .. }
+            | Command::Hotplug { .. }
+            | Command::SwitchDisks { .. }
             | Command::Activated { .. }
             | Command::Rebooted { .. }
             | Command::Release { .. }
@@ -516,6 +521,8 @@ fn call_of(command: &Command) -> Option<Call> {
         | Command::StartVm { .. }
         | Command::DisksMade { .. }
         | Command::DisksGrown { .. }
+        | Command::Hotplug { .. }
+        | Command::SwitchDisks { .. }
         | Command::Activated { .. }
         | Command::Rebooted { .. }
         | Command::Release { .. }

@@ -53,7 +53,7 @@ pub fn next(state: &ClusterState, observed: &Observed) -> Vec<Next> {
         };
         match (verdict, vm) {
             (Verdict::Now, Some(vm)) => {
-                fleet.promise_move(vm, migration.from, migration.to);
+                fleet.promise_migration(vm, migration);
                 steps.push(Next::Start {
                     migration: migration.id,
                     expects: vm.ownership.token,
@@ -92,6 +92,9 @@ fn judge(fleet: &Fleet<'_>, migration: &Migration, vm: &Vm) -> Verdict {
     if !vm.ownership.activated || vm.remainder.is_some() || source.liveness != Liveness::Up {
         return Verdict::Wait;
     }
+    if vm.hotplug.attaching.is_some() {
+        return Verdict::Wait;
+    }
     let storage = migration.options.storage.as_ref();
     let along = state.along(vm, destination, storage, migration.id);
     if source.id == destination.id && along.disks_made() {
@@ -101,6 +104,7 @@ fn judge(fleet: &Fleet<'_>, migration: &Migration, vm: &Vm) -> Verdict {
         .and_then(|()| may_arrive_in(fleet, &along, destination));
     match fits {
         Ok(()) => {}
+        Err(Rejection::NoRoom { .. }) if migration.options.is_in_place() => {}
         // Who would be there twice for a while takes the room that it waits for.
         Err(Rejection::NoRoom { .. }) if source.id != destination.id => return Verdict::Wait,
         // A path that is down may come back; a volume that the node never had does not.

@@ -86,7 +86,7 @@ pub(crate) fn decide_under(
     }
     let mut incoming: BTreeMap<VmId, &Migration> = BTreeMap::new();
     for migration in state.migrations.values() {
-        if migration.is_active() && migration.to == view.me {
+        if migration.is_active() && migration.to == view.me && !migration.options.is_in_place() {
             incoming.insert(migration.vm, migration);
         }
     }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use crate::ids::{LogIndex, NodeId, Token, VmId};
 use crate::node::agent::{MonitorPhase, MonitorView, PermitRefusal, permit_allowed};
-use crate::replicated::state::{ClusterState, MigrationState, OwnershipCause};
+use crate::replicated::state::{ClusterState, OwnershipCause};
 use crate::safeguards::{Safeguard, Safeguards};
 
 /// Every file of a machine acknowledged a claim of a token.
@@ -260,8 +260,8 @@ impl RunPermit {
     }
 }
 
-/// Whether the machine's token was granted by a re-key after the abort of the migration in which this monitor
-/// said quiet.
+/// Whether the machine's token was granted by a re-key after the abort, or the disk switch, of the migration in
+/// which this monitor said quiet.
 fn token_is_after_abort(state: &ClusterState, vm: VmId, monitor: &MonitorView) -> bool {
     let Some(record) = state.vms.get(&vm).map(|vm| &vm.ownership) else {
         return false;
@@ -271,13 +271,10 @@ fn token_is_after_abort(state: &ClusterState, vm: VmId, monitor: &MonitorView) -
         .as_ref()
         .and_then(|part| state.migrations.get(&part.id));
     record.cause == OwnershipCause::Rekey
-        && match migration.map(|migration| &migration.state) {
-            Some(MigrationState::Aborted { at, .. }) => record.since > *at,
-            Some(
-                MigrationState::Queued
-                | MigrationState::Active { .. }
-                | MigrationState::CutOver { .. },
-            ) => false,
+        && match migration {
+            Some(known) => known
+                .source_bound_until()
+                .is_some_and(|at| record.since > at),
             // Ended so long ago that it is forgotten; a cutover would have moved the token beyond this
             // monitor's, which was compared.
             None => true,

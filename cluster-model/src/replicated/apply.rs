@@ -17,6 +17,7 @@ mod failovers;
 mod fencing;
 mod files;
 mod history;
+mod hotplug;
 mod identity;
 mod images;
 mod level0;
@@ -498,6 +499,10 @@ impl ClusterState {
                 sizes,
                 told,
             } => self.disks_grown(*vm, *token, sizes, *told),
+            Command::Hotplug { vm, token, step } => self.hotplug(entry, (*vm, *token), step),
+            Command::SwitchDisks { migration, expects } => {
+                self.switch_disks(entry, *migration, *expects)
+            }
             Command::Image { name, change } => self.change_image(entry, name, change),
             Command::Operation(command) => self.apply_operation(entry, command),
             Command::Scheduling(command) => self.apply_scheduling(entry, command),

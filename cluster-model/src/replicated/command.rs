@@ -18,8 +18,8 @@ use crate::operations::OperationCommand;
 use crate::replicated::event::{AlertKind, Object, Severity, Why};
 use crate::replicated::settings::Settings;
 use crate::replicated::state::{
-    Desired, DiskSpec, FenceClass, ImageChange, MigrationCause, MigrationOptions, Network,
-    NodeFacts, NodeRole, PowerAction, Rule, SnapshotChange, VmChange, VmSpec,
+    Desired, DiskSpec, FenceClass, HotplugStep, ImageChange, MigrationCause, MigrationOptions,
+    Network, NodeFacts, NodeRole, PowerAction, Rule, SnapshotChange, VmChange, VmSpec,
 };
 
 /// One entry of the log: a command, who asks, and the id under which it is done once.
@@ -474,6 +474,22 @@ pub enum Command {
         sizes: Vec<u64>,
         /// Whether the guest knows.
         told: bool,
+    },
+    /// Records a step in adding or removing a running VM's device.
+    Hotplug {
+        /// The VM.
+        vm: VmId,
+        /// Its owner's token.
+        token: Token,
+        /// The step.
+        step: HotplugStep,
+    },
+    /// The cutover of an in-place storage move: the copies become the VM's disks, under a new token.
+    SwitchDisks {
+        /// The migration.
+        migration: MigrationId,
+        /// The VM's token.
+        expects: Token,
     },
     /// An image is to be otherwise, or is.
     Image {

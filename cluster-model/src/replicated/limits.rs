@@ -93,7 +93,7 @@ impl HardwareRevision {
     pub fn vcpus(self) -> RangeInclusive<u32> {
         match self {
             HardwareRevision::V1 => VCPUS,
-            HardwareRevision::V2 | HardwareRevision::V3 => QEMU_VCPUS,
+            HardwareRevision::V2 | HardwareRevision::V3 | HardwareRevision::V4 => QEMU_VCPUS,
         }
     }
 
@@ -101,7 +101,7 @@ impl HardwareRevision {
     pub fn disks_max(self) -> usize {
         match self {
             HardwareRevision::V1 => DISKS_MAX,
-            HardwareRevision::V2 | HardwareRevision::V3 => QEMU_DISKS_MAX,
+            HardwareRevision::V2 | HardwareRevision::V3 | HardwareRevision::V4 => QEMU_DISKS_MAX,
         }
     }
 }

@@ -5,6 +5,7 @@
 
 mod disks;
 mod hardware;
+mod hotplug;
 mod identity;
 mod images;
 mod migrations;
@@ -31,6 +32,7 @@ pub use self::disks::{
     own_file,
 };
 pub use self::hardware::{CpuExtras, HardwareFacts, HardwareRevision, UnknownRevision};
+pub use self::hotplug::{Device, Hotplug, HotplugStep};
 pub use self::identity::{InvalidUuid, VmUuid};
 pub use self::images::{Image, ImageChange, ImageKind};
 pub use self::migrations::{
@@ -286,6 +288,7 @@ impl ClusterState {
             .migrations
             .values()
             .filter(|migration| migration.is_active() && migration.to == node)
+            .filter(|migration| !migration.options.is_in_place())
             .filter_map(|migration| self.vms.get(&migration.vm));
         let (memory_mib, vcpus) =
             self.owned_by(node)

@@ -132,7 +132,7 @@ impl<'s> Fleet<'s> {
                 Count::Open => migration.is_open(),
             };
             if let Some(vm) = state.vms.get(&migration.vm).filter(|_| counts) {
-                fleet.promise_move(vm, migration.from, migration.to);
+                fleet.promise_migration(vm, migration);
             }
         }
         fleet
@@ -207,6 +207,16 @@ impl<'s> Fleet<'s> {
         self.hosts[to].used.moves_in += 1;
         self.resume(Transit { item, from, to });
         self.transits.push(Transit { item, from, to });
+    }
+
+    /// Counts a queued or active migration. A move in place takes slots, but no memory.
+    pub(crate) fn promise_migration(&mut self, vm: &Vm, migration: &crate::Migration) {
+        if !migration.options.is_in_place() {
+            self.promise_move(vm, migration.from, migration.to);
+        } else if let Some(at) = self.position(migration.from) {
+            self.hosts[at].used.moves_out += 1;
+            self.hosts[at].used.moves_in += 1;
+        }
     }
 
     /// Frees a migration's destination, as its abort would.

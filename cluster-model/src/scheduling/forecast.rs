@@ -97,6 +97,12 @@ impl Work {
                 Cow::Borrowed(_) => 0,
             }
         });
+        if storage.is_some_and(|storage| storage.in_place) {
+            return Work {
+                bytes: disks,
+                ..Work::default()
+            };
+        }
         // The dirty rate is only measured during a migration.
         let own = measured(state).find(|(known, _)| known.vm == vm.id);
         let round = own.and_then(|(_, summary)| summary.rounds.first());

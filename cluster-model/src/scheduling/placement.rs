@@ -82,6 +82,11 @@ pub fn preflight(
         ))
 }
 
+/// Whether a check of [`preflight`] applies to a move. One in place starts no second monitor, and needs no room for it.
+pub fn applies(check: &str, storage: Option<&StorageMove>) -> bool {
+    check != "room" || !storage.is_some_and(|storage| storage.in_place)
+}
+
 /// The nodes that may ever run a machine with these disks. Others' machines forbid a node for a time; its own rules do so for good.
 pub(crate) fn possible_owners<'s>(
     state: &'s ClusterState,

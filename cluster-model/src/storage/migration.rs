@@ -8,6 +8,10 @@
 //!  abort      the destination ends its monitor, then its copies are deleted (Command::LeaveCopies)
 //! ```
 //!
+//! A move *in place* has no second monitor. The VM's own monitor copies the disks, pauses the guest and reports *quiet*.
+//! [`crate::Command::SwitchDisks`] then races with an abort, as a cutover does. Either is followed by a re-key, which
+//! tells the monitor the files to continue with.
+//!
 //! If the VM has snapshots with contents, each snapshot's file follows its disk, and `Migration::disks` lists those
 //! files after the disks. Change trackers alone are dropped.
 //!
@@ -30,6 +34,9 @@ use crate::storage::snapshots::snapshot_file;
 pub struct StorageMove {
     /// All, to this volume; `None`: those that the new node does not reach, each to the volume there that is most like its own.
     pub volume: Option<VolumeId>,
+    /// Whether the VM's monitor copies the disks itself and keeps running the guest.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub in_place: bool,
 }
 
 /// `dir` of `dir:/…`.

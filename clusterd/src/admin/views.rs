@@ -167,6 +167,8 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
             .pending
             .as_ref()
             .map(|pending| spec::of_vm(state, vm, &pending.spec, &vm.wanted().disks)),
+        hotplugging: hotplugging(state, vm),
+        hotplug_failure: vm.hotplug.failure.clone().unwrap_or_default(),
         defined: vm.defined.0,
         started: vm.started.0,
         export: vm.export.map(|index| index.0),
@@ -204,6 +206,26 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
             .map(|left| state.node_label(left.with))
             .unwrap_or_default(),
     }
+}
+
+/// Names the devices that are being added or removed.
+fn hotplugging(state: &ClusterState, vm: &Vm) -> Vec<String> {
+    let mut changes = state.device_changes(vm);
+    changes
+        .removed
+        .extend(vm.hotplug.attaching.map(|(device, _)| device));
+    let is_changing = |device: Option<_>| device.is_some_and(|it| changes.removed.contains(&it));
+    let disks = vm.disks.iter().filter(|disk| is_changing(disk.device()));
+    let disks = disks.chain(&changes.new_disks).filter_map(|disk| {
+        let volume = &state.volumes.get(&disk.volume)?.name;
+        Some(format!("disk {volume}:{}", disk.path))
+    });
+    let nics = vm.spec.nics.iter().filter(|nic| is_changing(nic.device()));
+    let nics = nics
+        .chain(&changes.new_nics)
+        .map(|nic| format!("nic {}", nic.mac));
+    let names: std::collections::BTreeSet<String> = disks.chain(nics).collect();
+    names.into_iter().collect()
 }
 
 /// A machine's state: what should be, what the log says, what its monitor says.
@@ -398,6 +420,7 @@ pub fn migration(state: &ClusterState, soft: &SoftState, migration: &Migration) 
         started_at_ms: migration.started_at_ms,
         ended_at_ms: migration.ended_at_ms,
         cancellable: migration.is_open(),
+        in_place: migration.options.is_in_place(),
         transport: spec::transport_of(migration.options.transport),
         ..MigrationView::default()
     };

@@ -1,6 +1,7 @@
 //! API calls that create, start, stop, delete and migrate VMs, and attach to their consoles.
 
 use cluster_model::migration::support::ignored_options;
+use cluster_model::replicated::level::IN_PLACE_MOVES;
 use cluster_model::replicated::level::{GUEST_TIMEOUTS, IDENTITY};
 use cluster_model::scheduling::forecast::{Forecast, Work};
 use cluster_model::scheduling::moves::{GroupMove, group_move};
@@ -458,10 +459,11 @@ impl AdminService {
             .ownership
             .owner
             .ok_or_else(|| rejected(&state, &cluster_model::Rejection::NotRunning { vm: vm.id }))?;
-        let storage = match request.to_volume.as_str() {
+        let mut storage = match request.to_volume.as_str() {
             "" => request.with_storage.then(StorageMove::default),
             text => Some(StorageMove {
                 volume: Some(volume_named(&state, text)?.id),
+                in_place: false,
             }),
         };
         let named = match request.to.as_str() {
@@ -483,8 +485,18 @@ impl AdminService {
             })
             .await?;
         let (to, why) = destination(&state, &vm, named, &group)?;
+        if let Some(storage) = storage
+            .as_mut()
+            .filter(|_| to == from && state.level >= IN_PLACE_MOVES)
+        {
+            // The monitor of an older release needs a second one, which receives its memory.
+            let soft = self.backend.soft_of(&[vm.id]).await;
+            storage.in_place = soft.monitor(from, vm.id).is_some_and(|it| it.copies_disks);
+        }
+        let in_place = storage.as_ref().is_some_and(|storage| storage.in_place);
         // A refusal of the VM itself is left to the preflight, which lists every check.
         let followers = match group {
+            _ if in_place => Ok(Vec::new()),
             Ok(group) => Ok(group.followers),
             Err(mut error) if state.is_in_affinity_group(&vm) => error
                 .considered
@@ -495,7 +507,7 @@ impl AdminService {
         let preflight = state
             .may_migrate(vm.id, from, to, storage.as_ref())
             .and_then(|()| on_networks(&state, &[to, from]));
-        let sends = self.sends(&vm, (from, to)).await;
+        let sends = self.sends(&vm, (from, to)).await.filter(|_| !in_place);
         let preflight = preflight.and(sends.clone().unwrap_or(Ok(())));
         let options = MigrationOptions {
             channels: request.channels.min(16),
@@ -699,7 +711,10 @@ fn checks(
     let preflight =
         cluster_model::scheduling::placement::preflight(state, &vm, source, destination);
     std::iter::once(("not migrating", open))
-        .chain(preflight)
+        .chain(
+            preflight
+                .filter(|(name, _)| cluster_model::scheduling::placement::applies(name, storage)),
+        )
         .chain(sends.map(|sends| ("not blocked", sends)))
         .chain(std::iter::once((
             "networks",

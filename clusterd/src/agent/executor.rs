@@ -65,6 +65,8 @@ pub(super) enum StepError {
     SharedFile { path: String },
     #[error("the migration's ticket is missing or malformed")]
     BadTicket,
+    #[error("{0}")]
+    DeviceRefused(String),
     #[error(transparent)]
     NotArmed(#[from] NotArmed),
 }
@@ -74,7 +76,9 @@ impl StepError {
     fn failure(&self) -> Failure {
         let kind = match self {
             StepError::Broker(BrokerError::Burnt { .. }) => FailureKind::Burnt,
-            StepError::Broker(BrokerError::ClaimRefused { .. }) => FailureKind::RefusedForGood,
+            StepError::Broker(BrokerError::ClaimRefused { .. }) | StepError::DeviceRefused(_) => {
+                FailureKind::RefusedForGood
+            }
             StepError::Broker(error) if error.is_passing() => FailureKind::Storage,
             StepError::Command(_) | StepError::Read(_) | StepError::Tripped(_) => FailureKind::Log,
             StepError::Broker(
@@ -260,6 +264,11 @@ impl Executor {
                 context.host.monitors.refresh(nonce).await;
                 told?;
             }
+            Step::MakeNewDisk { vm, token, device } => {
+                self.make_new_disk(vm, token, device).await?
+            }
+            Step::SetDevices { nonce } => self.set_devices(nonce).await?,
+            Step::CopyDisks { nonce, migration } => self.copy_disks(nonce, migration).await?,
             Step::Built => {
                 let building = self.building.take().ok_or(StepError::NotBuilding)?;
                 let built = building.await.map_err(|_| StepError::BuildEnded)??;
@@ -270,7 +279,9 @@ impl Executor {
                 return Ok(Answer::Confirmed(context.log.state()));
             }
             Step::Rekey { nonce, token } => {
-                let rekeyed = context.host.monitors.get(nonce)?.rekey(token).await;
+                let monitor = context.host.monitors.get(nonce)?;
+                let devices = self.devices(self.vm(monitor.vm())?)?;
+                let rekeyed = monitor.rekey_devices(token, Some(&devices)).await;
                 context.host.monitors.refresh(nonce).await;
                 rekeyed?;
                 return Ok(Answer::Monitor(
@@ -397,7 +408,11 @@ impl Executor {
     }
 
     /// A machine on the disks that it has after that migration.
-    fn received(&self, vm: VmId, incoming: Option<MigrationId>) -> Result<Cow<'_, Vm>, StepError> {
+    pub(super) fn received(
+        &self,
+        vm: VmId,
+        incoming: Option<MigrationId>,
+    ) -> Result<Cow<'_, Vm>, StepError> {
         let received = self.state.as_received(vm, incoming);
         received.ok_or(StepError::NoMachine { vm })
     }
@@ -420,7 +435,7 @@ impl Executor {
     ) -> Result<(), StepError> {
         let context = &self.context;
         match command {
-            Command::Cutover { migration, .. } => {
+            Command::Cutover { migration, .. } | Command::SwitchDisks { migration, .. } => {
                 failpoint::reach("agent.before_cutover").await?;
                 let proposed_ns = context.host.clock.monotonic_ns();
                 context.log.propose_own(command).await?;
@@ -472,6 +487,15 @@ impl Executor {
         Ok(())
     }
 
+    pub(super) fn place(&self) -> Place<'_> {
+        Place {
+            node: self.context.me.node,
+            address: self.context.me.config.storage_source(),
+            relays: self.context.host.broker.relays(),
+            qemu: &self.context.me.config.qemu,
+        }
+    }
+
     fn begin_to_build(
         &mut self,
         vm: VmId,
@@ -496,14 +520,8 @@ impl Executor {
             Some(migration) => monitors::name_of_incoming(vm.id, migration),
             None => monitors::name_of_start(vm.id, token),
         };
-        let place = Place {
-            node: self.context.me.node,
-            address: self.context.me.config.storage_source(),
-            relays: self.context.host.broker.relays(),
-            qemu: &self.context.me.config.qemu,
-        };
         let bridges = &self.context.me.config.bridges;
-        let file = monitor_config::write(&self.state, vm, token, place, bridges, incoming)?;
+        let file = monitor_config::write(&self.state, vm, token, self.place(), bridges, incoming)?;
         let monitors = self.context.host.monitors.clone();
         // A task of its own, which does not end with its flow: broken off in the middle it would leave a process that
         // no table has until this daemon starts again. Whatever it makes comes into the table, and a monitor there
@@ -597,6 +615,10 @@ fn name(act: &Act) -> &'static str {
         Act::Start { .. } => "start",
         Act::Revert { .. } => "revert",
         Act::TellWishes { .. } => "tell wishes",
+        Act::SetDevices { .. } => "set devices",
+        Act::Hotplug { .. } => "hot-plug",
+        Act::CopyDisks { .. } => "copy disks",
+        Act::SwitchDisks { .. } => "switch disks",
         Act::KeepSnapshots { .. } => "keep snapshots",
         Act::ReleaseSnapshots { .. } => "release snapshots",
         Act::AdvanceMerge { .. } => "advance merge",

@@ -168,7 +168,7 @@ impl Executor {
     }
 
     /// Gives the source's monitor access to the snapshot files that follow the VM's disks, and lists them.
-    async fn offer_snapshot_files(
+    pub(super) async fn offer_snapshot_files(
         &self,
         nonce: u64,
         received: &Vm,

@@ -29,6 +29,7 @@ impl Executor {
             _ => false,
         };
         let source = match from {
+            _ if migration.options.is_in_place() => Some(progress.clone()),
             Some(from) => self.ask_source(&from.address, id).await,
             None => None,
         };
@@ -68,10 +69,16 @@ impl Executor {
     /// What this node's monitor measured: also when its last word has not come by itself yet.
     async fn own_progress(&self, vm: VmId, id: MigrationId) -> wire::MigrationProgress {
         let monitors = &self.context.host.monitors;
+        let in_place = self
+            .migration(id)
+            .is_some_and(|it| it.options.is_in_place());
         let find = || {
             let table = monitors.table().borrow().clone();
             let mut of_vm = table.values().filter(|monitor| monitor.vm() == vm);
-            let found = of_vm.find(|monitor| monitor.incoming == Some(id))?;
+            let found = of_vm.find(|monitor| match in_place {
+                true => monitor.migration() == Some(id),
+                false => monitor.incoming == Some(id),
+            })?;
             Some((found.nonce(), found.status.migration.clone()?))
         };
         let runs = |progress: &wire::MigrationProgress| {

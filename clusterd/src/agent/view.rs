@@ -3,6 +3,7 @@
 use cluster_model::node::agent::{
     Arrival, MonitorActivity, MonitorMigration, MonitorPhase, MonitorView, Side, Sight,
 };
+use cluster_model::node::hotplug::MonitorDevices;
 use cluster_model::replicated::state::Quiesce;
 use cluster_model::{ClusterState, LogIndex, MigrationId, NodeId, SnapshotId};
 use proto::monitor as wire;
@@ -61,6 +62,17 @@ pub(super) fn monitor_view(
             shutdown_timed_out: status.shutdown_timed_out,
             resumes_snapshots: status.resumes_snapshots,
             storage_waits: status.storage_waits,
+            devices: monitor.devices().map(|devices| {
+                let select = |holds: fn(&wire::Device) -> bool| {
+                    let selected = devices.clone().filter(|(_, report)| holds(report));
+                    selected.map(|(device, _)| device).collect()
+                };
+                MonitorDevices {
+                    open: select(|_| true),
+                    unplugging: select(|report| report.unplugging),
+                    unplugged: select(|report| report.unplugged),
+                }
+            }),
         },
         snapshots: status.snapshots.iter().copied().map(SnapshotId).collect(),
         migration: monitor.migration().map(|id| MonitorMigration {

@@ -9,8 +9,8 @@ use cluster_model::replicated::level::{DISCARDS, FREE_PAGES, GUEST_ANNOUNCES};
 use cluster_model::{Bus, ClusterState, Name, NodeId, Snapshot, Token, Vm, VmId, VmUuid, VolumeId};
 pub use proto::machine_file::Incoming;
 use proto::machine_file::{
-    self, MachineDisk, MachineImage, MachineNic, MachineQemu, MachineRelay, MachineSnapshot,
-    MachineWishes,
+    self, MachineDevices, MachineDisk, MachineImage, MachineNic, MachineQemu, MachineRelay,
+    MachineSnapshot, MachineWishes,
 };
 
 use crate::host::broker::{self, BrokerError};
@@ -110,6 +110,31 @@ impl Files<'_> {
         })
     }
 
+    /// `may_be_larger`: an interrupted resize may have left a file larger than its record says.
+    fn disks(self, may_be_larger: bool) -> Result<Vec<MachineDisk>, BrokerError> {
+        let vm = self.vm;
+        let disks = vm.disks.iter().map(|disk| {
+            let file = self.file(disk.volume, &disk.path, disk.size_bytes)?;
+            Ok(MachineDisk {
+                bus: disk.bus,
+                slot: disk.slot,
+                exact_size: may_be_larger && self.state.may_be_larger(vm, disk),
+                ..file
+            })
+        });
+        let mut disks: Vec<MachineDisk> = disks.collect::<Result<_, BrokerError>>()?;
+        for snapshot in vm.written_snapshots() {
+            for (disk, file) in disks.iter_mut().zip(&snapshot.files) {
+                disk.snapshots.push(MachineSnapshot {
+                    id: snapshot.id,
+                    keeps: snapshot.keeps,
+                    path: file.path.clone(),
+                });
+            }
+        }
+        Ok(disks)
+    }
+
     fn image(self, name: &Name) -> Result<MachineImage, BrokerError> {
         let image = self.state.images.get(name);
         let image = image.ok_or_else(|| self.missing(format!("of image {name}")))?;
@@ -179,6 +204,52 @@ pub fn wishes(
     })
 }
 
+fn nics(
+    state: &ClusterState,
+    vm: &Vm,
+    (node, token): (NodeId, Token),
+    bridges: &BTreeMap<String, String>,
+) -> Vec<MachineNic> {
+    let nics = match vm.exported {
+        true => &[][..],
+        false => &vm.spec.nics,
+    };
+    nics.iter()
+        .map(|nic| (nic, state.port_of(nic, node)))
+        .enumerate()
+        .map(|(number, (nic, (bridge, vlan)))| MachineNic {
+            tap: tap_name(token, number),
+            bridge: bridges
+                .get(bridge)
+                .map_or(bridge, String::as_str)
+                .to_owned(),
+            vlan,
+            model: nic.model,
+            mtu: nic.mtu,
+            slot: nic.slot,
+            mac: nic.mac.clone(),
+            guest_announces: state.level >= GUEST_ANNOUNCES,
+        })
+        .collect()
+}
+
+/// The devices of a running VM, as its monitor is told them.
+pub(crate) fn devices(
+    state: &ClusterState,
+    vm: &Vm,
+    place: Place<'_>,
+    bridges: &BTreeMap<String, String>,
+) -> Result<MachineDevices, BrokerError> {
+    let relays = place.relays;
+    Ok(MachineDevices {
+        disks: Files { state, vm, relays }.disks(false)?,
+        nics: nics(state, vm, (place.node, vm.ownership.token), bridges),
+        removed: state.device_changes(vm).removed,
+        attaching: vm.hotplug.attaching,
+        problem: None,
+    })
+}
+
 /// Writes the machine file of `vm` for a monitor on this node under `token`; `bridges` are those that
 /// are called otherwise on this host.
 ///
@@ -197,27 +268,9 @@ pub fn write(
         vm,
         relays: place.relays,
     };
-    let disks = vm.disks.iter().map(|disk| {
-        let file = files.file(disk.volume, &disk.path, disk.size_bytes)?;
-        Ok(MachineDisk {
-            bus: disk.bus,
-            slot: disk.slot,
-            exact_size: incoming.is_none() && state.may_be_larger(vm, disk),
-            ..file
-        })
-    });
-    let mut disks: Vec<MachineDisk> = disks.collect::<Result<_, BrokerError>>()?;
-    for snapshot in vm.written_snapshots() {
-        for (disk, file) in disks.iter_mut().zip(&snapshot.files) {
-            disk.snapshots.push(MachineSnapshot {
-                id: snapshot.id,
-                keeps: snapshot.keeps,
-                path: file.path.clone(),
-            });
-        }
-    }
-    let port = |nic| state.port_of(nic, place.node);
-    let has_vlan = vm.spec.nics.iter().any(|nic| port(nic).1.is_some());
+    let disks = files.disks(incoming.is_none())?;
+    let nics = nics(state, vm, (place.node, token), bridges);
+    let has_vlan = (vm.spec.nics.iter()).any(|nic| state.port_of(nic, place.node).1.is_some());
     let version = match vm.written_snapshots().next() {
         _ if vm.exported => machine_file::VERSION_OF_EXPORTS,
         _ if vm.pc().is_some() && vm.spec.uuid.is_some() => machine_file::VERSION_WITH_UUID,
@@ -225,28 +278,6 @@ pub fn write(
         None => machine_file::VERSION,
         Some(_) => machine_file::VERSION_WITH_SNAPSHOTS,
     };
-    let nics = match vm.exported {
-        true => &[][..],
-        false => &vm.spec.nics,
-    };
-    let nics = nics
-        .iter()
-        .map(|nic| (nic, port(nic)))
-        .enumerate()
-        .map(|(number, (nic, (bridge, vlan)))| MachineNic {
-            tap: tap_name(token, number),
-            bridge: bridges
-                .get(bridge)
-                .map_or(bridge, String::as_str)
-                .to_owned(),
-            vlan,
-            model: nic.model,
-            mtu: nic.mtu,
-            slot: nic.slot,
-            mac: nic.mac.clone(),
-            guest_announces: state.level >= GUEST_ANNOUNCES,
-        })
-        .collect();
     let contents = machine_file::MachineFile {
         version,
         vm_id: vm.id,
@@ -276,7 +307,13 @@ pub fn write(
         confinement: Confinement::default(),
     };
     // While storage stalls, the monitor holds what QEMU has asked of each disk.
-    let held_mib = vm.pc().map_or(0, |_| NBD_HELD_MIB * vm.disks.len() as u64);
+    let disks = vm.disks.len() as u64
+        + if vm.supports_hotplug() {
+            SPARE_DISKS
+        } else {
+            0
+        };
+    let held_mib = vm.pc().map_or(0, |_| NBD_HELD_MIB * disks);
     Ok(MachineFile {
         vm: vm.id,
         limits: cgroups::limits(vm.spec.memory_mib + held_mib, vm.spec.vcpus),
@@ -286,6 +323,9 @@ pub fn write(
 
 /// What one connection of the NBD server has in hand at most.
 const NBD_HELD_MIB: u64 = 64;
+
+/// The hot-added disks that a memory limit allows for. More of them fit unless all have their queues full of large requests.
+const SPARE_DISKS: u64 = 8;
 
 /// The tap device of a machine's network interface, at most 15 bytes. A token belongs to one grant, so
 /// the taps of a migration's two sides never collide, wherever they are.

@@ -23,12 +23,14 @@ use crate::host::confine::Confiner;
 use crate::host::process;
 use crate::host::reserved_ports::ReservedPorts;
 
+mod devices;
 mod directory;
 mod monitor;
 mod snapshots;
 mod spawn;
 mod table;
 
+pub(crate) use devices::CopyTargets;
 pub use directory::{name_of_incoming, name_of_start};
 pub use monitor::{Monitor, MonitorError};
 

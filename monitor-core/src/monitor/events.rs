@@ -2,7 +2,7 @@
 //!
 //! One task handles them in order, and holds the monitor's `operation` lock for each.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use cluster_model::replicated::state::OnEnd;
@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::{Monitor, State, blocking};
 use crate::gate::Lapsed;
-use crate::hypervisor::{Disk, DiskState, MachineEvent};
+use crate::hypervisor::{Disk, DiskState, MachineEvent, WatchedDisk};
 use crate::phase::{Event, GuestEnd, Phase};
 
 /// Events of the guest, the disks and the deadline not looked at yet; a sender beyond it has said enough.
@@ -23,11 +23,13 @@ const REBOOTS_WITHIN: Duration = Duration::from_secs(60);
 
 /// An event that no request caused.
 #[derive(Debug)]
-enum MonitorEvent {
+pub(super) enum MonitorEvent {
     Lapsed(Lapsed),
     Guest,
-    Disk(usize),
+    Disk(Weak<WatchedDisk>),
 }
+
+pub(super) type EventSender = mpsc::Sender<MonitorEvent>;
 
 /// The channels on which a VM reports events. A driver creates them before the VM, then passes them to the monitor.
 #[derive(Debug)]
@@ -70,6 +72,10 @@ impl EventChannels {
         }
     }
 
+    pub(super) fn sender(&self) -> EventSender {
+        self.happened.clone()
+    }
+
     /// Starts the tasks that deliver these events, and the disks' state changes, to `monitor`.
     pub(super) fn forward_to(self, monitor: &Arc<Monitor>) {
         let EventChannels {
@@ -78,15 +84,8 @@ impl EventChannels {
             guest_says: _,
             mut guest,
         } = self;
-        for (index, disk) in monitor.machine.disks().iter().enumerate() {
-            let (mut watch, happened) = (disk.watch(), happened.clone());
-            tokio::spawn(async move {
-                while watch.changed().await.is_ok() {
-                    if happened.send(MonitorEvent::Disk(index)).await.is_err() {
-                        return;
-                    }
-                }
-            });
+        for disk in monitor.machine.current_disks() {
+            monitor.watch_disk(&disk);
         }
         tokio::spawn(async move {
             while guest.recv().await.is_some() {
@@ -100,6 +99,18 @@ impl EventChannels {
 }
 
 impl Monitor {
+    /// Turns a disk's state changes into events, until the disk is closed.
+    pub(super) fn watch_disk(&self, disk: &Arc<WatchedDisk>) {
+        let (mut watch, disk, events) = (disk.watch(), Arc::downgrade(disk), self.events.clone());
+        tokio::spawn(async move {
+            while watch.changed().await.is_ok() {
+                if events.send(MonitorEvent::Disk(disk.clone())).await.is_err() {
+                    return;
+                }
+            }
+        });
+    }
+
     /// Handles one event under the `operation` lock.
     async fn handle_event(&self, event: MonitorEvent) {
         let _operation = self.operation.lock().await;
@@ -128,7 +139,7 @@ impl Monitor {
                     self.guest_ended(event).await;
                 }
             }
-            MonitorEvent::Disk(index) => self.disk_changed(index),
+            MonitorEvent::Disk(disk) => self.disk_changed(&disk),
         }
     }
 
@@ -209,8 +220,10 @@ impl Monitor {
         }
     }
 
-    fn disk_changed(&self, index: usize) {
-        let Some(disk) = self.machine.disks().get(index) else {
+    fn disk_changed(&self, changed: &Weak<WatchedDisk>) {
+        let mut disks = self.machine.current_disks().into_iter().enumerate();
+        let Some((index, disk)) = disks.find(|(_, disk)| Arc::as_ptr(disk) == changed.as_ptr())
+        else {
             return;
         };
         let state = disk.watch().borrow().state.clone();
@@ -260,10 +273,7 @@ impl State {
 }
 
 /// Handles events in order until the monitor is dropped.
-async fn handle_events(
-    monitor: std::sync::Weak<Monitor>,
-    mut events: mpsc::Receiver<MonitorEvent>,
-) {
+async fn handle_events(monitor: Weak<Monitor>, mut events: mpsc::Receiver<MonitorEvent>) {
     while let Some(event) = events.recv().await {
         let Some(monitor) = monitor.upgrade() else {
             return;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cluster_model::ids::Token;
 use futures::future::try_join_all;
+use proto::machine_file::MachineDevices;
 
 use super::{Monitor, blocking, wants_rekey};
 use crate::gate::StaleIncarnation;
@@ -131,6 +132,15 @@ impl Monitor {
     /// # Errors
     /// See [`MonitorRekeyError`].
     pub async fn rekey(&self, token: Token, nonce: u64) -> Result<(), MonitorRekeyError> {
+        self.rekey_devices((token, nonce), None).await
+    }
+
+    /// Like [`Monitor::rekey`]. `devices` are those that were claimed, which may have changed since the last token.
+    pub(crate) async fn rekey_devices(
+        &self,
+        (token, nonce): (Token, u64),
+        devices: Option<&MachineDevices>,
+    ) -> Result<(), MonitorRekeyError> {
         let _operation = self.operation.lock().await;
         self.check_call(token, Some(nonce), false)?;
         let (present, running) = {
@@ -143,7 +153,12 @@ impl Monitor {
             self.step(Event::LeaseLapsed)?;
         }
         self.lock().phase.after(Event::Rekeyed)?;
-        let disks = self.machine.disks().iter().enumerate();
+        // A repeated call may come after later changes under the same token.
+        if let Some(devices) = devices.filter(|_| present < token) {
+            self.switch_to_copies(devices);
+            self.close_detached(devices);
+        }
+        let disks = self.machine.current_disks().into_iter().enumerate();
         try_join_all(disks.map(|(index, disk)| async move {
             let under = disk.watch().borrow().token;
             let settled = under == token && !wants_rekey(&disk.watch().borrow().state);

@@ -1,6 +1,7 @@
 //! Starts, tracks and cancels the monitor's migrations, as source or destination.
 
 mod channels;
+mod in_place;
 mod listeners;
 mod post_copy;
 mod sink;
@@ -33,6 +34,8 @@ use crate::hypervisor::{IncomingMemory, OutgoingMemory};
 use crate::phase::{Event, Phase};
 pub use channels::ExpectError;
 pub(crate) use channels::FINGERPRINT_BYTES;
+pub(crate) use in_place::CopyRequest;
+pub(super) use in_place::DiskCopy;
 pub(crate) use storage::MovedSnapshotFile;
 use storage::{IncomingDisk, OutgoingDisk, StorageCopy};
 
@@ -60,6 +63,12 @@ pub struct SendRequest {
     pub(crate) by_rdma: bool,
     /// W3C; empty while tracing is off.
     pub(crate) traceparent: String,
+}
+
+/// What a source sends.
+enum Job {
+    Vm(Box<SendRequest>),
+    Disks(CopyRequest),
 }
 
 /// Why nothing is sent.
@@ -111,6 +120,8 @@ pub enum IncomingError {
 pub(super) struct Migration {
     pub(super) id: MigrationId,
     pub(super) side: Side,
+    /// Whether the guest stays in this monitor.
+    in_place: bool,
     pub(super) permit_ns: u64,
     pub(super) running_ns: u64,
 }
@@ -156,6 +167,14 @@ impl Monitor {
     /// # Errors
     /// See [`SendRefused`].
     pub fn send(self: &Arc<Self>, request: SendRequest) -> Result<(), SendRefused> {
+        self.begin(Job::Vm(Box::new(request)))
+    }
+
+    fn begin(self: &Arc<Self>, job: Job) -> Result<(), SendRefused> {
+        let (migration, cap) = match &job {
+            Job::Vm(request) => (request.id, request.options.cap.clone()),
+            Job::Disks(request) => (request.id, request.cap.clone()),
+        };
         let (status, watch_status) = watch::channel(SendStatus::default());
         let (cancel, abandon, over) = (
             CancellationToken::new(),
@@ -172,7 +191,7 @@ impl Monitor {
                 ..
             }) = &state.migration
             {
-                if *id == request.id {
+                if *id == migration {
                     return Ok(());
                 }
                 if !over.is_cancelled() {
@@ -188,19 +207,25 @@ impl Monitor {
                 abandon: abandon.clone(),
                 over: over.clone(),
                 failure: failure.clone(),
-                cap: request.options.cap.clone(),
+                cap,
                 disks: disks.clone(),
             };
             state.migration = Some(Migration {
-                id: request.id,
+                id: migration,
                 side,
+                in_place: matches!(job, Job::Disks(_)),
                 permit_ns: 0,
                 running_ns: 0,
             });
         }
-        tracing::info!(migration = %request.id, to = ?request.addresses, "sending the VM");
-        let span = tracing::info_span!("send the machine", migration = %request.id);
-        crate::telemetry::lies_under(&span, &request.traceparent);
+        let span = tracing::info_span!("send the machine", %migration);
+        match &job {
+            Job::Vm(request) => {
+                tracing::info!(%migration, to = ?request.addresses, "sending the VM");
+                crate::telemetry::lies_under(&span, &request.traceparent);
+            }
+            Job::Disks(_) => tracing::info!(%migration, "moving the disks in place"),
+        }
         let monitor = self.clone();
         tokio::spawn(relay(
             Arc::downgrade(self),
@@ -210,7 +235,15 @@ impl Monitor {
         tokio::spawn(relay(Arc::downgrade(self), disks, over.clone()));
         tokio::spawn(final_sent(watch_status, over.clone()));
         let sending = async move {
-            let attempt = monitor.attempt(request, (status, copied), cancel);
+            let attempt = async {
+                match job {
+                    Job::Vm(request) => monitor.attempt(*request, (status, copied), cancel).await,
+                    Job::Disks(request) => {
+                        let moved = monitor.move_in_place(request, (status, copied), cancel);
+                        moved.await.map_err(|error| error.to_string())
+                    }
+                }
+            };
             let ended = tokio::select! {
                 ended = attempt => ended,
                 () = abandon.cancelled() => Err("the cluster aborted the migration".into()),
@@ -246,16 +279,21 @@ impl Monitor {
     }
 
     /// The disks that go along, then their snapshots' files.
-    async fn open_leaving(&self, request: &SendRequest) -> Result<Vec<OutgoingDisk>, String> {
+    async fn open_leaving(
+        &self,
+        numbers: &[u32],
+        snapshot_files: &[MovedSnapshotFile],
+    ) -> Result<Vec<OutgoingDisk>, String> {
+        let disks = self.machine.current_disks();
         let own = |number: usize| {
-            let disk = self.machine.disks().get(number);
+            let disk = disks.get(number);
             disk.ok_or("a disk to be copied does not belong to the VM")
         };
         let mut leaving = Vec::new();
-        for number in &request.disks {
+        for number in numbers {
             leaving.push(OutgoingDisk::disk(own(*number as usize)?.clone()));
         }
-        for moved in &request.snapshot_files {
+        for moved in snapshot_files {
             let opened = self.open_file(moved.disk, &moved.path, moved.token).await;
             let file = opened.map_err(|error| error.to_string())?;
             leaving.push(OutgoingDisk::snapshot(
@@ -283,7 +321,9 @@ impl Monitor {
         let connector = self
             .connector(&request)
             .map_err(|error| error.to_string())?;
-        let disks = self.open_leaving(&request).await?;
+        let disks = self
+            .open_leaving(&request.disks, &request.snapshot_files)
+            .await?;
         let along = (!disks.is_empty()).then(|| {
             Arc::new(StorageCopy::begin(
                 disks,
@@ -478,6 +518,7 @@ impl Monitor {
             state.migration = Some(Migration {
                 id,
                 side,
+                in_place: false,
                 permit_ns: 0,
                 running_ns: 0,
             });
@@ -571,7 +612,8 @@ impl Monitor {
 impl Migration {
     /// The guest was let go, out of phase `was`.
     pub(super) fn ran(&mut self, was: Phase, permit_ns: u64, running_ns: u64) {
-        if was == Phase::Complete {
+        let has_switched = self.in_place && matches!(was, Phase::Quiet { .. });
+        if was == Phase::Complete || has_switched {
             (self.permit_ns, self.running_ns) = (permit_ns, running_ns);
         }
     }

@@ -74,6 +74,7 @@ impl Monitor {
             let mut state = self.lock();
             state.said_quiet = false;
             state.serving = None;
+            state.disk_copies.clear();
             if let Some(migration) = &mut state.migration {
                 migration.ran(was, permit_ns, running_ns);
             }
@@ -105,7 +106,7 @@ impl Monitor {
     fn check_disks(&self) {
         let refused = self
             .machine
-            .disks()
+            .current_disks()
             .iter()
             .any(|disk| wants_rekey(&disk.watch().borrow().state));
         if refused {

@@ -164,7 +164,7 @@ impl Monitor {
         if self.lock().saving.is_some() {
             return Ok(());
         }
-        let disks = self.machine.disks();
+        let disks = &self.machine.current_disks();
         let current = || disks.first()?.keeping().written_snapshot();
         let contents = wanted.iter().filter(|it| it.keeps == Keeps::Contents);
         let older = contents.max_by_key(|it| it.id);
@@ -244,7 +244,7 @@ impl Monitor {
     }
 
     async fn save_memory(&self, snapshot: &ActiveSnapshot, token: Token) -> Result<(), HostError> {
-        let path = snapshot.files.get(self.machine.disks().len());
+        let path = snapshot.files.get(self.machine.current_disks().len());
         let path = path.ok_or("no memory file was specified")?;
         let ways = self.lock().ways.clone();
         let file = self
@@ -268,7 +268,7 @@ impl Monitor {
 
     fn disks_are_ready(&self) -> bool {
         let is_ready = |disk: &Arc<WatchedDisk>| disk.watch().borrow().state == DiskState::Ready;
-        self.machine.disks().iter().all(is_ready)
+        self.machine.current_disks().iter().all(is_ready)
     }
 
     async fn keep(
@@ -279,7 +279,7 @@ impl Monitor {
         grown: &[(usize, u64)],
     ) -> Result<(), SnapshotError> {
         self.check_call(token, Some(nonce), true)?;
-        let disks = self.machine.disks();
+        let disks = &self.machine.current_disks();
         // Opened before anything waits for it.
         let mut new = Vec::new();
         for (index, disk) in disks.iter().enumerate() {
@@ -353,7 +353,7 @@ impl Monitor {
         ids: &[SnapshotId],
         new: Vec<Vec<SnapshotWriter>>,
     ) -> Result<(), SnapshotError> {
-        let disks = self.machine.disks();
+        let disks = &self.machine.current_disks();
         if !self.disks_are_ready() {
             return Err(SnapshotError::StorageWaits);
         }
@@ -391,7 +391,7 @@ impl Monitor {
     ) -> Result<SnapshotWriter, SnapshotError> {
         let path = snapshot.files.get(disk).map_or("", String::as_str);
         let file = self.open_file(disk, path, token).await?;
-        let disk_bytes = self.machine.disks()[disk].size_bytes();
+        let disk_bytes = self.machine.current_disks()[disk].size_bytes();
         Ok(SnapshotWriter::new(
             snapshot.id,
             snapshot.keeps,
@@ -408,7 +408,7 @@ impl Monitor {
         token: Token,
     ) -> Result<SnapshotWriter, SnapshotError> {
         let file = self.open_file(disk, path, token).await?;
-        let disk_bytes = self.machine.disks()[disk].size_bytes();
+        let disk_bytes = self.machine.current_disks()[disk].size_bytes();
         let (found, expected) = (file.size_bytes(), snapshot.keeps.file_bytes(disk_bytes));
         if found != expected {
             return Err(SnapshotError::Size {

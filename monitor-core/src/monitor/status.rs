@@ -2,6 +2,7 @@
 
 use cluster_model::MonitorPhase;
 use cluster_model::node::phase::Phase;
+use cluster_model::replicated::state::Device;
 use migration_core::{
     CopyStage, CopyStatus, PostCopyStatus, ReceiveStage, ReceiveStatus, SendStage, SendStatus,
 };
@@ -10,7 +11,7 @@ use proto::monitor as wire;
 use super::Monitor;
 use super::migration::{Migration, Side};
 use super::shutdown::Shutdown;
-use crate::hypervisor::{Disk, DiskState, GuestReport};
+use crate::hypervisor::{Disk, DiskState, GuestReport, Hotplug, PlugState};
 
 /// The wire's form of a phase.
 pub fn wire_phase(phase: Phase) -> wire::Phase {
@@ -57,9 +58,12 @@ impl Monitor {
             version: env!("CARGO_PKG_VERSION").into(),
             incoming_addresses: state.incoming_addresses.clone(),
             said_quiet: state.said_quiet,
-            writes_unanswered: machine.disks().iter().any(|disk| disk.writes_unanswered()),
+            writes_unanswered: machine
+                .current_disks()
+                .iter()
+                .any(|disk| disk.writes_unanswered()),
             storage_waits: machine
-                .disks()
+                .current_disks()
                 .iter()
                 .any(|disk| disk.watch().borrow().state != DiskState::Ready),
             storage_says: self.storage_says().unwrap_or_default(),
@@ -87,6 +91,8 @@ impl Monitor {
                 .map(ToString::to_string)
                 .collect(),
             move_blocked: migration_blocker(tidings.move_blocked, machine.gate().is_paused()),
+            devices: machine.hotplug().map(devices),
+            copies_disks: machine.disk_files().is_some(),
             to_restart: state.to_restart,
             channel_fingerprint: self.identity.fingerprint().0.to_vec(),
             measures: measures.into_iter().map(Into::into).collect(),
@@ -95,14 +101,14 @@ impl Monitor {
 
     /// Those that all its disks keep up.
     pub(super) fn snapshots(&self) -> Vec<u64> {
-        let disks = self.machine.disks();
+        let disks = self.machine.current_disks();
         let first = disks.first().map(|disk| disk.keeping().ids());
         first.into_iter().flatten().map(|id| id.0).collect()
     }
 
     /// Why a disk's server does not do what is asked, if one does not.
     pub(super) fn storage_says(&self) -> Option<String> {
-        let disks = self.machine.disks().iter();
+        let disks = self.machine.current_disks().into_iter();
         disks
             .map(|disk| disk.watch().borrow().state.clone())
             .find_map(|state| match state {
@@ -118,7 +124,7 @@ impl Monitor {
             memory_resident_bytes: host.memory_resident_bytes,
             ..Default::default()
         };
-        for disk in self.machine.disks() {
+        for disk in self.machine.current_disks() {
             let disk = disk.statistics();
             usage.disk_read_bytes += disk.read_bytes;
             usage.disk_written_bytes += disk.written_bytes;
@@ -127,6 +133,20 @@ impl Monitor {
         }
         usage
     }
+}
+
+fn devices(hotplug: &dyn Hotplug) -> wire::Devices {
+    let device = |(device, state)| {
+        let (Device::Disk(slot) | Device::Nic(slot)) = device;
+        wire::Device {
+            is_nic: matches!(device, Device::Nic(_)),
+            slot: slot.into(),
+            unplugging: state == PlugState::Unplugging,
+            unplugged: state == PlugState::Unplugged,
+        }
+    };
+    let devices = hotplug.devices().into_iter().map(device).collect();
+    wire::Devices { devices }
 }
 
 fn guest(report: GuestReport) -> wire::GuestReport {
@@ -154,6 +174,9 @@ fn progress(migration: &Migration) -> wire::MigrationProgress {
         } => {
             let mut progress = sending(&status.borrow());
             progress.disks = copy(&disks.borrow());
+            if let Some(timings) = &mut progress.timings {
+                timings.running_ns = migration.running_ns;
+            }
             progress.migration_id = migration.id.0;
             if !failure.borrow().is_empty() {
                 progress.failure = failure.borrow().clone();

@@ -456,7 +456,12 @@ impl World {
                 let along = self.rng.random_ratio(1, 3);
                 let to = volumes[self.rng.random_range(0..volumes.len())];
                 if along || state.vms[&vm].ownership.owner != Some(node) {
-                    let storage = along.then_some(StorageMove { volume: Some(to) });
+                    let stays = state.vms[&vm].ownership.owner == Some(node);
+                    let storage = along.then_some(StorageMove {
+                        volume: Some(to),
+                        // Monitors of older releases need a second monitor.
+                        in_place: stays && !state.applied.0.is_multiple_of(3),
+                    });
                     self.ask_for(Command::QueueMigration {
                         vm,
                         to: node,

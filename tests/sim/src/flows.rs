@@ -377,7 +377,20 @@ impl World {
             }
             Step::Confirm => self.confirm(node, flow),
             Step::Rekey { nonce, token } => {
-                self.ask_monitor(node, flow, nonce, MonitorCall::Rekey(token));
+                let known = flow.core.state().vms.get(&flow.core.vm());
+                let files = known.map(|known| self.files(known)).unwrap_or_default();
+                self.ask_monitor(node, flow, nonce, MonitorCall::Rekey(token, files));
+            }
+            Step::CopyDisks { nonce, migration } => {
+                let moved = (flow.core.state()).as_received(flow.core.vm(), Some(migration));
+                let moved = moved.expect("the VM of an active migration");
+                let copy = moved.disks.iter().find(|disk| !disk.made);
+                let token = copy.expect("a disk that moves").since;
+                let call = MonitorCall::CopyDisks(migration, self.files(&moved), token);
+                self.ask_monitor(node, flow, nonce, call);
+            }
+            Step::MakeNewDisk { .. } | Step::SetDevices { .. } => {
+                unreachable!("simulated monitors report no devices")
             }
             Step::Run(permit) => {
                 let session = self.daemon(node).map_or(0, |daemon| daemon.session());
@@ -580,7 +593,7 @@ impl World {
             return self.wait_for(node, flow, Waits::Time(answer), soon);
         }
         let rpc = self.rpc(node, flow.id);
-        let view = matches!(call, MonitorCall::Rekey(_));
+        let view = matches!(call, MonitorCall::Rekey(..));
         let lenient = matches!(call, MonitorCall::Describe);
         let patience = if view {
             REKEY_PATIENCE

@@ -198,7 +198,7 @@ impl World {
                 }
                 self.permitted(node, nonce, &offered).err()
             }
-            MonitorCall::Rekey(token) => {
+            MonitorCall::Rekey(token, files) => {
                 let refused = older(monitor, token);
                 monitor.highest = monitor.highest.max(token);
                 if monitor.phase == Phase::Stopping && goes_on {
@@ -213,6 +213,11 @@ impl World {
                     after.err().map(|why| why.to_string())
                 });
                 if refused.is_none() {
+                    let is_switched = |(copies, _): &mut (Vec<File>, Token)| *copies == files;
+                    if monitor.said_quiet && monitor.copies.take_if(is_switched).is_some() {
+                        monitor.files = files;
+                        self.counts.switches += 1;
+                    }
                     let wants =
                         monitor.in_doubt || monitor.phase == Phase::Refused { rekeyed: false };
                     if monitor.token != token || wants {
@@ -280,6 +285,18 @@ impl World {
             } => match monitor.phase {
                 Phase::Running => {
                     self.begin_sending(node, nonce, migration, peer, peer_nonce);
+                    None
+                }
+                phase => Some(format!("it is {phase}")),
+            },
+            MonitorCall::CopyDisks(migration, files, token) => match monitor.phase {
+                _ if monitor.part.as_ref().is_some_and(|it| it.id == migration) => None,
+                Phase::Running => {
+                    let mut part = Part::new(migration, Side::Source, node, None);
+                    part.welcomed = true;
+                    (monitor.part, monitor.copies) = (Some(part), Some((files, token)));
+                    let copied = self.now + self.rng.random_range(50 * MS..2 * S);
+                    self.at(copied, Event::Copied { node, nonce });
                     None
                 }
                 phase => Some(format!("it is {phase}")),
@@ -802,6 +819,7 @@ impl World {
             return;
         };
         monitor.part = Some(Part::new(migration, Side::Source, peer, Some(peer_nonce)));
+        monitor.copies = None;
         let (here, there) = (
             Place::Monitor(node, nonce),
             Place::Monitor(peer, peer_nonce),
@@ -860,12 +878,13 @@ impl World {
             .monitors
             .get(&part.peer_nonce.unwrap_or(0));
         let there = there.filter(|there| there.vm == monitor.vm && there.phase == Phase::Incoming);
-        let Some(there) = there else {
+        let there = there.map(|there| (there.files.clone(), there.token));
+        let Some((files, to)) = monitor.copies.clone().or(there) else {
             return Err("the destination has gone".into());
         };
-        let pairs = monitor.files.clone().into_iter().zip(there.files.clone());
+        let pairs = monitor.files.clone().into_iter().zip(files);
         let moved: Vec<_> = pairs.filter(|(here, there)| here != there).collect();
-        let (from, to) = (monitor.token, there.token);
+        let from = monitor.token;
         let breaks = !moved.is_empty() && self.now < self.calm_at && self.rng.random_ratio(1, 20);
         if breaks {
             return Err("the link broke as the last of the disks went".into());

@@ -171,6 +171,7 @@ struct Sums {
     flushes: AtomicU64,
     claims_in_part: AtomicU64,
     copies: AtomicU64,
+    switches: AtomicU64,
     snapshots: AtomicU64,
     deletes: AtomicU64,
     creates: AtomicU64,
@@ -200,6 +201,7 @@ fn seeds(args: &Args, threads: usize) -> ExitCode {
         add(&sums.flushes, world.counts.flushes);
         add(&sums.claims_in_part, world.counts.claims_in_part);
         add(&sums.copies, world.counts.copies);
+        add(&sums.switches, world.counts.switches);
         add(&sums.snapshots, world.counts.snapshots);
         add(&sums.deletes, world.counts.deletes);
         add(&sums.creates, world.counts.creates);
@@ -224,7 +226,7 @@ fn seeds(args: &Args, threads: usize) -> ExitCode {
     let took = begun.elapsed().as_secs_f64();
     let (seeds, hours) = (get(&sums.seeds), get(&sums.simulated_us) as f64 / 3.6e9);
     let line = format!(
-        "{seeds} seeds in {took:.1} s ({:.0} a second, {:.2} simulated hours a second): {} events, {} faults, {} cutovers, {} aborts, {} nodes lost, {} flushes, {} disks that went along, {} claims that only some files acknowledged, {} changes of snapshots, {} machines deleted and {} made in their place, {} files removed, {} ways to a volume changed, {} monitors failed, {} nodes taken out, {} let in, {} changes of voters, {} snapshots installed, {} restarts from one, {} guests that ran on without a lease, {} nodes that went on alone",
+        "{seeds} seeds in {took:.1} s ({:.0} a second, {:.2} simulated hours a second): {} events, {} faults, {} cutovers, {} aborts, {} nodes lost, {} flushes, {} disks that went along, {} moves in place, {} claims that only some files acknowledged, {} changes of snapshots, {} machines deleted and {} made in their place, {} files removed, {} ways to a volume changed, {} monitors failed, {} nodes taken out, {} let in, {} changes of voters, {} snapshots installed, {} restarts from one, {} guests that ran on without a lease, {} nodes that went on alone",
         seeds as f64 / took,
         hours / took,
         get(&sums.events),
@@ -234,6 +236,7 @@ fn seeds(args: &Args, threads: usize) -> ExitCode {
         get(&sums.losses),
         get(&sums.flushes),
         get(&sums.copies),
+        get(&sums.switches),
         get(&sums.claims_in_part),
         get(&sums.snapshots),
         get(&sums.deletes),

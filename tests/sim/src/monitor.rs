@@ -89,8 +89,10 @@ impl Part {
 pub enum MonitorCall {
     /// A permit.
     Run(Offered),
-    /// Take up that token.
-    Rekey(Token),
+    /// Take up that token, for these files.
+    Rekey(Token, Vec<File>),
+    /// Move the disks in place, into these files, which are under that token.
+    CopyDisks(MigrationId, Vec<File>, Token),
     /// Stop the guest.
     Stop {
         /// Its token.
@@ -126,6 +128,8 @@ pub struct Monitor {
     pub nonce: u64,
     /// Its files, as they were found when it was built; the guest's blocks lie striped over them.
     pub files: Vec<File>,
+    /// The files of a move in place, and their token.
+    pub copies: Option<(Vec<File>, Token)>,
     /// It goes on without a lease, until the storage refuses it.
     pub runs_until_fenced: bool,
     /// What a guest that boots has read of its files so far.
@@ -182,6 +186,7 @@ impl Monitor {
         Monitor {
             vm,
             files,
+            copies: None,
             runs_until_fenced: false,
             read: BTreeMap::new(),
             nonce,

@@ -215,6 +215,8 @@ pub struct Counts {
     pub faults: u64,
     /// Cutovers.
     pub cutovers: u64,
+    /// Monitors that switched to the copies of their disks.
+    pub switches: u64,
     /// Aborted migrations.
     pub aborts: u64,
     /// Nodes declared lost.

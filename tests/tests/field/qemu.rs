@@ -4,6 +4,7 @@ mod daily;
 mod firmware;
 mod hardware;
 mod hosts;
+mod hotplug;
 mod migration;
 mod timeouts;
 mod troubles;

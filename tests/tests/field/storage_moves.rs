@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use nix::sys::signal::{Signal, kill};
 use proto::admin::MigrationState;
+use proto::testing::by_tier;
 use tests::chaos::checker::check_blocks;
-use tests::cluster::{Machine, TestCluster};
+use tests::cluster::{Machine, Setup, TestCluster};
 
 use super::snapshot_merges::{Scene, snapshot_files};
 use super::{moves, setup};
@@ -171,4 +172,67 @@ async fn snapshots_follow_the_disks_of_a_running_vm_from_nfs_to_a_directory_and_
     ensure!(cluster.wait_progress("db").await?.errors == 0);
     cluster.stop("db").await?;
     scene.check("first", &first).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_move_on_one_node_keeps_its_monitor_whether_it_is_cancelled_or_interrupted()
+-> anyhow::Result<()> {
+    let mut cluster = TestCluster::start(Setup {
+        fast: false,
+        ..setup()
+    })
+    .await?;
+    let folder = tempfile::tempdir()?;
+    let add = format!("volume add own dir:{} --nodes n1", folder.path().display());
+    cluster.does(&add).await?;
+    let id = cluster
+        .create_on(&Machine::small("db"), Some("n1"))
+        .await?
+        .id;
+    let at = cluster.local.index_of("n1")?;
+    let node = cluster.local.nodes[at].folder.clone();
+    let monitors = moves::monitors(&node);
+
+    // The guest is paused, and both copies are complete, when the log has to decide.
+    for (held, cancels) in [(1, true), (2, false)] {
+        cluster.arm("n1", "agent.before_cutover=hold")?;
+        let line = "-o json --no-wait vm move-storage db --to-volume own";
+        let asked: serde_json::Value = serde_json::from_str(&cluster.does(line).await?)?;
+        let migration = asked["id"].as_str().context("an ID")?;
+        let is_held = async || {
+            let log = std::fs::read_to_string(node.join("clusterd.log"))?;
+            Ok((log.matches("failpoint holds").count() >= held).then_some(()))
+        };
+        cluster.wait("the switch", is_held).await?;
+        if cancels {
+            cluster
+                .does(&format!("migration cancel {migration}"))
+                .await?;
+            cluster.arm("n1", "")?;
+        } else {
+            cluster.local.kill_clusterd(at);
+            cluster.arm("n1", "")?;
+            cluster.local.start_node(at)?;
+        }
+        let end = cluster.wait_migration(migration).await?;
+        ensure!(
+            (end.state() == MigrationState::Aborted) == cancels,
+            "{end:?}"
+        );
+        goes_on(&cluster, "n1").await?;
+        wait_disks(&cluster, folder.path(), usize::from(!cancels)).await?;
+    }
+    for round in 0..by_tier(3, 101) {
+        let volume = ["vol-a", "own"][round % 2];
+        let line = format!("vm move-storage db --to-volume {volume}");
+        let said = cluster.does(&line).await?;
+        ensure!(said.contains("no memory copied"), "{said}");
+        goes_on(&cluster, "n1").await?;
+        wait_disks(&cluster, folder.path(), round % 2).await?;
+    }
+    ensure!(moves::monitors(&node) == monitors);
+    cluster.stop("db").await?;
+    let files = super::files(&cluster)?;
+    ensure!(files.len() == 1, "{files:?}");
+    check_blocks(&std::fs::read(&files[0])?, id, cluster.witness("db")?)
 }

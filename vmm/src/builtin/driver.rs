@@ -102,6 +102,10 @@ impl Hypervisor for KvmDriver {
         std::mem::take(&mut *copies.unwrap_or_else(PoisonError::into_inner))
     }
 
+    fn disk_files(&self) -> Option<&dyn monitor_core::hypervisor::DiskFiles> {
+        Some(&self.platform.snapshots)
+    }
+
     async fn open_snapshot(
         &self,
         disk: usize,

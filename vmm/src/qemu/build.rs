@@ -18,16 +18,19 @@ use monitor_core::hypervisor::{Disk, Hypervisor};
 use monitor_core::monitor::{EventChannels, Monitor};
 
 use super::agent::Agent;
+use super::cdroms::{Cdroms, Medium};
 use super::compatibility::Compatibility;
 use super::consoles::{self, StderrLog, on_runtime};
-use super::drives::{Drives, Medium, serve};
+use super::disks::Disks;
+use super::exports::serve;
 use super::guest::{OutcomeReporter, QemuGuest, blocking};
 use super::guest_services::GuestServices;
+use super::hotplug::Devices;
 use super::tpm::Tpm;
 use super::{QemuDriver, VIEWERS_MAX, saved_memory};
 use crate::build_error::BuildError;
 use crate::console::Console;
-use crate::disk_server::{self, RequestGate};
+use crate::disk_server::RequestGate;
 use crate::disks::{OtherFiles, open_copies, open_disks};
 use crate::gate::{Gate, OnLapse};
 use crate::handles::Handles;
@@ -91,10 +94,19 @@ async fn build(
         wants,
         ..
     } = parts;
-    let exports = disk_server::exports(&disks, &asking, Some(&nvram));
-    for (number, socket) in qemu.disks {
-        serve(socket, exports[number].disk.clone(), false)?;
+    let served = Arc::new(Disks::new(asking.clone(), nvram.clone()));
+    for (number, (disk, config)) in disks.into_iter().zip(&file.disks).enumerate() {
+        served.insert(number, config, disk);
     }
+    for (number, socket) in qemu.disks {
+        served.serve_inherited(number, socket)?;
+    }
+    let taps = file
+        .nics
+        .iter()
+        .map(|nic| nic.device())
+        .zip(qemu.taps)
+        .collect();
     let console = Arc::<Console>::default();
     tokio::spawn(consoles::console(
         on_runtime(qemu.serial)?,
@@ -106,12 +118,10 @@ async fn build(
     let complaints = StderrLog::of("qemu", qemu.waiting.let_go()?)?;
     let guest = blocking(move || {
         let heard = complaints.clone();
-        let greeted = QemuGuest::greet(
-            (qemu.process, qemu.qmp),
-            (asking, qemu.taps),
-            wants,
-            move || heard.last_words(),
-        );
+        let greeted =
+            QemuGuest::greet((qemu.process, qemu.qmp), (asking, taps), wants, move || {
+                heard.last_words()
+            });
         greeted.map_err(|error| complaints.last_words().unwrap_or(error.to_string()).into())
     });
     let guest = guest.await?;
@@ -121,10 +131,10 @@ async fn build(
     };
     let driver = QemuDriver {
         gate: Gate::new(guest.clone(), held, on_lapse, events.lapsed())?,
-        compatibility: Arc::new(Compatibility::of(&guest, named, qemu.hardware).await?),
+        compatibility: Compatibility::of(&guest, named, qemu.hardware).await?,
         services: GuestServices::begin(guest.clone(), Agent::new(on_runtime(qemu.agent)?)),
-        drives: Drives::new(guest.clone(), exports.clone(), &media),
-        exports,
+        cdroms: Cdroms::new(guest.clone(), &media),
+        devices: Devices::start(file, (guest.clone(), served.clone()), files.clone()),
         listener: qemu.listener.map(Arc::new),
         dialer: Mutex::new(qemu.dialer),
         post_copy: qemu.has_user_faults,
@@ -136,7 +146,7 @@ async fn build(
         memory_mib: file.memory_mib,
         viewers: Arc::new(tokio::sync::Semaphore::new(VIEWERS_MAX)),
         guest,
-        disks,
+        disks: served,
         files,
         nvram,
         console,

@@ -7,6 +7,7 @@
 
 mod arguments;
 mod cpu_models;
+mod devices;
 mod firmware;
 pub mod installed;
 mod not_installed;
@@ -27,11 +28,11 @@ use std::path::{Path, PathBuf};
 use cluster_model::replicated::state::{Bus, Firmware, HardwareRevision, NicModel, Pc};
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
-use proto::machine_file::MachineQemu;
+use proto::machine_file::{MachineFile, MachineNic, MachineQemu};
 
 pub use self::arguments::cpu_model;
-pub(crate) use self::arguments::tap_mode;
 use self::arguments::{CommandLine, Inherited, InheritedTap};
+pub(crate) use self::devices::{DeviceModels, device_id, tap_mode};
 pub use self::installed::Flash;
 use self::installed::{NotInstalled, VSOCK};
 pub use self::process::Process;
@@ -74,6 +75,32 @@ pub enum StartError {
     },
 }
 
+impl StartError {
+    /// Checks that a NIC's bridge carries its largest frames.
+    pub(crate) fn check_mtu(nic: &MachineNic, tap: &PluggedTap) -> Result<(), StartError> {
+        match nic.mtu.filter(|needed| *needed > tap.mtu()) {
+            None => Ok(()),
+            Some(needed) => Err(StartError::Mtu {
+                bridge: nic.bridge.clone(),
+                needed,
+                found: tap.mtu(),
+            }),
+        }
+    }
+}
+
+/// Opens a vhost-net device for each queue of a tap, or none. Without them QEMU moves the packets itself; the guest sees the
+/// same device.
+pub(crate) fn open_vhost(file: &MachineFile, nic: &MachineNic, tap: &PluggedTap) -> Vec<File> {
+    let revision = file.boot.pc().map(|pc| pc.hardware_revision);
+    let may_use_vhost = revision >= Some(HardwareRevision::V3)
+        && nic.model == NicModel::Virtio
+        && file.qemu.as_ref().is_some_and(|qemu| qemu.kvm);
+    let open = |_| File::options().read(true).write(true).open(VHOST_NET);
+    let vhost = may_use_vhost.then(|| tap.queues().map(open).collect::<io::Result<_>>());
+    vhost.and_then(Result::ok).unwrap_or_default()
+}
+
 /// A QEMU that waits to be let go, and our ends of its connections.
 #[derive(Debug)]
 pub struct Started {
@@ -81,7 +108,8 @@ pub struct Started {
     pub process: Process,
     /// Where it is let go, and says what goes wrong.
     pub waiting: Waiting,
-    /// All that its guest can tell of how it was started: a machine goes on only where that is the same.
+    /// All that its guest can tell of how it was started: a machine goes on only where that is the same. Pluggable
+    /// devices are not included.
     pub hardware: Vec<String>,
     /// Its monitor.
     pub qmp: UnixStream,
@@ -159,13 +187,7 @@ pub fn prepare(
     };
     let qemu = file.qemu.as_ref().ok_or(StartError::NotNamed)?;
     for (nic, tap) in file.nics.iter().zip(taps.iter()) {
-        if let Some(needed) = nic.mtu.filter(|needed| *needed > tap.mtu()) {
-            return Err(StartError::Mtu {
-                bridge: nic.bridge.clone(),
-                needed,
-                found: tap.mtu(),
-            });
-        }
+        StartError::check_mtu(nic, tap)?;
     }
     Starter {
         spec,
@@ -223,7 +245,7 @@ impl Starter<'_> {
             disks: far_disks,
             cdroms: far_cdroms,
             taps: (taps.iter().zip(&file.nics))
-                .map(|(tap, nic)| self.lend_tap(&mut lent, tap, nic.model))
+                .map(|(tap, nic)| self.lend_tap(&mut lent, tap, nic))
                 .collect::<Result<_, _>>()?,
             seed: self.seed()?.map(|seed| lent.lend(seed)).transpose()?,
             tpm: far_tpm.map(|far| lent.lend(far)).transpose()?,
@@ -274,15 +296,9 @@ impl Starter<'_> {
         &self,
         lent: &mut Lent,
         tap: &PluggedTap,
-        model: NicModel,
+        nic: &MachineNic,
     ) -> io::Result<InheritedTap> {
-        let may_use_vhost = self.pc.hardware_revision >= HardwareRevision::V3
-            && model == NicModel::Virtio
-            && self.qemu.kvm;
-        let open = |_| File::options().read(true).write(true).open(VHOST_NET);
-        let vhost = may_use_vhost.then(|| tap.queues().map(open).collect::<io::Result<Vec<_>>>());
-        // Without vhost-net, QEMU moves the packets itself. The guest sees the same device.
-        let vhost = vhost.and_then(Result::ok).unwrap_or_default();
+        let vhost = open_vhost(self.spec.file(), nic, tap);
         Ok(InheritedTap {
             queues: (tap.queues().map(|queue| lent.lend(queue))).collect::<Result<_, _>>()?,
             vhost: (vhost.iter().map(|device| lent.lend(device))).collect::<Result<_, _>>()?,

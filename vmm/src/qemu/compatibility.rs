@@ -45,6 +45,13 @@ impl Compatibility {
         })
     }
 
+    /// Adds the pluggable devices that the guest has now.
+    pub fn with_devices(&self, devices: impl Iterator<Item = String>) -> Compatibility {
+        let mut all = self.clone();
+        all.hardware.extend(devices);
+        all
+    }
+
     /// Whether multifd is worth using: older versions look for zero pages on one thread.
     pub fn has_multifd(&self) -> bool {
         self.qemu.version >= QemuVersion(9, 0)

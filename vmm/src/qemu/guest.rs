@@ -1,11 +1,13 @@
 //! Implements the gate's `Guest` trait for QEMU: resumes it under a permit, and pauses it even when it does not respond.
 
+use std::collections::BTreeSet;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use cluster_model::replicated::state::Device;
 use migration_core::HostError;
 use migration_core::stream::StreamLayout;
 use monitor_core::hypervisor::{Guest, MachineEvent, PauseTimedOut};
@@ -38,7 +40,11 @@ pub(super) struct QemuGuest {
     pub qmp: Qmp,
     pub process: Process,
     pub asking: Arc<RequestGate>,
-    pub taps: Vec<PluggedTap>,
+    links: Mutex<Links>,
+    /// The IDs of removed devices, until they are handled.
+    pub deleted: watch::Sender<BTreeSet<String>>,
+    /// How many names were given to objects in QEMU.
+    names: AtomicU64,
     pub wants: Arc<OutcomeReporter>,
     /// There while its guest may run: what QEMU does by itself is held against it.
     permitted: Mutex<Option<Permitted>>,
@@ -52,6 +58,21 @@ pub(super) struct QemuGuest {
     pub passage: watch::Sender<MigrationProgress>,
     /// Whether it still has a part in an attempt to send its machine.
     pub sends: watch::Sender<bool>,
+}
+
+/// Each NIC's tap.
+pub(super) type Taps = Vec<(Option<Device>, PluggedTap)>;
+
+#[derive(Debug)]
+struct Links {
+    taps: Taps,
+    are_up: bool,
+}
+
+fn set_link(tap: &PluggedTap, up: bool) {
+    if let Err(error) = tap.set_link(up) {
+        tracing::error!(%error, up, "cannot change a network link's state");
+    }
 }
 
 /// The right to say `cont`: made of a run permit, and gone when the gate stops the guest.
@@ -143,7 +164,7 @@ impl QemuGuest {
     /// Waits for a QEMU's greeting on `socket`, and hears it from then on. `last_words` are what it said as it ended.
     pub fn greet(
         (process, socket): (Process, UnixStream),
-        (asking, taps): (Arc<RequestGate>, Vec<PluggedTap>),
+        (asking, taps): (Arc<RequestGate>, Taps),
         wants: Arc<OutcomeReporter>,
         last_words: impl Fn() -> Option<String> + Send + 'static,
     ) -> Result<Arc<QemuGuest>, QmpError> {
@@ -168,7 +189,12 @@ impl QemuGuest {
             qmp,
             process,
             asking,
-            taps,
+            links: Mutex::new(Links {
+                taps,
+                are_up: false,
+            }),
+            deleted: watch::Sender::default(),
+            names: AtomicU64::new(0),
             wants,
             permitted: Mutex::default(),
             stopped_ns: AtomicU64::new(0),
@@ -181,11 +207,46 @@ impl QemuGuest {
         Ok(guest)
     }
 
+    fn links(&self) -> MutexGuard<'_, Links> {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn set_links(&self, up: bool) {
-        for tap in &self.taps {
-            if let Err(error) = tap.set_link(up) {
-                tracing::error!(%error, up, "cannot change a network link's state");
-            }
+        let mut links = self.links();
+        links.are_up = up;
+        for (_, tap) in &links.taps {
+            set_link(tap, up);
+        }
+    }
+
+    pub fn has_taps(&self) -> bool {
+        !self.links().taps.is_empty()
+    }
+
+    /// Makes one more tap's link follow the gate.
+    pub fn add_tap(&self, device: Device, tap: PluggedTap) {
+        let mut links = self.links();
+        set_link(&tap, links.are_up);
+        links.taps.push((Some(device), tap));
+    }
+
+    /// Leaves a tap's link down for good.
+    pub fn remove_tap(&self, device: Device) {
+        let mut links = self.links();
+        for (_, tap) in links.taps.extract_if(.., |(nic, _)| *nic == Some(device)) {
+            set_link(&tap, false);
+        }
+    }
+
+    /// A name for a new block node, backend or descriptor.
+    pub fn unique_name(&self) -> String {
+        format!("added{}", self.names.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Sends a command whose result does not matter.
+    pub fn post(&self, command: &'static str, arguments: Value) {
+        if let Err(error) = self.qmp.give(command, arguments) {
+            tracing::warn!(%error, command, "cannot send a command to QEMU");
         }
     }
 
@@ -198,6 +259,11 @@ impl QemuGuest {
                 .wants
                 .ask_for(MachineEvent::Failed("the guest has panicked".into())),
             ("VSERPORT_CHANGE", _) => self.stirred.notify_one(),
+            ("DEVICE_DELETED", _) => {
+                if let Some(id) = data["device"].as_str() {
+                    self.deleted.send_if_modified(|all| all.insert(id.into()));
+                }
+            }
             ("STOP", _) => self.note_stop(),
             ("RESUME", _) => self.resumed(),
             ("MIGRATION", _) => {

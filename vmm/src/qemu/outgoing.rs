@@ -18,8 +18,8 @@ use migration_core::stream::{
     Outflow, StreamEvent, StreamFeatures, StreamLayout, StreamSource, Switchover,
 };
 use migration_core::{BoxStream, HostError, Region};
+use monitor_core::hypervisor::Disk;
 use monitor_core::hypervisor::SENT_WHILE_PAUSED;
-use nbd::Export;
 use serde_json::{Value, json};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
@@ -62,7 +62,7 @@ pub(super) struct OutgoingStream {
     pub guest: Arc<QemuGuest>,
     pub compatibility: Arc<Compatibility>,
     pub regions: Vec<Region>,
-    pub disks: Arc<[Export]>,
+    pub disks: Arc<[Arc<dyn Disk>]>,
     pub listener: Option<Arc<MigrationListener>>,
     pub attempt: Arc<Attempt>,
 }
@@ -331,15 +331,15 @@ impl OutgoingStream {
     }
 }
 
-async fn flush_ahead(disks: Arc<[Export]>, copying: CancellationToken) {
+async fn flush_ahead(disks: Arc<[Arc<dyn Disk>]>, copying: CancellationToken) {
     while copying
         .run_until_cancelled(sleep(FLUSH_EVERY))
         .await
         .is_some()
     {
-        for export in disks.iter() {
+        for disk in disks.iter() {
             // The flush at the switchover reports failures.
-            let _ = export.disk.flush().await;
+            let _ = disk.flush().await;
         }
     }
 }

@@ -213,6 +213,7 @@ impl Process {
     /// Gives it a newer token.
     pub async fn rekey(&mut self, token: u32) -> Result<(), tonic::Status> {
         let request = RekeyRequest {
+            devices: Vec::new(),
             token,
             nonce: self.nonce,
         };

@@ -158,6 +158,9 @@ pub(super) async fn run(c: &Context, args: ApplyArgs) -> Result<ExitCode, CliErr
             operations::wait(&mut connection, operation, Some(c.timeout)).await?;
         }
         reply = applied;
+        if let Some(after) = reply.after.take() {
+            reply.after = Some(super::hotplug::wait(c, &mut connection, &before, after).await?);
+        }
     }
     let after = reply.after.unwrap_or_else(|| before.clone());
     let mut all = changes::of(&before, &after);
@@ -167,7 +170,7 @@ pub(super) async fn run(c: &Context, args: ApplyArgs) -> Result<ExitCode, CliErr
         to: Some(output::bytes(growth.to_bytes)),
         at_next_start: before.node.is_empty(),
     }));
-    c.tell(&all, changes::in_words(&after, &all))
+    c.tell(&all, changes::in_words(&after, &all, args.diff))
 }
 
 #[cfg(test)]

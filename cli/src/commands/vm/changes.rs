@@ -119,7 +119,8 @@ pub fn of(before: &VmView, after: &VmView) -> Vec<Change> {
     let now = after.spec.as_ref().map(fields).unwrap_or_default();
     let mut changes = between(&wanted(before), &wanted(after));
     for change in &mut changes {
-        change.at_next_start = now.get(&change.what) != change.to.as_ref();
+        change.at_next_start = now.get(&change.what) != change.to.as_ref()
+            && !after.hotplugging.contains(&change.what);
     }
     if before.balloon_mib != after.balloon_mib {
         let left =
@@ -135,14 +136,17 @@ pub fn of(before: &VmView, after: &VmView) -> Vec<Change> {
 }
 
 /// As a table, and what there is left to do.
-pub fn in_words(vm: &VmView, changes: &[Change]) -> String {
+pub fn in_words(vm: &VmView, changes: &[Change], is_plan: bool) -> String {
     if changes.is_empty() {
         return format!("{} needs no changes", vm.name);
     }
+    let is_unfinished = |change: &Change| !is_plan && vm.hotplugging.contains(&change.what);
     let row = |change: &Change| {
         vec![
             if change.at_next_start {
                 "next start"
+            } else if is_unfinished(change) {
+                "in progress"
             } else {
                 "now"
             }
@@ -153,6 +157,12 @@ pub fn in_words(vm: &VmView, changes: &[Change]) -> String {
     let mut words = output::table_string(&["WHEN", "CHANGE"], changes.iter().map(row).collect());
     if changes.iter().any(Change::detaches) {
         words.push_str("\nThe file of a removed disk is kept: clusterctl volume files VOLUME");
+    }
+    if changes
+        .iter()
+        .any(|it| is_unfinished(it) && it.from.is_some())
+    {
+        words.push_str("\nThe guest has not released the device yet. It is removed when the guest does, or at the next start; see: clusterctl vm show");
     }
     if !vm.node.is_empty() && changes.iter().any(|change| change.at_next_start) {
         words.push_str("\nTo apply pending changes, run `vm reboot`, or `vm stop` and `vm start`. A reboot inside the guest, a migration or a failover does not apply them.");

@@ -52,7 +52,7 @@ pub struct PcArgs {
     /// nodes support.
     #[arg(long, help_heading = PC, value_name = "TYPE")]
     machine_type: Option<String>,
-    /// Set the virtual hardware revision, 1 to 3; a change applies at the next start. Default for a
+    /// Set the virtual hardware revision, 1 to 4; a change applies at the next start. Default for a
     /// new VM: the newest.
     #[arg(long, help_heading = PC, value_name = "NUMBER")]
     hardware_revision: Option<u32>,

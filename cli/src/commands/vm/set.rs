@@ -290,9 +290,13 @@ pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<Exi
         .into_inner()
         .vm
         .unwrap_or_default();
+    let after = match args.dry_run {
+        true => after,
+        false => super::hotplug::wait(c, &mut connection, &before, after).await?,
+    };
     let words = match args.accept_disks {
         true => format!("✔ accepted the disk files of {name}"),
-        false => changes::in_words(&after, &changes::of(&before, &after)),
+        false => changes::in_words(&after, &changes::of(&before, &after), args.dry_run),
     };
     for mac in removed_static_nics(&changes::wanted(&before), &changes::wanted(&after)) {
         eprintln!(

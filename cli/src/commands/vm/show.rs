@@ -83,7 +83,15 @@ pub(super) fn describe(vm: &VmView) -> String {
     lines.extend(hardware(vm));
     if let (Some(now), Some(next)) = (&vm.spec, &vm.next) {
         let pending = changes::between(now, next).into_iter();
-        lines.extend(pending.map(|change| format!("next start   {change}")));
+        lines.extend(
+            pending.map(|change| match vm.hotplugging.contains(&change.what) {
+                true => format!("hot-plugging {change}"),
+                false => format!("next start   {change}"),
+            }),
+        );
+    }
+    if !vm.hotplug_failure.is_empty() {
+        lines.push(format!("not added    {}", vm.hotplug_failure));
     }
     if !vm.resumes_from.is_empty() {
         lines.push(format!(

@@ -87,6 +87,8 @@ fn rule(command: &Command) -> Rule {
         | Command::Returned { .. }
         | Command::DisksMade { .. }
         | Command::DisksGrown { .. }
+        | Command::Hotplug { .. }
+        | Command::SwitchDisks { .. }
         | Command::Activated { .. }
         | Command::Rebooted { .. }
         | Command::Release { .. }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::FlowKind;
 use crate::ids::{MigrationId, SnapshotId, Token, VmId};
 use crate::replicated::command::ReleaseReason;
-use crate::replicated::state::MergeChange;
+use crate::replicated::state::{HotplugStep, MergeChange};
 
 /// One thing to do. The acts of one machine are carried out in their order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +83,42 @@ pub enum Act {
         vm: VmId,
         /// Which monitor.
         nonce: u64,
+    },
+    /// Make a monitor's disks and NICs match the record, and have it ask the guest for those to be removed.
+    SetDevices {
+        /// The VM.
+        vm: VmId,
+        /// Its token.
+        token: Token,
+        /// Its monitor.
+        nonce: u64,
+    },
+    /// Propose [`crate::Command::Hotplug`]. A new disk's file is created first.
+    Hotplug {
+        /// The VM.
+        vm: VmId,
+        /// Its token.
+        token: Token,
+        /// The step.
+        step: HotplugStep,
+    },
+    /// Create the files of a move in place, and have the monitor copy the disks into them.
+    CopyDisks {
+        /// The VM.
+        vm: VmId,
+        /// The migration.
+        migration: MigrationId,
+        /// The VM's monitor.
+        nonce: u64,
+    },
+    /// Propose [`crate::Command::SwitchDisks`].
+    SwitchDisks {
+        /// The VM.
+        vm: VmId,
+        /// The migration.
+        migration: MigrationId,
+        /// The VM's token.
+        expects: Token,
     },
     /// Propose [`crate::Command::Rekey`].
     Rekey {
@@ -284,6 +320,10 @@ impl Act {
             | Act::SealSnapshots { vm, .. }
             | Act::MergeSnapshot { vm }
             | Act::TellWishes { vm, .. }
+            | Act::SetDevices { vm, .. }
+            | Act::Hotplug { vm, .. }
+            | Act::CopyDisks { vm, .. }
+            | Act::SwitchDisks { vm, .. }
             | Act::Rekey { vm, .. }
             | Act::TakeUpToken { vm, .. }
             | Act::Thaw { vm, .. }
@@ -323,6 +363,10 @@ impl Act {
             | Act::SealSnapshots { .. }
             | Act::MergeSnapshot { .. }
             | Act::TellWishes { .. }
+            | Act::SetDevices { .. }
+            | Act::Hotplug { .. }
+            | Act::CopyDisks { .. }
+            | Act::SwitchDisks { .. }
             | Act::Rekey { .. }
             | Act::Kill { .. }
             | Act::StopGuest { .. }
@@ -374,7 +418,9 @@ impl Act {
             | Act::MergeSnapshot { .. } => None,
             Act::Start { .. } => Some(FlowKind::Start),
             Act::Revert { .. } => Some(FlowKind::Revert),
-            Act::TellWishes { .. } => Some(FlowKind::TellWishes),
+            Act::TellWishes { .. } | Act::SetDevices { .. } | Act::Hotplug { .. } => {
+                Some(FlowKind::TellWishes)
+            }
             Act::KeepSnapshots { .. } | Act::ReleaseSnapshots { .. } => {
                 Some(FlowKind::KeepSnapshots)
             }
@@ -382,7 +428,9 @@ impl Act {
             Act::Thaw { .. } => Some(FlowKind::Thaw),
             Act::StopGuest { .. } => Some(FlowKind::StopGuest),
             Act::PrepareIncoming { .. } => Some(FlowKind::PrepareIncoming),
-            Act::Send { .. } | Act::CancelSend { .. } => Some(FlowKind::Send),
+            Act::Send { .. } | Act::CopyDisks { .. } | Act::CancelSend { .. } => {
+                Some(FlowKind::Send)
+            }
             Act::ClaimForCutover { .. } => Some(FlowKind::ClaimForCutover),
             Act::RunAfterCutover { .. } => Some(FlowKind::RunAfterCutover),
             Act::Rekey { .. }
@@ -395,6 +443,7 @@ impl Act {
             | Act::EndPostCopy { .. }
             | Act::LeaveCopies { .. }
             | Act::ProposeAbort { .. }
+            | Act::SwitchDisks { .. }
             | Act::ReportMigration { .. } => Some(FlowKind::Propose),
         }
     }

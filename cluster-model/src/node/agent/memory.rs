@@ -199,6 +199,10 @@ impl Memory {
             | Act::RunAfterCutover { .. }
             | Act::DiscardIncoming { .. }
             | Act::TellWishes { .. }
+            | Act::SetDevices { .. }
+            | Act::Hotplug { .. }
+            | Act::CopyDisks { .. }
+            | Act::SwitchDisks { .. }
             | Act::ReportMigration { .. } => {}
         }
     }

@@ -1,5 +1,6 @@
 //! Decides the next action for a VM that this node owns, from its ownership record and its monitor.
 
+mod hotplug;
 mod migration;
 mod snapshots;
 
@@ -72,11 +73,12 @@ impl Owned<'_> {
         let record = self.record();
         let vm = self.vm.id;
         let migration = self.state.active_migration(vm);
-        if migration.is_some_and(|migration| self.view.quiet_lost.contains(&migration.id)) {
+        let in_place = migration.is_some_and(|migration| migration.options.is_in_place());
+        if !in_place && migration.is_some_and(|it| self.view.quiet_lost.contains(&it.id)) {
             return None;
         }
         if let Some(migration) = migration
-            && !record.activated
+            && (in_place || !record.activated)
         {
             // Re-keyed on the way, and gone before it ran again. It may have said quiet, and then the destination
             // may cut over: nothing starts here before that is decided.
@@ -292,7 +294,10 @@ impl Owned<'_> {
                 let acts = self.running(monitor);
                 // They may fail for long, where a volume is full: nothing else waits for them.
                 match acts.is_empty() {
-                    true => self.keep_snapshots(monitor).into_iter().collect(),
+                    true => (self.change_devices(monitor))
+                        .or_else(|| self.keep_snapshots(monitor))
+                        .into_iter()
+                        .collect(),
                     false => acts,
                 }
             }
@@ -353,6 +358,9 @@ impl Owned<'_> {
         if let Some(trouble) = self.source_trouble(monitor) {
             return vec![trouble];
         }
+        if let Some(act) = self.match_devices(monitor) {
+            return vec![act];
+        }
         // Before it is sent: its destination takes them for done.
         if monitor
             .attends
@@ -369,10 +377,17 @@ impl Owned<'_> {
             && let MigrationState::Active { expects, .. } = &migration.state
             && part.is_none_or(|part| part.id != migration.id)
         {
-            return vec![Act::Send {
-                vm,
-                migration: migration.id,
-                expects: *expects,
+            return vec![match migration.options.is_in_place() {
+                true => Act::CopyDisks {
+                    vm,
+                    migration: migration.id,
+                    nonce: monitor.nonce,
+                },
+                false => Act::Send {
+                    vm,
+                    migration: migration.id,
+                    expects: *expects,
+                },
             }];
         }
         let Some(part) = part else {
@@ -394,7 +409,7 @@ impl Owned<'_> {
                 }]
             }
             Some(known)
-                if part.side == Side::Destination
+                if (part.side == Side::Destination || known.options.is_in_place())
                     && known.to == self.view.me
                     && known.summary.is_none()
                     && matches!(known.state, MigrationState::CutOver { .. }) =>

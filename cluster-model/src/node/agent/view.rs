@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Incarnation, LogIndex, MigrationId, NodeId, SnapshotId, Token, VmId};
+use crate::node::hotplug::MonitorDevices;
 use crate::replicated::command::ReleaseReason;
 use crate::replicated::state::Quiesce;
 
@@ -80,13 +81,13 @@ pub enum FlowKind {
     End,
     /// [`super::Act::PrepareIncoming`].
     PrepareIncoming,
-    /// [`super::Act::TellWishes`].
+    /// [`super::Act::TellWishes`], [`super::Act::SetDevices`] or [`super::Act::Hotplug`].
     TellWishes,
     /// [`super::Act::Revert`].
     Revert,
     /// [`super::Act::KeepSnapshots`].
     KeepSnapshots,
-    /// [`super::Act::Send`] or [`super::Act::CancelSend`].
+    /// [`super::Act::Send`], [`super::Act::CopyDisks`] or [`super::Act::CancelSend`].
     Send,
     /// [`super::Act::ClaimForCutover`].
     ClaimForCutover,
@@ -157,6 +158,9 @@ pub struct MonitorActivity {
     /// Whether its disks wait for their storage, as on a full volume.
     #[serde(default)]
     pub storage_waits: bool,
+    /// Its disks and NICs; `None` unless it supports hot-plugging.
+    #[serde(default)]
+    pub devices: Option<MonitorDevices>,
 }
 
 /// The phases of `monitor.proto`.

@@ -6,7 +6,7 @@ use crate::ids::Token;
 use crate::node::agent::{Act, Ended, Learnt};
 use crate::ownership::permit::{ClaimAck, Confirm};
 use crate::replicated::command::ReleaseReason;
-use crate::replicated::state::{MergeChange, Migration};
+use crate::replicated::state::{HotplugStep, MergeChange, Migration};
 use crate::safeguards::Safeguard;
 
 /// The delay after a failed flow before the next decision for its VM, in ns. It doubles with each failure.
@@ -121,6 +121,18 @@ impl Flow {
                 if matches!(op, Op::MakeDisks(..)) =>
             {
                 self.ops = [program::abort(*migration, &failure.why)].into();
+                self.failure = Some(failure);
+            }
+            (Some(Act::CopyDisks { migration, .. }), _) if !matches!(op, Op::Propose(_)) => {
+                self.ops = [program::abort(*migration, &failure.why)].into();
+                self.failure = Some(failure);
+            }
+            (Some(Act::Hotplug { vm, token, .. } | Act::SetDevices { vm, token, .. }), _)
+                if matches!(op, Op::MakeNewDisk(..))
+                    || failure.kind == FailureKind::RefusedForGood =>
+            {
+                let why = failure.why.clone();
+                self.ops = [program::hotplug(*vm, *token, HotplugStep::Failed { why })].into();
                 self.failure = Some(failure);
             }
             // Retries are bounded. The requester can queue the migration again.

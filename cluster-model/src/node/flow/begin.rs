@@ -61,6 +61,16 @@ impl Flow {
             Op::ClaimRetired(token) => Step::ClaimRetired { vm, token: *token },
             Op::CommitRetired(token) => Step::CommitRetired { vm, token: *token },
             Op::TellWishes(nonce) => Step::TellWishes { nonce: *nonce },
+            Op::MakeNewDisk(token, device) => Step::MakeNewDisk {
+                vm,
+                token: *token,
+                device: *device,
+            },
+            Op::SetDevices(nonce) => Step::SetDevices { nonce: *nonce },
+            Op::CopyDisks(nonce, migration) => Step::CopyDisks {
+                nonce: *nonce,
+                migration: *migration,
+            },
             Op::SayKept(nonce, token, kept) => {
                 if let Some(say) = self.say_kept(seen.monitor(*nonce), *token, kept) {
                     self.ops.push_front(say);

@@ -9,7 +9,9 @@ use crate::node::agent::{Act, MonitorView};
 use crate::replicated::apply::disk_resize::Growth;
 use crate::replicated::command::Command;
 use crate::replicated::level::{GUEST_TIMEOUTS, SNAPSHOT_MERGES};
-use crate::replicated::state::{MergeChange, MigrationState, Pc, SnapshotChange, Vm};
+use crate::replicated::state::{
+    Device, HotplugStep, MergeChange, MigrationState, Pc, SnapshotChange, Vm,
+};
 use crate::safeguards::Safeguard;
 
 /// One operation of an act; see the [`super::Step`] of the same name.
@@ -37,6 +39,9 @@ pub(super) enum Op {
     /// The log hears that this monitor keeps these up, unless it is still saving memory for one.
     SayKept(u64, Token, Vec<SnapshotId>),
     TellWishes(u64),
+    MakeNewDisk(Token, Device),
+    SetDevices(u64),
+    CopyDisks(u64, MigrationId),
     Build(Token, Option<MigrationId>),
     Built,
     Confirm,
@@ -90,6 +95,10 @@ fn propose(command: Command) -> Op {
 
 fn snapshots(vm: VmId, change: SnapshotChange) -> Op {
     propose(Command::Snapshot { vm, change })
+}
+
+pub(super) fn hotplug(vm: VmId, token: Token, step: HotplugStep) -> Op {
+    propose(Command::Hotplug { vm, token, step })
 }
 
 pub(super) fn merge(vm: VmId, change: MergeChange) -> Op {
@@ -231,6 +240,38 @@ impl Flow {
                 None => Vec::new(),
             },
             Act::TellWishes { nonce, .. } => vec![Op::TellWishes(nonce)],
+            Act::SetDevices { nonce, .. } => vec![Op::SetDevices(nonce)],
+            Act::Hotplug { vm, token, step } => {
+                let mut ops = Vec::new();
+                if let (HotplugStep::Attach { device, .. }, Some(machine)) = (&step, self.machine())
+                {
+                    let changes = self.state.device_changes(machine);
+                    if changes.new_disk(*device).is_some_and(|disk| !disk.made) {
+                        ops = vec![Op::EnsureBroker, Op::MakeNewDisk(token, *device)];
+                    }
+                }
+                ops.push(hotplug(vm, token, step));
+                ops
+            }
+            Act::CopyDisks {
+                migration, nonce, ..
+            } => {
+                // The reserved token changes with each re-key, while the files keep the first one.
+                let known = self.state.migrations.get(&migration);
+                let copy = known.and_then(|known| known.disks.iter().find(|disk| !disk.made));
+                copy.map_or(Vec::new(), |copy| {
+                    vec![
+                        Op::EnsureBroker,
+                        Op::MakeDisks(copy.since, Some(migration)),
+                        Op::CopyDisks(nonce, migration),
+                    ]
+                })
+            }
+            Act::SwitchDisks {
+                migration, expects, ..
+            } => {
+                vec![propose(Command::SwitchDisks { migration, expects })]
+            }
             Act::TakeUpToken {
                 vm,
                 token,

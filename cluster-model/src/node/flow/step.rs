@@ -7,7 +7,7 @@ use crate::node::agent::{Ended, MonitorView};
 use crate::ownership::permit::RunPermit;
 use crate::ownership::settle::Settle;
 use crate::replicated::command::Command;
-use crate::replicated::state::{ClusterState, MigrationOptions};
+use crate::replicated::state::{ClusterState, Device, MigrationOptions};
 
 /// The flow's surroundings at the moment of a call. **The lease is read before the state**: what the log said is good
 /// for the lease that was held before it was asked, and no longer.
@@ -124,6 +124,28 @@ pub enum Step {
     TellWishes {
         /// Which monitor.
         nonce: u64,
+    },
+    /// Create the file of a disk that is being hot-added. Answer: [`Answer::Done`].
+    MakeNewDisk {
+        /// The VM.
+        vm: VmId,
+        /// Its token.
+        token: Token,
+        /// The disk.
+        device: Device,
+    },
+    /// Tell a monitor its VM's devices. Answer: [`Answer::Done`], or [`FailureKind::RefusedForGood`] if the monitor will
+    /// never add the device that is being attached.
+    SetDevices {
+        /// The monitor.
+        nonce: u64,
+    },
+    /// Have a monitor copy its disks for a move in place. Answer: [`Answer::Done`] when it has begun.
+    CopyDisks {
+        /// The monitor.
+        nonce: u64,
+        /// The migration.
+        migration: MigrationId,
     },
     /// Begin to make a monitor; it is waited for later. Answer: [`Answer::Done`] at once.
     Build {

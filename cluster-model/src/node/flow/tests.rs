@@ -112,6 +112,9 @@ fn name(step: &Step) -> String {
         Step::CommitRetired { .. } => "commit retired".into(),
         Step::KeepSnapshots { .. } => "keep snapshots".into(),
         Step::TellWishes { .. } => "tell wishes".into(),
+        Step::MakeNewDisk { .. } => "make new disk".into(),
+        Step::SetDevices { .. } => "set devices".into(),
+        Step::CopyDisks { .. } => "copy disks".into(),
         Step::EnsureBroker => "broker".into(),
         Step::MakeDisks { .. } => "make disks".into(),
         Step::Propose(command) => match &**command {

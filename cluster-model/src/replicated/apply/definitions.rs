@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  defined anew ─► name, policies, tags, CDs, balloon: at once
-//!              └─► all else: Vm::pending ─► its owner has let go of it, or it is off ─► Vm::spec, Vm::disks
+//!              └─► all else: Vm::pending ─► it is released, or a device is hot-plugged ─► Vm::spec, Vm::disks
 //! ```
 //!
 //! [`Vm::spec`] therefore always describes the running VM, and a migration's destination matches its source. A
@@ -21,7 +21,8 @@ use crate::replicated::level::{PENDING_DISKS_FOLLOW, SNAPSHOT_MERGES};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
-    ClusterState, Definition, Disk, DiskSpec, LEFTOVERS_MAX, OwnershipCause, Vm, VmSpec, own_ending,
+    ClusterState, Definition, Disk, DiskSpec, HardwareRevision, LEFTOVERS_MAX, OwnershipCause, Vm,
+    VmSpec, own_ending,
 };
 use crate::replicated::text::text;
 use crate::scheduling::placement;
@@ -42,7 +43,13 @@ impl Vm {
     /// The kept files that it is to get.
     pub(super) fn files_promised(&self) -> impl Iterator<Item = Disk> {
         let promised = self.disks_spoken_for().skip(self.disks.len());
-        promised.filter(|disk| disk.made).cloned()
+        promised.filter(|disk| self.may_have_file(disk)).cloned()
+    }
+
+    /// A hot-added disk's file is created before the log records that.
+    fn may_have_file(&self, disk: &Disk) -> bool {
+        let revision = self.spec.boot.pc().map(|pc| pc.hardware_revision);
+        disk.made || revision >= Some(HardwareRevision::V4)
     }
 }
 
@@ -84,7 +91,8 @@ impl ClusterState {
     pub(super) fn forget_pending(&mut self, entry: &Entry<'_>) {
         let waiting = self.vms.values().filter(|vm| vm.pending.is_some());
         for vm in waiting.cloned().collect::<Vec<_>>() {
-            self.keep_disks(entry, &vm, &vm.files_promised().collect::<Vec<_>>());
+            let kept: Vec<Disk> = vm.files_promised().filter(|disk| disk.made).collect();
+            self.keep_disks(entry, &vm, &kept);
             self.vms.insert(
                 vm.id,
                 Vm {
@@ -117,7 +125,11 @@ impl ClusterState {
             return Err(name_taken(text!(self.level, "VM"), name));
         }
         let mut wanted = self.definition(index, (vm, name), asked)?;
-        if !are_same_disks(&wanted.disks, &known.wanted().disks)
+        let before = known.wanted();
+        if wanted.disks != before.disks || wanted.spec.nics != before.spec.nics {
+            known.check_not_attaching()?;
+        }
+        if !are_same_disks(&wanted.disks, &before.disks)
             && !are_same_disks(&wanted.disks, &known.disks)
         {
             if let Some(why) = self.keeps_its_disks(known, &wanted.disks) {
@@ -140,8 +152,12 @@ impl ClusterState {
             .filter(is_new)
             .filter(|disk| !disk.made)
         {
-            // What lies under a token that was given before is another's.
-            disk.since = self.token_last.next().ok_or(Rejection::TokensUsedUp)?;
+            // What lies under a token that was given before is another's, unless the name is a generated one.
+            disk.since = match known.supports_hotplug() && disk.path.ends_with(&own_ending(disk.id))
+            {
+                true => known.ownership.token,
+                false => self.token_last.next().ok_or(Rejection::TokensUsedUp)?,
+            };
         }
         let mut changed = Vm {
             name: name.clone(),
@@ -149,6 +165,7 @@ impl ClusterState {
             defined: index,
             ..known.clone()
         };
+        changed.hotplug.failure = None;
         if known.ownership.owner.is_some() && known.pc().is_some() {
             let less = wanted.spec.memory_mib < known.spec.memory_mib;
             changed.wishes.balloon_mib = less.then_some(wanted.spec.memory_mib);
@@ -198,7 +215,7 @@ impl ClusterState {
         let changed = self.defined_anew(entry.index, vm, name, asked)?;
         let spoken_for: Vec<Disk> = changed.disks_spoken_for().cloned().collect();
         let mut given_back = not_among(before.disks_spoken_for(), &spoken_for);
-        given_back.retain(|disk| disk.made);
+        given_back.retain(|disk| before.may_have_file(disk));
         self.keep_disks(entry, &before, &given_back);
         self.take_kept_files(&spoken_for);
         let detail = changes_in_words(self.level, &before, &changed);

@@ -66,6 +66,7 @@ impl ClusterState {
     ) -> Applied {
         let level = self.level;
         let known = self.vm(vm)?;
+        known.check_not_attaching()?;
         let name = known.name.clone();
         let Some(disk) = known.disks.get(number as usize) else {
             return bad(format!("{name} has no disk {number}"));

@@ -135,7 +135,13 @@ impl ClusterState {
         let known = self.vm(vm)?;
         let (source, destination) = (self.node(from)?, self.node(to)?);
         let known = self.along(known, destination, storage, MigrationId(0));
-        placement::preflight(self, &known, source, destination).try_for_each(|(_, result)| result)
+        let in_place = storage.is_some_and(|storage| storage.in_place);
+        if in_place && from != to {
+            return super::specs::bad("storage", "an in-place move cannot change the VM's node");
+        }
+        let checks = placement::preflight(self, &known, source, destination);
+        let mut checks = checks.filter(|(name, _)| placement::applies(name, storage));
+        checks.try_for_each(|(_, result)| result)
     }
 
     pub(super) fn start_migration(
@@ -160,6 +166,7 @@ impl ClusterState {
             });
         }
         self.check_owner(vm, from, expects)?;
+        self.vm(vm)?.check_not_attaching()?;
         if !self.vm(vm)?.ownership.activated {
             return Err(Rejection::MigrationState {
                 migration: id,
@@ -325,6 +332,13 @@ impl ClusterState {
         let compares = entry.safeguards.hold(Safeguard::CutoverCompares);
         let migration = self.migration(id)?;
         let (vm, from, to) = (migration.vm, migration.from, migration.to);
+        if migration.options.is_in_place() {
+            return Err(wrong_state(
+                level,
+                migration,
+                "it has no destination monitor",
+            ));
+        }
         match &migration.state {
             MigrationState::Active {
                 expects: expected,
@@ -586,7 +600,7 @@ impl ClusterState {
         self.forget_old_migrations();
     }
 
-    fn forget_old_migrations(&mut self) {
+    pub(super) fn forget_old_migrations(&mut self) {
         let ended: Vec<MigrationId> = self
             .migrations
             .values()

@@ -128,6 +128,7 @@ impl ClusterState {
         if known.saving().is_some() {
             return Err(Rejection::Saving { vm });
         }
+        known.check_not_attaching()?;
         self.check_limits(known, keeps, temporary)?;
         if known.disks.is_empty() || !known.disks_made() {
             return bad(text!(

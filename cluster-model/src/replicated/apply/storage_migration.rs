@@ -9,7 +9,9 @@ use crate::ids::{MigrationId, NodeId, Token, VmId};
 use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
-use crate::replicated::state::{ClusterState, Disk, LEFTOVERS_MAX, Leftover, MigrationState};
+use crate::replicated::state::{
+    ClusterState, Disk, LEFTOVERS_MAX, Leftover, MigrationState, OwnershipCause,
+};
 use crate::replicated::text::text;
 
 impl ClusterState {
@@ -100,6 +102,36 @@ impl ClusterState {
         (known.disks, known.snapshots) = (moved.disks, moved.snapshots);
         known.left_behind = left;
         Ok(())
+    }
+
+    /// Ends a move in place. The guest is paused and its disks are flushed, so the new token needs no settle time.
+    pub(super) fn switch_disks(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: MigrationId,
+        expects: Token,
+    ) -> Applied {
+        let migration = self.migration(id)?;
+        let (vm, node) = (migration.vm, migration.from);
+        if !migration.is_active() || !migration.options.is_in_place() {
+            let cannot = "its disks cannot be switched";
+            return Err(wrong_state(self.level, migration, cannot));
+        }
+        self.check_owner(vm, node, expects)?;
+        let token = self.change_owner(entry, vm, Some(node), OwnershipCause::Rekey, false)?;
+        if let Some(migration) = self.migrations.get_mut(&id) {
+            let at = entry.index;
+            migration.state = MigrationState::CutOver { at, expects, token };
+            migration.ended_at_ms = entry.at_ms;
+        }
+        self.take_disks_along(entry, id, expects)?;
+        let objects = vec![Object::Migration(id), Object::Vm(vm), Object::Node(node)];
+        let label = self.vm_label(vm);
+        let detail = format!("{label} switched to its new disks ({expects} → {token})");
+        let kind = "migration.cut-over";
+        self.note(entry, Severity::Info, objects, kind, detail, None);
+        self.forget_old_migrations();
+        Ok(Outcome::Token(token))
     }
 
     /// What a machine's disks were before they went along is nobody's from now on.

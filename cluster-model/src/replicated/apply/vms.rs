@@ -96,6 +96,7 @@ impl ClusterState {
                 exported: false,
                 export: None,
                 generation: None,
+                hotplug: Default::default(),
                 reboots: 0,
                 leaves: false,
                 cpu: Default::default(),
@@ -421,6 +422,7 @@ impl ClusterState {
             known.is_released();
             known.wishes = Default::default();
             known.stop_timeout_s = None;
+            known.hotplug = Default::default();
             self.rest_snapshots(entry.at_ms, vm);
             self.record_release(vm);
         }

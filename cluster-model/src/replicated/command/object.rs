@@ -70,10 +70,12 @@ impl Command {
             | Command::Snapshot { vm, .. }
             | Command::GrowDisk { vm, .. }
             | Command::DisksGrown { vm, .. }
+            | Command::Hotplug { vm, .. }
             | Command::QueueMigration { vm, .. } => named_vm(state, *vm),
             Command::StartMigration { migration, .. }
             | Command::RenewMigrationToken { migration, .. }
             | Command::Cutover { migration, .. }
+            | Command::SwitchDisks { migration, .. }
             | Command::EndPostCopy { migration, .. }
             | Command::LeaveCopies { migration }
             | Command::AbortMigration { migration, .. }

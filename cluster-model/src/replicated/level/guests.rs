@@ -8,7 +8,7 @@ impl HardwareRevision {
     /// The newest revision that every node of a cluster at `level` can run.
     pub fn newest_at(level: u32) -> HardwareRevision {
         match level >= HARDWARE_REVISIONS {
-            true => HardwareRevision::V3,
+            true => HardwareRevision::V4,
             false => HardwareRevision::V1,
         }
     }

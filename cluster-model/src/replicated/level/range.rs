@@ -56,6 +56,12 @@ pub const MIGRATION_SUPPORT: u32 = 3;
 /// QEMU guests use every transport, and a migration's summary records the transport that was really used.
 pub const USED_TRANSPORTS: u32 = 3;
 
+/// Disks and NICs can be added to and removed from a running VM.
+pub const HOTPLUG: u32 = 3;
+
+/// A storage move on one node copies no memory.
+pub const IN_PLACE_MOVES: u32 = 3;
+
 /// From here on the log knows of machines whose disks may be another's since a recovery ([`crate::cluster::recovery::UnknownTokens`]).
 pub const ASKS_FOR_DISKS: u32 = 2;
 

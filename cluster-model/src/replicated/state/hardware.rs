@@ -16,6 +16,8 @@ pub enum HardwareRevision {
     V2 = 2,
     /// Network offloads, multiqueue NICs and I/O threads.
     V3 = 3,
+    /// Virtio disks and NICs are on PCI bridges that support hot-plugging.
+    V4 = 4,
 }
 
 /// A revision number that this release does not know.
@@ -25,7 +27,7 @@ pub struct UnknownRevision(u32);
 
 impl HardwareRevision {
     /// The newest revision of this release.
-    pub const NEWEST: HardwareRevision = HardwareRevision::V3;
+    pub const NEWEST: HardwareRevision = HardwareRevision::V4;
 }
 
 impl TryFrom<u32> for HardwareRevision {
@@ -36,6 +38,7 @@ impl TryFrom<u32> for HardwareRevision {
             1 => Ok(HardwareRevision::V1),
             2 => Ok(HardwareRevision::V2),
             3 => Ok(HardwareRevision::V3),
+            4 => Ok(HardwareRevision::V4),
             other => Err(UnknownRevision(other)),
         }
     }

@@ -70,6 +70,11 @@ impl MigrationOptions {
         }
     }
 
+    /// Whether only disks move, and the guest stays in its monitor.
+    pub fn is_in_place(&self) -> bool {
+        self.storage.as_ref().is_some_and(|it| it.in_place)
+    }
+
     /// The longest blackout that is accepted, ms; of options that are in force.
     pub fn blackout_max_ms(&self) -> u32 {
         let stopped_ms = self.hot_guest.unwrap_or_default().stop_max_ms();
@@ -243,6 +248,20 @@ impl Migration {
             self.state,
             MigrationState::Queued | MigrationState::Active { .. }
         )
+    }
+
+    /// The last entry before the source's monitor was free to take a new token and resume; `None` if it never is.
+    pub(crate) fn source_bound_until(&self) -> Option<LogIndex> {
+        match self.state {
+            MigrationState::Aborted { at, .. } => Some(at),
+            // The switch is itself the re-key.
+            MigrationState::CutOver { at, .. } if self.options.is_in_place() => {
+                Some(LogIndex(at.0.saturating_sub(1)))
+            }
+            MigrationState::Queued
+            | MigrationState::Active { .. }
+            | MigrationState::CutOver { .. } => None,
+        }
     }
 
     /// Under way.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::disks::{Disk, first_path, own_ending};
 use super::hardware::CpuExtras;
+use super::hotplug::{Device, Hotplug};
 use super::identity::VmUuid;
 use super::pc::{NicModel, Pc, is_default};
 use super::power_actions::PowerRequests;
@@ -39,6 +40,13 @@ pub struct NicSpec {
     /// The MTU that a virtio NIC advertises to the guest.
     #[serde(default, skip_serializing_if = "is_default")]
     pub mtu: Option<u16>,
+}
+
+impl NicSpec {
+    /// The device that the guest sees; `None` without a slot.
+    pub fn device(&self) -> Option<Device> {
+        self.slot.map(Device::Nic)
+    }
 }
 
 /// What a machine boots.
@@ -417,6 +425,9 @@ pub struct Vm {
     /// Unlike a log index, a token is not reused after a recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<Token>,
+    /// The progress of its device changes while it runs.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub hotplug: Hotplug,
 }
 
 impl Vm {

@@ -231,7 +231,18 @@ impl Monitor {
     /// # Errors
     /// See [`MonitorError`].
     pub async fn rekey(&self, token: Token) -> Result<(), MonitorError> {
+        self.rekey_devices(token, None).await
+    }
+
+    /// Like [`Monitor::rekey`], with the devices that the VM has under `token`.
+    pub(crate) async fn rekey_devices(
+        &self,
+        token: Token,
+        devices: Option<&proto::machine_file::MachineDevices>,
+    ) -> Result<(), MonitorError> {
+        let devices = devices.and_then(|devices| serde_json::to_vec(devices).ok());
         let request = wire::RekeyRequest {
+            devices: devices.unwrap_or_default(),
             token: token.0,
             nonce: self.nonce(),
         };

@@ -88,7 +88,7 @@ async fn ask_at_startup(program: &Path, option: &str) -> Result<String, String> 
     ask_within(program, &[option.as_ref()], STARTUP_PROBE_TIMEOUT).await
 }
 
-async fn ask(program: &Path, question: &[&OsStr]) -> Result<String, String> {
+pub(super) async fn ask(program: &Path, question: &[&OsStr]) -> Result<String, String> {
     ask_within(program, question, FEATURES_TIMEOUT).await
 }
 

@@ -164,7 +164,7 @@ impl<M: Send + Sync + 'static> MachineSource for Source<M> {
         let monitor = &self.monitor;
         let _operation = monitor.operation.lock().await;
         // What was promised to the guest is written from here or nowhere, and as long as that is refused it stood still.
-        if let Some(says) = refuses_promised(monitor.machine.disks()) {
+        if let Some(says) = refuses_promised(&monitor.machine.current_disks()) {
             return Err(
                 format!("the guest is waiting for storage, so it was not paused: {says}").into(),
             );
@@ -184,7 +184,8 @@ impl<M: Send + Sync + 'static> MachineSource for Source<M> {
 
     async fn drain_disks(&self) -> Result<(), HostError> {
         let machine = &self.monitor.machine;
-        let _taken_along = TakenAlong::new(machine.disks());
+        let disks = machine.current_disks();
+        let _taken_along = TakenAlong::new(&disks);
         tokio::select! {
             biased;
             // A re-key lets the machine go on while its disks drain: they are the guest's again.
@@ -195,7 +196,7 @@ impl<M: Send + Sync + 'static> MachineSource for Source<M> {
             return Err("the VM is still running".into());
         }
         if machine
-            .disks()
+            .current_disks()
             .iter()
             .any(|disk| wants_rekey(&disk.watch().borrow().state))
         {

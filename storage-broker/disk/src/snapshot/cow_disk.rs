@@ -26,7 +26,7 @@ pub struct CowDisk {
 }
 
 struct Inner {
-    disk: Arc<dyn Disk>,
+    disk: Mutex<Arc<dyn Disk>>,
     /// Whoever writes has it with others, whoever changes what is kept has it alone.
     writers: Arc<RwLock<()>>,
     kept: Mutex<Vec<Arc<SnapshotWriter>>>,
@@ -45,7 +45,7 @@ pub struct WritePause {
 impl fmt::Debug for CowDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("KeepingDisk")
-            .field("disk", &self.inner.disk)
+            .field("disk", &self.inner.disk())
             .field("kept", &self.inner.kept())
             .finish()
     }
@@ -66,6 +66,11 @@ fn rank(state: &DiskState) -> u8 {
 }
 
 impl Inner {
+    fn disk(&self) -> Arc<dyn Disk> {
+        let disk = self.disk.lock();
+        disk.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     fn kept(&self) -> Vec<Arc<SnapshotWriter>> {
         self.lock().clone()
     }
@@ -83,7 +88,7 @@ impl Inner {
     /// The disk and the files.
     fn all(&self) -> Vec<Arc<dyn Disk>> {
         let kept = self.kept().into_iter().flat_map(|kept| kept.files());
-        std::iter::once(self.disk.clone()).chain(kept).collect()
+        std::iter::once(self.disk()).chain(kept).collect()
     }
 
     /// Shows the worst state of all, and the oldest token.
@@ -114,12 +119,12 @@ impl Inner {
 
     async fn keep(&self, offset: u64, length: u64) -> Result<(), DiskError> {
         loop {
-            let kept = self.kept();
+            let (kept, disk) = (self.kept(), &*self.disk());
             let keeping = kept.iter().map(|kept| async move {
                 tokio::select! {
                     biased;
                     () = kept.given_up.cancelled() => Ok(()),
-                    done = kept.keep(&*self.disk, offset, length) => done,
+                    done = kept.keep(disk, offset, length) => done,
                 }
             });
             try_join_all(keeping).await?;
@@ -150,7 +155,7 @@ impl CowDisk {
     pub fn new(disk: Arc<dyn Disk>, mut kept: Vec<SnapshotWriter>) -> CowDisk {
         let status = watch::Sender::new(disk.watch().borrow().clone());
         let inner = Arc::new(Inner {
-            disk: disk.clone(),
+            disk: Mutex::new(disk.clone()),
             writers: Arc::default(),
             kept: Mutex::default(),
             abandoned: Mutex::default(),
@@ -193,10 +198,23 @@ impl CowDisk {
         self.inner.publish();
     }
 
+    /// Continues with complete copies of the disk and its snapshots. The disk must be drained and held; the copies are held too.
+    pub fn replace_files(&self, disk: Arc<dyn Disk>, kept: Vec<SnapshotWriter>) {
+        self.take(Vec::new());
+        disk.hold();
+        attend(&self.inner, &disk);
+        *self
+            .inner
+            .disk
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = disk;
+        self.take(kept.into_iter().map(Arc::new).collect());
+    }
+
     /// Makes a snapshot's files follow the disk. The caller holds the lock on the list.
     fn adopt(&self, kept: &SnapshotWriter) {
         for file in kept.files() {
-            if self.inner.disk.is_held() {
+            if self.inner.disk().is_held() {
                 file.hold();
             }
             attend(&self.inner, &file);
@@ -276,10 +294,10 @@ impl CowDisk {
     /// When the disk cannot flush any more.
     pub async fn stand_still(&self) -> Result<WritePause, DiskError> {
         // Most of what there is to flush, while the guest goes on.
-        self.inner.disk.flush().await?;
+        self.inner.disk().flush().await?;
         let writers = self.inner.writers.clone().write_owned().await;
         // Whoever has given up waiting for a write may still have it under way.
-        self.inner.disk.flush().await?;
+        self.inner.disk().flush().await?;
         Ok(WritePause { _writers: writers })
     }
 
@@ -300,21 +318,21 @@ impl CowDisk {
 #[async_trait]
 impl Disk for CowDisk {
     fn size_bytes(&self) -> u64 {
-        self.inner.disk.size_bytes()
+        self.inner.disk().size_bytes()
     }
 
     fn has_grown(&self, size_bytes: u64) {
-        self.inner.disk.has_grown(size_bytes);
+        self.inner.disk().has_grown(size_bytes);
     }
 
     async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError> {
-        self.inner.disk.read(offset, length).await
+        self.inner.disk().read(offset, length).await
     }
 
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
         let _writer = self.inner.writers.read().await;
         self.inner.keep(offset, data.len() as u64).await?;
-        self.inner.disk.write(offset, data).await
+        self.inner.disk().write(offset, data).await
     }
 
     async fn write_zeroes(
@@ -328,10 +346,10 @@ impl Disk for CowDisk {
             let piece = (end - at).min(ZEROES_AT_ONCE);
             let _writer = self.inner.writers.read().await;
             if self.inner.lock().is_empty() {
-                return self.inner.disk.write_zeroes(at, end - at, may_free).await;
+                return self.inner.disk().write_zeroes(at, end - at, may_free).await;
             }
             self.inner.keep(at, piece).await?;
-            self.inner.disk.write_zeroes(at, piece, may_free).await?;
+            self.inner.disk().write_zeroes(at, piece, may_free).await?;
             at += piece;
             if at >= end {
                 return Ok(());
@@ -342,7 +360,7 @@ impl Disk for CowDisk {
     /// With a snapshot of the contents nothing is discarded: the data would have to be copied first.
     async fn discard(&self, offset: u64, length: u64) -> Result<(), DiskError> {
         let _writer = self.inner.writers.read().await;
-        let disk = &self.inner.disk;
+        let disk = self.inner.disk();
         if self.inner.lock().is_empty() || !disk.can_discard() {
             return disk.discard(offset, length).await;
         }
@@ -364,18 +382,18 @@ impl Disk for CowDisk {
     }
 
     async fn extents(&self, offset: u64, length: u64) -> Result<Vec<Extent>, DiskError> {
-        self.inner.disk.extents(offset, length).await
+        self.inner.disk().extents(offset, length).await
     }
 
     async fn flush(&self) -> Result<(), DiskError> {
         // What was copied is flushed before anything is written over it.
-        self.inner.disk.flush().await
+        self.inner.disk().flush().await
     }
 
     fn hold(&self) {
         // Held with the lock: a file that is taken at this moment is held too.
         let kept = self.inner.lock();
-        self.inner.disk.hold();
+        self.inner.disk().hold();
         for file in kept.iter().flat_map(|kept| kept.files()) {
             file.hold();
         }
@@ -386,11 +404,11 @@ impl Disk for CowDisk {
         for file in kept.iter().flat_map(|kept| kept.files()) {
             file.release();
         }
-        self.inner.disk.release();
+        self.inner.disk().release();
     }
 
     fn is_held(&self) -> bool {
-        self.inner.disk.is_held()
+        self.inner.disk().is_held()
     }
 
     fn give_back(&self, refused: bool) {
@@ -434,7 +452,7 @@ impl Disk for CowDisk {
             let _writers = self.inner.writers.write().await;
         };
         if self.inner.lock().is_empty() {
-            return self.inner.disk.drain(timeout).await;
+            return self.inner.disk().drain(timeout).await;
         }
         if self.is_held() && self.inner.writers.try_write().is_err() {
             return Err(DrainError::Held);
@@ -455,6 +473,6 @@ impl Disk for CowDisk {
     }
 
     fn statistics(&self) -> DiskStatistics {
-        self.inner.disk.statistics()
+        self.inner.disk().statistics()
     }
 }

@@ -11,10 +11,12 @@ use anyhow::{Context, ensure};
 use cluster_model::Token;
 use nbd::Export;
 use storage_disk::dialer::Dialer;
+use storage_disk::disk::watched::WatchedDisk;
 use storage_disk::disk::{DiskSpec, open_disk};
 use tests::chaos::server::Ganesha;
 use tests::figures::{self, percentile};
 use tokio::process::Command;
+use vmm::disk_server::{RequestGate, for_qemu};
 
 const NAME: &str = "disk.raw";
 /// The NBD server on standard input.
@@ -71,9 +73,13 @@ pub async fn measure(result: &mut figures::Result, rounds: u32) -> anyhow::Resul
 
 async fn open(volume: &str) -> anyhow::Result<Arc<[Export]>> {
     let spec = DiskSpec::new(volume.parse()?, NAME.parse()?, UID, TOKEN);
+    let disk = open_disk(&spec, &Dialer::default()).await?;
+    let disk = Arc::new(WatchedDisk::new(disk, Vec::new()));
+    let gate = Arc::<RequestGate>::default();
+    gate.allow();
     Ok(Arc::new([Export {
         name: String::new(),
-        disk: open_disk(&spec, &Dialer::default()).await?,
+        disk: for_qemu(&disk, &gate, None),
         read_only: false,
     }]))
 }

@@ -41,6 +41,9 @@ async fn a_rolling_upgrade_keeps_guests_running_and_migrating() -> anyhow::Resul
     cluster
         .create_on(&Machine::small(BUILTIN), Some("n1"))
         .await?;
+    cluster
+        .create_on(&Machine::small("moved"), Some("n3"))
+        .await?;
     guests_work(&cluster).await?;
 
     // A mixed cluster migrates in both directions and cannot be finalized.
@@ -70,6 +73,17 @@ async fn a_rolling_upgrade_keeps_guests_running_and_migrating() -> anyhow::Resul
     cluster.does("vm snapshot create pc upgraded").await?;
     cluster.does("vm set pc --priority 600").await?;
     cluster.does("volume check vol-a").await?;
+    let folder = tempfile::tempdir()?;
+    let add = format!("volume add own dir:{} --nodes n3", folder.path().display());
+    cluster.does(&add).await?;
+    // The first move replaces the old monitor, which cannot move disks in place.
+    for (volume, in_place) in [("own", false), ("vol-a", true)] {
+        let line = format!("vm move-storage moved --to-volume {volume}");
+        let said = cluster.does(&line).await?;
+        ensure!(said.contains("no memory copied") == in_place, "{said}");
+        cluster.wait_progress("moved").await?;
+    }
+    cluster.stop("moved").await?;
     cluster.create(&Machine::small("created-later")).await?;
     cluster.stop("created-later").await?;
     migrate(&cluster, "n3", &new).await?;

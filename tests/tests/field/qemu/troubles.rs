@@ -31,7 +31,7 @@ async fn scenario() -> anyhow::Result<()> {
         .await?;
     boot(
         &cluster,
-        "--firmware bios --memory 256 --vcpus 2 --nic prod --nic prod,model=e1000e",
+        "--firmware bios --memory 256 --cpu 2 --nic prod --nic prod,model=e1000e",
     )
     .await?;
     // Feature bits 0, 11 and 22: checksum offload, segmentation offload and multiqueue.
@@ -80,8 +80,12 @@ async fn scenario() -> anyhow::Result<()> {
             folder.path().display()
         ))
         .await?;
+    let qemu = children(&cluster, &host, "qemu")?;
     cluster.does("vm move-storage pc --to-volume local").await?;
     works_on(&cluster, 1).await?;
+    ensure!(children(&cluster, &host, "qemu")? == qemu, "a second QEMU");
+    cluster.does("vm set pc --add-disk local:1MiB").await?;
+    guest_finds(&cluster, "echo x | dd of=/dev/vdb conv=fsync").await?;
     guest_finds(&cluster, PING).await.map(drop)
 }
 

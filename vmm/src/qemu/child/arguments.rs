@@ -7,29 +7,22 @@
 //!  08–0f network interfaces   10–17 virtio disks   18 cloud-init   19 SATA disks 4–9
 //!  1a bridge for virtio disks 8–31   1b–1e SATA disks 10–31   1f SATA disks 0–3, CD drives
 //! ```
+//! From revision 4 on, virtio disks 0–30 are on a bridge at 10. NICs, disk 31 and cloud-init are on one at 11.
+//!
 //! A change that a guest can observe belongs to a new [`HardwareRevision`].
 
 use std::collections::BTreeSet;
 use std::os::fd::RawFd;
 
 use cluster_model::replicated::limits::{CDROMS, XAPIC_VCPUS_MAX};
-use cluster_model::replicated::state::{Bus, Firmware, HardwareRevision, NicModel, Os, Pc, VmUuid};
-use proto::machine_file::{MachineFile, MachineNic, MachineQemu};
+use cluster_model::replicated::state::{Bus, Firmware, HardwareRevision, Os, Pc, VmUuid};
+use proto::machine_file::{MachineFile, MachineQemu};
 
+use super::devices::DeviceModels;
 use super::slots;
-use crate::tap::TapMode;
-
-const FIRST_CARD: usize = 0x08;
-
-/// Queues of a virtio device, and I/O threads. QEMU's default is one per vCPU, which takes 16,000 descriptors in the largest VM.
-const QUEUES_MAX: u32 = 4;
 
 /// Above this much memory, the 40 address bits of an emulated CPU may not cover the PCI window too.
 const NARROW_MEMORY_MIB_MAX: u64 = 512 << 10;
-
-/// Of a disk with 16 heads and 63 sectors a track, as PCs have them.
-const CYLINDER_BYTES: u64 = 16 * 63 * 512;
-const CYLINDERS_MAX: u64 = 16_383;
 
 /// What Windows does better with when it believes that it runs on Hyper-V, as far as a machine can move with it
 /// (docs/system/i386/hyperv.rst of QEMU).
@@ -84,9 +77,10 @@ impl CommandLine {
         line.board(file, pc, qemu);
         line.firmware(pc, qemu, inherited);
         line.devices(file, inherited);
-        let io_threads = line.io_threads(file, pc, qemu);
-        line.drives(file, pc, inherited, io_threads);
-        line.cards(file, pc, inherited);
+        let models = DeviceModels::of(file, pc);
+        line.io_threads(&models, qemu);
+        line.drives((file, pc), &models, inherited);
+        line.cards(file, &models, inherited);
         line.host("-chardev", format!("socket,id=qmp,fd={}", inherited.qmp));
         line.host("-mon", "chardev=qmp,mode=control");
         // What the guest asks for by itself is carried out by the monitor, which knows of the machine's policies.
@@ -228,70 +222,61 @@ impl CommandLine {
         }
     }
 
-    /// Takes disk I/O out of QEMU's main loop. Returns the number of threads.
-    fn io_threads(&mut self, file: &MachineFile, pc: &Pc, qemu: &MachineQemu) -> usize {
-        if pc.hardware_revision < HardwareRevision::V3 {
-            return 0;
+    /// A disk or NIC. The driver tracks the pluggable ones itself.
+    fn guest_device(&mut self, models: &DeviceModels, device: &str, here: &str) {
+        match models.is_pluggable() {
+            true => self.host("-device", format!("{device}{here}")),
+            false => self.device(device, here),
         }
-        let count = (file.vcpus.min(QUEUES_MAX) as usize).min(file.disks.len().max(1));
-        // Polling would take CPU time from emulated vCPUs.
-        let polling = if qemu.kvm { "" } else { ",poll-max-ns=0" };
-        for number in 0..count {
-            self.host("-object", format!("iothread,id=io{number}{polling}"));
-        }
-        count
     }
 
-    fn drives(&mut self, file: &MachineFile, pc: &Pc, inherited: &Inherited, io_threads: usize) {
-        let io_thread = |disk: usize| {
-            let thread = disk.checked_rem(io_threads);
-            thread.map_or(String::new(), |thread| format!(",iothread=io{thread}"))
-        };
-        let seen = file
-            .disks
-            .iter()
-            .enumerate()
-            .filter(|(_, disk)| disk.bus != Bus::Nvram);
-        let seen = seen.map(|(number, disk)| (number, disk, disk.slot.map_or(number, usize::from)));
+    /// Takes disk I/O out of QEMU's main loop.
+    fn io_threads(&mut self, models: &DeviceModels, qemu: &MachineQemu) {
+        // Polling would take CPU time from emulated vCPUs.
+        let polling = if qemu.kvm { "" } else { ",poll-max-ns=0" };
+        for number in 0..models.io_threads {
+            self.host("-object", format!("iothread,id=io{number}{polling}"));
+        }
+    }
+
+    fn drives(
+        &mut self,
+        (file, pc): (&MachineFile, &Pc),
+        models: &DeviceModels,
+        inherited: &Inherited,
+    ) {
+        let revision = pc.hardware_revision;
+        let seen = file.disks.iter().enumerate();
+        let seen = seen.filter(|(_, disk)| disk.bus != Bus::Nvram);
         // Kernels of cloud images know no AHCI, and installers of other systems no virtio.
         let cdroms_on_scsi = pc.os == Os::Linux;
-        let needed = seen
-            .clone()
-            .filter_map(|(_, disk, slot)| slots::disk(disk.bus, slot).1);
+        let needed = seen.clone().filter_map(|(number, disk)| {
+            slots::disk(revision, disk.bus, disk.slot.map_or(number, usize::from)).1
+        });
         let mut controllers: BTreeSet<String> = needed.collect();
-        let queues = |property: &str| match pc.hardware_revision {
-            HardwareRevision::V1 => String::new(),
-            _ => format!(",{property}={}", file.vcpus.min(QUEUES_MAX)),
-        };
         if controllers.remove(slots::SCSI) || cdroms_on_scsi {
             self.device(
-                &format!("{}{}", slots::SCSI, queues("num_queues")),
-                &io_thread(0),
+                &format!("{}{}", slots::SCSI, models.queues("num_queues")),
+                &models.io_thread(0),
             );
+        }
+        if models.is_pluggable() {
+            controllers.extend(slots::HOTPLUG_BRIDGES.map(str::to_owned));
         }
         for controller in &controllers {
             self.device(controller, "");
         }
-        for ((number, disk, slot), socket) in seen.zip(&inherited.disks) {
+        for ((number, disk), socket) in seen.zip(&inherited.disks) {
             self.export(&format!("nbd{number}"), *socket, ",discard=unmap");
             self.host(
                 "-blockdev",
                 format!("driver=raw,node-name=disk{number},file=nbd{number},discard=unmap"),
             );
-            let (mut kind, _) = slots::disk(disk.bus, slot);
-            let mut thread = String::new();
-            if disk.bus == Bus::Virtio {
-                kind += &queues("num-queues");
-                thread = io_thread(number);
+            let mut backend = models.disk_backend(&format!("disk{number}"), disk);
+            if models.is_pluggable() {
+                backend += &format!(",bootindex={}", CDROMS + number);
             }
-            // Told its geometry, QEMU does not look for one on a disk that it may not read yet. Cylinders come with a disk that grows.
-            let cylinders = (disk.size_bytes / CYLINDER_BYTES).clamp(1, CYLINDERS_MAX);
-            let order = CDROMS + number;
-            // Its exports wait where others fail; QEMU is never to stop a guest, and have it go on, by itself.
-            self.device(
-                &format!("{kind},drive=disk{number},bootindex={order},serial=disk-{slot},werror=report,rerror=report,heads=16,secs=63"),
-                &format!(",cyls={cylinders}{thread}"),
-            );
+            self.guest_device(models, &models.disk(number, disk), &backend);
         }
         for number in 0..CDROMS {
             let kind = slots::cdrom(number, cdroms_on_scsi);
@@ -312,29 +297,22 @@ impl CommandLine {
         }
         if let Some(seed) = inherited.seed {
             self.host("-blockdev", format!("driver=file,node-name=seed,filename=/proc/self/fd/{seed},read-only=on,locking=off"));
-            let address = slots::seed(controllers.contains(slots::BRIDGE));
-            let queues = queues("num-queues");
+            let address = slots::seed(revision, controllers.contains(slots::BRIDGE));
+            let queues = models.queues("num-queues");
             self.device(&format!("virtio-blk-pci,drive=seed,{address}{queues},serial=cloud-init,cyls=2,heads=16,secs=63"), "");
         }
     }
 
-    fn cards(&mut self, file: &MachineFile, pc: &Pc, inherited: &Inherited) {
+    fn cards(&mut self, file: &MachineFile, models: &DeviceModels, inherited: &Inherited) {
         for (number, (tap, nic)) in inherited.taps.iter().zip(&file.nics).enumerate() {
             self.host("-netdev", format!("tap,id=net{number},{}", tap.options()));
-            let address = FIRST_CARD + nic.slot.map_or(number, usize::from);
-            let kind = match nic.model {
-                NicModel::Virtio => "virtio-net-pci",
-                NicModel::E1000e => "e1000e",
-            };
-            let mtu = nic.mtu.map(|mtu| format!(",host_mtu={mtu}"));
-            self.device(
-                &format!(
-                    "{kind},netdev=net{number},mac={},addr={address:#x},romfile={}{}",
-                    nic.mac,
-                    mtu.unwrap_or_default(),
-                    nic_features(file, pc, nic)
-                ),
-                "",
+            let backend = models
+                .is_pluggable()
+                .then(|| format!(",netdev=net{number}"));
+            self.guest_device(
+                models,
+                &models.nic(number, nic),
+                &backend.unwrap_or_default(),
             );
         }
     }
@@ -353,54 +331,6 @@ impl InheritedTap {
             options += &format!(",vhost=on,vhostfd{plural}={}", list(&self.vhost));
         }
         options
-    }
-}
-
-/// How a NIC's tap must be opened. The guest sees both properties.
-pub(crate) fn tap_mode(file: &MachineFile, nic: &MachineNic) -> TapMode {
-    match file.boot.pc() {
-        Some(pc) if pc.hardware_revision >= HardwareRevision::V3 => TapMode {
-            offloads: true,
-            queues: match nic.model {
-                NicModel::Virtio => file.vcpus.min(QUEUES_MAX),
-                NicModel::E1000e => 1,
-            },
-        },
-        _ => TapMode::PLAIN,
-    }
-}
-
-/// Enables multiqueue, and disables the features that depend on the host's kernel, so that the VM can migrate to any node.
-fn nic_features(file: &MachineFile, pc: &Pc, nic: &MachineNic) -> String {
-    let mode = tap_mode(file, nic);
-    if !mode.offloads || nic.model != NicModel::Virtio {
-        return String::new();
-    }
-    let mut features = String::new();
-    if mode.queues > 1 {
-        features += &format!(",mq=on,vectors={}", 2 * mode.queues + 2);
-    }
-    // An older QEMU lacks these properties, and its machine types have the features off.
-    let (upstream, enterprise) = machine_version(pc.machine_type.as_deref().unwrap_or_default());
-    if upstream >= (7, 2) || enterprise >= (9, 2) {
-        features += ",queue_reset=off";
-    }
-    if upstream >= (8, 1) || enterprise >= (9, 4) {
-        features += ",host_uso=off,guest_uso4=off,guest_uso6=off";
-    }
-    features
-}
-
-/// The version in a machine type such as `pc-q35-8.2`, and in one such as `pc-q35-rhel9.4.0`. The other is (0, 0).
-fn machine_version(machine_type: &str) -> ((u32, u32), (u32, u32)) {
-    let parse = |version: &str| {
-        let mut numbers = version.split('.').map(|number| number.parse().unwrap_or(0));
-        (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
-    };
-    let version = machine_type.rsplit('-').next().unwrap_or_default();
-    match version.strip_prefix("rhel") {
-        Some(version) => ((0, 0), parse(version)),
-        None => (parse(version), (0, 0)),
     }
 }
 
@@ -446,6 +376,7 @@ pub(super) fn identity(file: &MachineFile) -> String {
 
 #[cfg(test)]
 mod tests {
+    use cluster_model::replicated::state::NicModel;
     use serde_json::json;
 
     use super::*;
@@ -545,6 +476,21 @@ mod tests {
     }
 
     #[test]
+    fn revision_4_does_not_change() {
+        let mut file = linux(HardwareRevision::V4);
+        file.nics[0].model = NicModel::Virtio;
+        let models = DeviceModels::of(&file, file.boot.pc().unwrap());
+        let mut found = hardware(&file, 3, 1);
+        found.extend(file.disks[..4].iter().map(|disk| models.disk(0, disk)));
+        found.push(models.nic(0, &file.nics[0]));
+        let found = found.join("\n");
+        assert!(
+            found == include_str!("../../../tests/levels/3/pc-revision-4.txt").trim_end(),
+            "\n{found}\n"
+        );
+    }
+
+    #[test]
     fn a_nic_disables_only_the_features_that_its_machine_type_has() {
         let mut file = linux(HardwareRevision::V3);
         file.nics[0].model = NicModel::Virtio;
@@ -557,9 +503,10 @@ mod tests {
         ] {
             let pc = Pc {
                 machine_type: Some(machine_type.into()),
+                hardware_revision: HardwareRevision::V3,
                 ..Pc::default()
             };
-            let features = nic_features(&file, &pc, &file.nics[0]);
+            let features = DeviceModels::of(&file, &pc).nic_features(&file.nics[0]);
             assert_eq!(features.matches("=off").count(), disabled, "{machine_type}");
         }
     }

@@ -305,6 +305,15 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             on: Some(node),
             ends: false,
         },
+        Command::Hotplug {
+            vm,
+            token,
+            step: crate::replicated::state::HotplugStep::Attached,
+        },
+        Command::SwitchDisks {
+            migration,
+            expects: token,
+        },
         Command::DisksGrown {
             vm,
             token,

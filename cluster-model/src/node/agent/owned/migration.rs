@@ -2,7 +2,7 @@
 
 use super::Owned;
 use crate::node::agent::{Act, MonitorMigration, MonitorPhase, MonitorView, Side};
-use crate::replicated::state::{MigrationState, OwnershipCause};
+use crate::replicated::state::{Migration, OwnershipCause};
 
 impl Owned<'_> {
     /// A source that said quiet.
@@ -13,14 +13,17 @@ impl Owned<'_> {
             .as_ref()
             .filter(|part| part.side == Side::Source);
         let known = part.and_then(|part| self.state.migrations.get(&part.id));
-        let aborted_at = match known.map(|known| &known.state) {
-            Some(MigrationState::Active { .. } | MigrationState::Queued) => {
-                return self.source_trouble(monitor).or_else(|| self.overdue(part?));
-            }
-            Some(MigrationState::Aborted { at, .. }) => Some(*at),
-            // The image is this owner's still, so the cutover never was: it ended, and is forgotten.
-            Some(MigrationState::CutOver { .. }) | None => None,
-        };
+        if let Some(open) = known.filter(|known| known.is_open()) {
+            let switch = open.options.is_in_place().then_some(Act::SwitchDisks {
+                vm: self.vm.id,
+                migration: open.id,
+                expects: record.token,
+            });
+            let trouble = self.source_trouble(monitor);
+            return trouble.or_else(|| self.overdue(part?)).or(switch);
+        }
+        // `None`: the image is this owner's still, so the cutover never was. The migration ended, and is forgotten.
+        let aborted_at = known.and_then(Migration::source_bound_until);
         if part.is_some_and(|part| known.is_none() && part.id.0 > self.state.applied.0) {
             return None;
         }

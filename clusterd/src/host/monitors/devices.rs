@@ -1,0 +1,123 @@
+//! Changes a running monitor's disks and NICs, and passes it the files and taps that it cannot open itself.
+
+use std::time::Duration;
+
+use cluster_model::replicated::state::Device;
+use cluster_model::{MigrationId, Token};
+use proto::machine_file::{MachineDevices, MachineDisk, MachineNic};
+use proto::monitor as wire;
+
+use super::directory::socket;
+use super::monitor::CALL_TIMEOUT;
+use super::{Monitor, MonitorError, Monitors};
+
+/// Opening a disk may have to connect to its server first.
+const SET_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The new files of a move in place.
+#[derive(Debug)]
+pub(crate) struct CopyTargets {
+    /// The number and the new file of each disk that moves.
+    pub disks: Vec<(usize, MachineDisk)>,
+    /// The token that they are under.
+    pub token: Token,
+}
+
+impl Monitor {
+    /// Its open devices, and its report on each; `None` unless it supports hot-plugging.
+    pub(crate) fn devices(&self) -> Option<impl Iterator<Item = (Device, wire::Device)> + Clone> {
+        let devices = self.status.devices.as_ref()?.devices.iter();
+        Some(devices.filter_map(|device| {
+            let slot = u8::try_from(device.slot).ok()?;
+            match device.is_nic {
+                true => Some((Device::Nic(slot), *device)),
+                false => Some((Device::Disk(slot), *device)),
+            }
+        }))
+    }
+
+    /// Has it copy its disks into `targets`.
+    pub(crate) async fn copy_disks(
+        &self,
+        (migration, bandwidth_max_bytes_s): (MigrationId, u64),
+        targets: &CopyTargets,
+        snapshot_files: Vec<wire::MovedSnapshotFile>,
+    ) -> Result<(), MonitorError> {
+        for (_, disk) in &targets.disks {
+            let snapshots = disk.snapshots.iter().map(|snapshot| &snapshot.path);
+            for path in snapshots.chain([&disk.path]) {
+                self.hand_over(&disk.volume, path).await?;
+            }
+        }
+        let disks = targets.disks.iter().map(|(number, disk)| wire::DiskTarget {
+            disk: *number as u32,
+            file: serde_json::to_vec(disk).unwrap_or_default(),
+        });
+        let request = wire::CopyDisksRequest {
+            migration_id: migration.0,
+            targets: disks.collect(),
+            token: targets.token.0,
+            snapshot_files,
+            bandwidth_max_bytes_s,
+        };
+        let begun = self.call("copy its disks", CALL_TIMEOUT, |mut client| async move {
+            client.copy_disks(request).await
+        });
+        begun.await.map(drop)
+    }
+}
+
+impl Monitors {
+    /// Makes a monitor's devices match `wanted`, which was decided at the log entry `entry`.
+    ///
+    /// Returns why the device that is being attached will never be added, if that is so.
+    pub(crate) async fn set_devices(
+        &self,
+        monitor: &Monitor,
+        (token, entry): (Token, u64),
+        mut wanted: MachineDevices,
+    ) -> Result<Option<String>, MonitorError> {
+        let open = monitor.devices().into_iter().flatten();
+        let open: Vec<Device> = open.map(|(device, _)| device).collect();
+        let is_new = |device: Option<Device>| device.is_some_and(|it| !open.contains(&it));
+        for disk in wanted.disks.iter().filter(|disk| is_new(disk.device())) {
+            let passed = monitor.hand_over(&disk.volume, &disk.path).await;
+            wanted.problem = wanted
+                .problem
+                .or(passed.err().map(|error| error.to_string()));
+        }
+        for nic in wanted.nics.iter_mut().filter(|nic| is_new(nic.device())) {
+            // An earlier attempt may have created a tap that is in use by now.
+            nic.tap = format!("bt{:08x}h", rand::random::<u32>());
+            wanted.problem = self.pass_tap(monitor, nic).await.err();
+        }
+        let request = wire::SetDevicesRequest {
+            nonce: monitor.nonce(),
+            token: token.0,
+            entry,
+            devices: serde_json::to_vec(&wanted).unwrap_or_default(),
+        };
+        let set = monitor.call("change its devices", SET_TIMEOUT, |mut client| async move {
+            client.set_devices(request).await
+        });
+        match set.await {
+            Err(MonitorError::Refused { status, .. }) if status.code() == tonic::Code::Aborted => {
+                Ok(Some(status.message().to_owned()))
+            }
+            other => other.map(|_| None),
+        }
+    }
+
+    async fn pass_tap(&self, monitor: &Monitor, nic: &MachineNic) -> Result<(), String> {
+        let nic = serde_json::to_string(nic).map_err(|error| error.to_string())?;
+        let (config, control) = (monitor.folder.join("config.json"), socket(&monitor.folder));
+        let arguments = [
+            "--pass-tap".as_ref(),
+            config.as_os_str(),
+            control.as_os_str(),
+            nic.as_ref(),
+        ];
+        let passed = super::spawn::ask(&self.inner.program, &arguments).await;
+        (passed.map(drop)).map_err(|why| why.trim_start_matches("vmm: ").to_owned())
+    }
+}

@@ -1,0 +1,166 @@
+//! Adds and removes a running Linux guest's disks and NICs, together with migrations, backups and failures.
+
+use anyhow::{Context, ensure};
+use proto::testing::by_tier;
+use tests::cluster::{Setup, TestCluster};
+use tests::lab;
+use tests::pc::worker_or_skip;
+
+use super::{VM, boot, cluster, fail_over, guest_finds, works_on};
+
+const PING: &str =
+    "ip addr replace 10.77.0.2/24 dev eth0; ip link set eth0 up; ping -c 1 -W 1 10.77.0.1";
+/// The ACPI interrupt by which QEMU asks the guest to release a PCI device.
+const HOTPLUG_INTERRUPT: &str = "/sys/firmware/acpi/interrupts/gpe01";
+
+fn in_lab(
+    test: &str,
+    scenario: impl AsyncFnOnce(TestCluster) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    if !tests::all_or_skip(test) || !worker_or_skip(test) {
+        return Ok(());
+    }
+    lab::enter()?;
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let cluster = cluster(Setup::default()).await?;
+        let network = "network add prod --bridge lan-n1 --on n2=lan-n2 --on n3=lan-n3";
+        cluster.does(network).await?;
+        scenario(cluster).await
+    })
+}
+
+/// Makes a change that must apply at once.
+async fn set(cluster: &TestCluster, options: &str) -> anyhow::Result<()> {
+    let said = cluster.does(&format!("vm set pc {options}")).await?;
+    let vm = cluster.vm(VM).await?;
+    ensure!(
+        vm.next.is_none(),
+        "{options}: {said}\n{}",
+        vm.hotplug_failure
+    );
+    Ok(())
+}
+
+async fn migrate(cluster: &TestCluster) -> anyhow::Result<()> {
+    let to = lab::next_node(cluster, VM, 0).await?;
+    cluster.does(&format!("vm migrate pc --to {to}")).await?;
+    works_on(cluster, 1).await.map(drop)
+}
+
+async fn write(cluster: &TestCluster, disk: &str, text: &str) -> anyhow::Result<()> {
+    let write = format!("[ -b {disk} ] && echo {text} | dd of={disk} conv=fsync");
+    guest_finds(cluster, &write).await.map(drop)
+}
+
+async fn holds(cluster: &TestCluster, disk: &str, text: &str) -> anyhow::Result<()> {
+    let read = format!("blockdev --flushbufs {disk} && head -n 1 {disk} | grep -x {text}");
+    guest_finds(cluster, &read).await.map(drop)
+}
+
+#[test]
+fn devices_come_and_go_and_the_vm_still_migrates_and_fails_over() -> anyhow::Result<()> {
+    in_lab("qemu_hotplug", async |mut cluster| {
+        boot(&cluster, "--firmware uefi --memory 384 --cpu 2").await?;
+        cluster.does("vm backup pc --to-volume vol-a").await?;
+        let token = cluster.vm(VM).await?.token;
+        let disks = "--add-disk vol-a:8MiB --add-disk vol-a:4MiB,bus=scsi";
+        set(&cluster, &format!("{disks} --add-nic prod")).await?;
+        ensure!(cluster.vm(VM).await?.token == token, "the guest was paused");
+        write(&cluster, "/dev/vdb", "virtio").await?;
+        write(&cluster, "/dev/sda", "scsi").await?;
+        guest_finds(&cluster, PING).await?;
+        cluster.does("vm resize pc 16MiB --disk 1").await?;
+        guest_finds(&cluster, "grep -x 32768 /sys/block/vdb/size").await?;
+        migrate(&cluster).await?;
+        guest_finds(&cluster, PING).await?;
+
+        let file = cluster.vm(VM).await?.spec.context("a spec")?.disks[1]
+            .path
+            .clone();
+        set(&cluster, "--remove-disk 1 --remove-nic 0").await?;
+        guest_finds(&cluster, "[ ! -e /dev/vdb -a ! -e /sys/class/net/eth0 ]").await?;
+        ensure!(lab::taps()?.is_empty());
+        // The SCSI disk is now number 1, for snapshots too.
+        cluster.does("vm backup pc --to-volume vol-a").await?;
+        migrate(&cluster).await?;
+        set(&cluster, &format!("--add-disk vol-a:existing:{file}")).await?;
+        holds(&cluster, "/dev/vdb", "virtio").await?;
+
+        for _ in 0..by_tier(2, 100) {
+            set(&cluster, "--add-disk vol-a:1MiB --add-nic prod").await?;
+            write(&cluster, "/dev/vdc", "again").await?;
+            guest_finds(&cluster, PING).await?;
+            set(&cluster, "--remove-disk 3 --remove-nic 0").await?;
+        }
+        works_on(&cluster, 1).await?;
+        fail_over(&mut cluster).await?;
+        holds(&cluster, "/dev/vdb", "virtio").await?;
+        holds(&cluster, "/dev/sda", "scsi").await
+    })
+}
+
+#[test]
+fn a_guest_that_does_not_answer_still_migrates_and_failures_leave_changes_pending()
+-> anyhow::Result<()> {
+    in_lab("qemu_hotplug_failures", async |mut cluster| {
+        boot(&cluster, "--firmware bios --memory 256 --disk vol-a:4MiB").await?;
+        write(&cluster, "/dev/vdb", "kept").await?;
+        cluster
+            .shell(VM, &format!("echo mask >{HOTPLUG_INTERRUPT}"))
+            .await?;
+        let said = cluster
+            .does("--timeout 2 vm set pc --remove-disk 1")
+            .await?;
+        ensure!(said.contains("has not released"), "{said}");
+        migrate(&cluster).await?;
+        holds(&cluster, "/dev/vdb", "kept").await?;
+        cluster
+            .shell(VM, &format!("echo unmask >{HOTPLUG_INTERRUPT}"))
+            .await?;
+        applied(&cluster).await?;
+        guest_finds(&cluster, "[ ! -e /dev/vdb ]").await?;
+
+        // The daemon dies after it has created the file, and again before it tells the monitor.
+        let node = cluster.vm(VM).await?.node;
+        let at = cluster.local.index_of(&node)?;
+        for (failpoint, held) in [("after_new_disk", 1), ("before_set_devices", 2)] {
+            cluster.arm(&node, &format!("agent.{failpoint}=hold"))?;
+            cluster
+                .does("--no-wait vm set pc --add-disk vol-a:1MiB")
+                .await?;
+            let log = cluster.local.nodes[at].folder.join("clusterd.log");
+            let is_held = async || {
+                let count = std::fs::read_to_string(&log)?
+                    .matches("failpoint holds")
+                    .count();
+                Ok((count >= held).then_some(()))
+            };
+            cluster.wait(failpoint, is_held).await?;
+            cluster.local.kill_clusterd(at);
+            cluster.arm(&node, "")?;
+            cluster.local.start_node(at)?;
+            applied(&cluster).await?;
+        }
+        write(&cluster, "/dev/vdc", "second").await?;
+
+        // A device that the guest ejects on its own returns.
+        let slot = "$(dirname $(grep -l $(basename $(readlink -f /sys/block/vdc/device/..) .0) /sys/bus/pci/slots/*/address))";
+        cluster.shell(VM, &format!("echo 0 >{slot}/power")).await?;
+        holds(&cluster, "/dev/vdc", "second").await?;
+
+        let said = cluster.does("vm set pc --add-nic prod,mtu=9000").await?;
+        let vm = cluster.vm(VM).await?;
+        ensure!(said.contains("next start"), "{said}");
+        ensure!(vm.hotplug_failure.contains("MTU"), "{vm:?}");
+        ensure!(vm.spec.is_some_and(|spec| spec.nics.is_empty()) && lab::taps()?.is_empty());
+        migrate(&cluster).await
+    })
+}
+
+async fn applied(cluster: &TestCluster) -> anyhow::Result<()> {
+    let is_applied = async || {
+        let vm = cluster.vm(VM).await?;
+        Ok((vm.next.is_none() && vm.hotplugging.is_empty()).then_some(()))
+    };
+    cluster.wait("the pending change", is_applied).await
+}

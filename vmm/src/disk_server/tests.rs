@@ -1,0 +1,73 @@
+use futures::{FutureExt, poll};
+use storage_disk::disk::{DiskSpec, LocalDisk};
+
+use super::*;
+
+const BLOCK: u64 = 4_096;
+
+/// A disk of 4 MiB as QEMU has it, behind an open gate.
+fn served(folder: &tempfile::TempDir) -> (Arc<dyn Disk>, Arc<WatchedDisk>, Arc<RequestGate>) {
+    let file = std::fs::File::create(folder.path().join("a.raw")).unwrap();
+    file.set_len(4 << 20).unwrap();
+    let volume = format!("dir:{}", folder.path().display()).parse().unwrap();
+    let spec = DiskSpec::new(volume, "a.raw".parse().unwrap(), 0, Token(1));
+    let file = LocalDisk::open_file(&spec).unwrap().unwrap();
+    let disk = Arc::new(LocalDisk::from_file(file, &spec));
+    let disk = Arc::new(WatchedDisk::new(disk, Vec::new()));
+    let gate = Arc::<RequestGate>::default();
+    gate.allow();
+    (for_qemu(&disk, &gate, None), disk, gate)
+}
+
+fn block(byte: u8) -> Bytes {
+    vec![byte; BLOCK as usize].into()
+}
+
+#[tokio::test]
+async fn a_full_virtio_queue_of_writes_is_in_flight_and_later_requests_wait_for_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let (served, disk, _gate) = served(&folder);
+    disk.hold();
+    for number in 0..256 {
+        served.write(number * BLOCK, block(1)).await.unwrap();
+    }
+    let mut beyond = served.write(256 * BLOCK, block(1));
+    let mut overwrite = served.write(0, block(2));
+    let mut read = served.read(BLOCK, BLOCK as u32);
+    let mut flush = served.flush();
+    assert!(poll!(&mut beyond).is_pending() && poll!(&mut overwrite).is_pending());
+    assert!(poll!(&mut read).is_pending() && poll!(&mut flush).is_pending());
+    disk.release();
+    let (_, _, read, ()) = tokio::try_join!(beyond, overwrite, read, flush).unwrap();
+    assert_eq!(read, block(1));
+    assert_eq!(served.read(0, BLOCK as u32).await.unwrap(), block(2));
+}
+
+#[tokio::test]
+async fn a_drain_includes_acknowledged_writes_and_a_closed_gate_acknowledges_none() {
+    let folder = tempfile::tempdir().unwrap();
+    let (served, disk, gate) = served(&folder);
+    // This runtime has one thread, so the write has not begun when the drain does.
+    served.write(0, block(7)).await.unwrap();
+    gate.forbid();
+    let disks = [disk];
+    gate.drain(&disks, Duration::from_secs(60)).await.unwrap();
+    assert_eq!(std::fs::read(folder.path().join("a.raw")).unwrap()[0], 7);
+    assert!(served.write(BLOCK, block(8)).now_or_never().is_none());
+}
+
+#[tokio::test]
+async fn a_write_that_cannot_succeed_is_not_acknowledged() {
+    let folder = tempfile::tempdir().unwrap();
+    let (served, ..) = served(&folder);
+    assert!(served.write(4 << 20, block(1)).await.is_err());
+    served.flush().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_failure_of_an_acknowledged_write_fails_the_next_flush() {
+    let queue = WriteQueue::default();
+    let room = queue.reserve(&(0..BLOCK), BLOCK).await.unwrap();
+    queue.spawn((0..BLOCK, room), async { Err(DiskError::Closed) });
+    assert_eq!(queue.settled(0..u64::MAX).await, Err(DiskError::Closed));
+}

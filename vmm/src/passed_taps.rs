@@ -1,0 +1,70 @@
+//! Gets a hot-added NIC's tap to a confined monitor. `clusterd` runs a second `vmm`, which creates the tap and passes it on.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use migration_core::HostError;
+
+use crate::passed_files::{self, PassedFiles};
+use crate::qemu::child::{StartError, open_vhost, tap_mode};
+use crate::spec::{MachineNic, ValidatedSpec};
+use crate::tap::{PluggedTap, TapError};
+
+/// Why a tap did not reach the monitor.
+#[derive(Debug, thiserror::Error)]
+pub enum PassError {
+    /// It cannot be created.
+    #[error(transparent)]
+    Tap(#[from] TapError),
+    /// It does not suit the NIC.
+    #[error(transparent)]
+    Unsuitable(#[from] StartError),
+    /// The monitor does not take it.
+    #[error("cannot pass the tap to the monitor: {0}")]
+    Send(#[from] io::Error),
+}
+
+fn name(kind: &str, nic: &MachineNic, queue: usize) -> String {
+    format!("{}{kind}/{}/{queue}", passed_files::DESCRIPTOR, nic.tap)
+}
+
+/// Creates the tap of `nic` for the VM of `spec`, and passes it to the monitor that listens on `control`.
+///
+/// # Errors
+/// See [`PassError`].
+pub fn pass(spec: &ValidatedSpec, control: &Path, nic: &MachineNic) -> Result<(), PassError> {
+    let mode = tap_mode(spec.file(), nic);
+    let tap = PluggedTap::open_with(&nic.tap, &nic.bridge, nic.vlan, mode)?;
+    StartError::check_mtu(nic, &tap)?;
+    for (queue, file) in tap.queues().enumerate() {
+        passed_files::send(control, &name("tap", nic, queue), file)?;
+    }
+    for (queue, file) in open_vhost(spec.file(), nic, &tap).iter().enumerate() {
+        passed_files::send(control, &name("vhost", nic, queue), file)?;
+    }
+    Ok(())
+}
+
+/// A tap that has arrived, with its link down.
+pub(crate) struct PassedTap {
+    pub tap: PluggedTap,
+    /// A vhost-net device for each queue, or none.
+    pub vhost: Vec<File>,
+}
+
+impl PassedTap {
+    /// Takes the tap of `nic`, and closes those that earlier attempts left.
+    pub fn take(passed: &PassedFiles, nic: &MachineNic) -> Result<PassedTap, HostError> {
+        let mut all = passed.take_descriptors();
+        let mut take = |kind| -> Vec<File> {
+            let files = (0..).map_while(|queue| all.remove(&name(kind, nic, queue)));
+            files.collect()
+        };
+        let tap = PluggedTap::from_queues(&nic.tap, take("tap"));
+        Ok(PassedTap {
+            tap: tap.ok_or("clusterd has not passed the tap to the monitor")?,
+            vhost: take("vhost"),
+        })
+    }
+}

@@ -1,0 +1,101 @@
+//! Changes CDs while the VM runs.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use cluster_model::replicated::limits::CDROMS;
+use migration_core::HostError;
+use serde_json::json;
+use storage_disk::disk::{Disk, StorageRoutes};
+
+use super::exports;
+use super::guest::QemuGuest;
+use crate::disks::OtherFiles;
+use crate::spec::MachineImage;
+
+/// What is in a CD drive.
+#[derive(Clone, Debug)]
+pub(super) struct Medium {
+    /// The image's file; no other image ever has its name.
+    pub path: String,
+    /// What QEMU calls it.
+    pub node: String,
+    pub disk: Arc<dyn Disk>,
+}
+
+/// The CD drives of one VM.
+#[derive(Debug)]
+pub(super) struct Cdroms {
+    guest: Arc<QemuGuest>,
+    media: Mutex<Vec<Option<Medium>>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Cdroms {
+    /// As QEMU was started with them.
+    pub fn new(guest: Arc<QemuGuest>, media: &[Medium]) -> Cdroms {
+        Cdroms {
+            guest,
+            media: Mutex::new(
+                (0..CDROMS)
+                    .map(|number| media.get(number).cloned())
+                    .collect(),
+            ),
+        }
+    }
+
+    pub fn take_ways(&self, ways: &StorageRoutes) {
+        for medium in lock(&self.media).iter().flatten() {
+            medium.disk.take_ways(ways);
+        }
+    }
+
+    /// Has these in the CD drives, and nothing in the others.
+    pub async fn load(&self, wanted: &[MachineImage], files: &OtherFiles) -> Result<(), HostError> {
+        for number in 0..CDROMS {
+            let (present, wanted) = (lock(&self.media)[number].clone(), wanted.get(number));
+            if present.as_ref().map(|it| &it.path) == wanted.map(|it| &it.file.path) {
+                continue;
+            }
+            let id = format!("cdrom{number}");
+            self.guest
+                .call("blockdev-open-tray", json!({ "id": id, "force": true }))
+                .await?;
+            if let Some(present) = present {
+                self.guest
+                    .call("blockdev-remove-medium", json!({ "id": id }))
+                    .await?;
+                lock(&self.media)[number] = None;
+                exports::remove(&self.guest, &present.node).await?;
+            }
+            if let Some(image) = wanted {
+                let disk = files.open_image(image).await?;
+                let node =
+                    exports::add(&self.guest, disk.clone(), true, Default::default()).await?;
+                // QEMU may put it in when nobody waits any more: then it is taken out before the next.
+                lock(&self.media)[number] = Some(Medium {
+                    path: String::new(),
+                    node: node.clone(),
+                    disk: disk.clone(),
+                });
+                self.guest
+                    .call(
+                        "blockdev-insert-medium",
+                        json!({ "id": id, "node-name": node }),
+                    )
+                    .await?;
+                lock(&self.media)[number] = Some(Medium {
+                    path: image.file.path.clone(),
+                    node,
+                    disk,
+                });
+            }
+            self.guest
+                .call("blockdev-close-tray", json!({ "id": id }))
+                .await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,168 @@
+//! Builds the `-device` options of disks and NICs, for the command line and for hot-plugging.
+
+use cluster_model::replicated::limits::CDROMS;
+use cluster_model::replicated::state::{Bus, Device, HardwareRevision, NicModel, Pc};
+use proto::machine_file::{MachineDisk, MachineFile, MachineNic};
+
+use super::slots;
+use crate::tap::TapMode;
+
+/// Queues of a virtio device, and I/O threads. QEMU's default is one per vCPU, which takes 16,000 descriptors in the largest VM.
+const QUEUES_MAX: u32 = 4;
+
+/// The size of a cylinder with 16 heads and 63 sectors per track.
+const CYLINDER_BYTES: u64 = 16 * 63 * 512;
+const CYLINDERS_MAX: u64 = 16_383;
+
+/// A pluggable device's ID in QEMU.
+pub(crate) fn device_id(device: Device) -> String {
+    match device {
+        Device::Disk(slot) => format!("hd{slot}"),
+        Device::Nic(slot) => format!("nic{slot}"),
+    }
+}
+
+/// The properties of a VM that its devices depend on.
+#[derive(Clone, Debug)]
+pub(crate) struct DeviceModels {
+    revision: HardwareRevision,
+    machine_type: String,
+    queues: u32,
+    /// The number of I/O threads.
+    pub io_threads: usize,
+}
+
+impl DeviceModels {
+    pub fn of(file: &MachineFile, pc: &Pc) -> DeviceModels {
+        let queues = file.vcpus.min(QUEUES_MAX);
+        DeviceModels {
+            revision: pc.hardware_revision,
+            machine_type: pc.machine_type.clone().unwrap_or_default(),
+            queues,
+            io_threads: match pc.hardware_revision >= HardwareRevision::V3 {
+                true => (queues as usize).min(file.disks.len().max(1)),
+                false => 0,
+            },
+        }
+    }
+
+    pub fn is_pluggable(&self) -> bool {
+        self.revision >= HardwareRevision::V4
+    }
+
+    /// The option that sets the number of queues through `property`.
+    pub fn queues(&self, property: &str) -> String {
+        match self.revision {
+            HardwareRevision::V1 => String::new(),
+            _ => format!(",{property}={}", self.queues),
+        }
+    }
+
+    pub fn io_thread(&self, slot: usize) -> String {
+        let thread = slot.checked_rem(self.io_threads);
+        thread.map_or(String::new(), |thread| format!(",iothread=io{thread}"))
+    }
+
+    /// The options of disk number `number` that must be the same on every node. Those of a pluggable disk depend only on its slot.
+    pub fn disk(&self, number: usize, disk: &MachineDisk) -> String {
+        let slot = disk.slot.map_or(number, usize::from);
+        let (mut kind, _) = slots::disk(self.revision, disk.bus, slot);
+        if disk.bus == Bus::Virtio {
+            kind += &self.queues("num-queues");
+        }
+        let names = match self.is_pluggable() {
+            true => format!("id={}", device_id(Device::Disk(slot as u8))),
+            false => format!("drive=disk{number},bootindex={}", CDROMS + number),
+        };
+        // Requests wait instead of failing, and QEMU must never pause or resume the guest on its own.
+        format!("{kind},{names},serial=disk-{slot},werror=report,rerror=report,heads=16,secs=63")
+    }
+
+    /// The remaining options of a disk whose block node is `node`.
+    pub fn disk_backend(&self, node: &str, disk: &MachineDisk) -> String {
+        // With a geometry, QEMU does not probe a disk that it may not read yet. The cylinders change when the disk grows.
+        let cylinders = (disk.size_bytes / CYLINDER_BYTES).clamp(1, CYLINDERS_MAX);
+        let mut options = format!(",cyls={cylinders}");
+        if self.is_pluggable() {
+            options += &format!(",drive={node}");
+        }
+        if disk.bus == Bus::Virtio {
+            options += &self.io_thread(disk.slot.map_or(0, usize::from));
+        }
+        options
+    }
+
+    /// As [`DeviceModels::disk`], for a NIC.
+    pub fn nic(&self, number: usize, nic: &MachineNic) -> String {
+        let slot = nic.slot.map_or(number, usize::from);
+        let kind = match nic.model {
+            NicModel::Virtio => "virtio-net-pci",
+            NicModel::E1000e => "e1000e",
+        };
+        let name = match self.is_pluggable() {
+            true => format!("id={}", device_id(Device::Nic(slot as u8))),
+            false => format!("netdev=net{number}"),
+        };
+        let mtu = nic.mtu.map(|mtu| format!(",host_mtu={mtu}"));
+        format!(
+            "{kind},{name},mac={},{},romfile={}{}",
+            nic.mac,
+            slots::nic(self.revision, slot),
+            mtu.unwrap_or_default(),
+            self.nic_features(nic)
+        )
+    }
+
+    fn tap_mode(&self, nic: &MachineNic) -> TapMode {
+        if self.revision < HardwareRevision::V3 {
+            return TapMode::PLAIN;
+        }
+        TapMode {
+            offloads: true,
+            queues: match nic.model {
+                NicModel::Virtio => self.queues,
+                NicModel::E1000e => 1,
+            },
+        }
+    }
+
+    /// Enables multiqueue, and disables the features that depend on the host's kernel, so that the VM can migrate to any node.
+    pub fn nic_features(&self, nic: &MachineNic) -> String {
+        let mode = self.tap_mode(nic);
+        if !mode.offloads || nic.model != NicModel::Virtio {
+            return String::new();
+        }
+        let mut features = String::new();
+        if mode.queues > 1 {
+            features += &format!(",mq=on,vectors={}", 2 * mode.queues + 2);
+        }
+        // An older QEMU lacks these properties, and its machine types have the features off.
+        let (upstream, enterprise) = machine_version(&self.machine_type);
+        if upstream >= (7, 2) || enterprise >= (9, 2) {
+            features += ",queue_reset=off";
+        }
+        if upstream >= (8, 1) || enterprise >= (9, 4) {
+            features += ",host_uso=off,guest_uso4=off,guest_uso6=off";
+        }
+        features
+    }
+}
+
+/// How a NIC's tap must be opened. The guest sees both properties.
+pub(crate) fn tap_mode(file: &MachineFile, nic: &MachineNic) -> TapMode {
+    let models = file.boot.pc().map(|pc| DeviceModels::of(file, pc));
+    models.map_or(TapMode::PLAIN, |models| models.tap_mode(nic))
+}
+
+/// The version in a machine type such as `pc-q35-8.2`, and in one such as `pc-q35-rhel9.4.0`. The other is (0, 0).
+fn machine_version(machine_type: &str) -> ((u32, u32), (u32, u32)) {
+    let parse = |version: &str| {
+        let mut numbers = version.split('.').map(|number| number.parse().unwrap_or(0));
+        (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
+    };
+    let version = machine_type.rsplit('-').next().unwrap_or_default();
+    match version.strip_prefix("rhel") {
+        Some(version) => ((0, 0), parse(version)),
+        None => (parse(version), (0, 0)),
+    }
+}

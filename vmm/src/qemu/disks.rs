@@ -1,0 +1,170 @@
+//! Connects the VM's disks to QEMU, and grows them while it runs. Each disk is an NBD export on its own connection.
+
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use cluster_model::replicated::state::Device;
+use migration_core::HostError;
+use monitor_core::hypervisor::{Disk, WatchedDisk};
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use super::exports;
+use super::guest::QemuGuest;
+use super::nvram::Nvram;
+use crate::disk_server::{self, RequestGate};
+use crate::spec::MachineDisk;
+
+/// One disk of the VM.
+#[derive(Clone, Debug)]
+pub(super) struct Drive {
+    pub config: MachineDisk,
+    pub disk: Arc<WatchedDisk>,
+    /// The disk behind the gate, as QEMU uses it.
+    pub served: Arc<dyn Disk>,
+    nodes: Option<Nodes>,
+    /// Ends its connections.
+    closed: CancellationToken,
+}
+
+/// A disk's nodes in QEMU's block graph.
+#[derive(Clone, Debug)]
+struct Nodes {
+    /// The one that the guest's device uses.
+    raw: String,
+    /// Its child, which is replaced when the disk grows.
+    connection: String,
+}
+
+/// The disks of one VM, in order.
+#[derive(Debug)]
+pub(super) struct Disks {
+    gate: Arc<RequestGate>,
+    nvram: Arc<Nvram>,
+    drives: Mutex<Vec<Drive>>,
+}
+
+impl Disks {
+    pub fn new(gate: Arc<RequestGate>, nvram: Arc<Nvram>) -> Disks {
+        Disks {
+            gate,
+            nvram,
+            drives: Mutex::default(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Drive>> {
+        self.drives.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Maps all disks.
+    pub fn each<T>(&self, map: impl Fn(&Drive) -> T) -> Vec<T> {
+        self.lock().iter().map(map).collect()
+    }
+
+    pub fn find(&self, device: Device) -> Option<Drive> {
+        let drives = self.lock();
+        let found = drives.iter().find(|it| it.config.device() == Some(device));
+        found.cloned()
+    }
+
+    /// Adds a disk that QEMU does not know yet.
+    pub fn insert(&self, number: usize, config: &MachineDisk, disk: Arc<WatchedDisk>) {
+        let drive = Drive {
+            config: config.clone(),
+            served: disk_server::for_qemu(&disk, &self.gate, Some(&self.nvram)),
+            disk,
+            nodes: None,
+            closed: CancellationToken::new(),
+        };
+        let mut drives = self.lock();
+        let number = number.min(drives.len());
+        drives.insert(number, drive);
+    }
+
+    /// Serves a disk on the connection that QEMU's command line names.
+    pub fn serve_inherited(&self, number: usize, socket: UnixStream) -> Result<(), HostError> {
+        let mut drives = self.lock();
+        let drive = drives.get_mut(number).ok_or("no such disk")?;
+        drive.nodes = Some(Nodes {
+            raw: format!("disk{number}"),
+            connection: format!("nbd{number}"),
+        });
+        let (disk, closed) = (drive.served.clone(), drive.closed.clone());
+        Ok(exports::serve_until(closed, socket, disk, false)?)
+    }
+
+    fn set_nodes(&self, drive: &Drive, nodes: Nodes) {
+        let mut drives = self.lock();
+        let same = drives
+            .iter_mut()
+            .find(|it| Arc::ptr_eq(&it.disk, &drive.disk));
+        if let Some(same) = same {
+            same.nodes = Some(nodes);
+        }
+    }
+
+    async fn open_connection(guest: &Arc<QemuGuest>, drive: &Drive) -> Result<String, HostError> {
+        exports::add(guest, drive.served.clone(), false, drive.closed.clone()).await
+    }
+
+    /// Returns the node for a disk's device, and creates it if necessary.
+    pub async fn connect(
+        &self,
+        guest: &Arc<QemuGuest>,
+        drive: &Drive,
+    ) -> Result<String, HostError> {
+        if let Some(nodes) = &drive.nodes {
+            return Ok(nodes.raw.clone());
+        }
+        let connection = Self::open_connection(guest, drive).await?;
+        let raw = guest.unique_name();
+        let options = raw_node(&raw, &connection);
+        let nodes = Nodes {
+            raw: raw.clone(),
+            connection,
+        };
+        self.set_nodes(drive, nodes);
+        guest.call("blockdev-add", options).await?;
+        Ok(raw)
+    }
+
+    /// Removes a disk that no device uses, and returns its number. Its connection ends first, so that QEMU cannot block on it.
+    pub fn remove(&self, guest: &QemuGuest, device: Device) -> Option<(usize, Arc<WatchedDisk>)> {
+        let mut drives = self.lock();
+        let number = drives
+            .iter()
+            .position(|it| it.config.device() == Some(device))?;
+        let drive = drives.remove(number);
+        drive.closed.cancel();
+        for node in drive
+            .nodes
+            .into_iter()
+            .flat_map(|it| [it.raw, it.connection])
+        {
+            guest.post("blockdev-del", json!({ "node-name": node }));
+        }
+        Some((number, drive.disk))
+    }
+
+    /// Tells the guest a disk's new size. NBD reports a size only when it connects, so the disk gets a new connection.
+    pub async fn has_grown(&self, guest: &Arc<QemuGuest>, number: usize) -> Result<(), HostError> {
+        let drive = self.lock().get(number).cloned().ok_or("no such disk")?;
+        let old = drive.nodes.clone().ok_or("the disk is not connected")?;
+        let connection = Self::open_connection(guest, &drive).await?;
+        let reopened = json!({ "options": [raw_node(&old.raw, &connection)] });
+        if let Err(error) = guest.call("blockdev-reopen", reopened).await {
+            exports::remove(guest, &connection).await?;
+            return Err(error);
+        }
+        let raw = old.raw.clone();
+        self.set_nodes(&drive, Nodes { raw, connection });
+        exports::remove(guest, &old.connection).await?;
+        let resized = json!({ "node-name": old.raw, "size": drive.served.size_bytes() });
+        guest.call("block_resize", resized).await.map(drop)
+    }
+}
+
+fn raw_node(name: &str, connection: &str) -> serde_json::Value {
+    json!({ "driver": "raw", "node-name": name, "file": connection, "discard": "unmap" })
+}

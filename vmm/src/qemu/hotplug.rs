@@ -1,0 +1,305 @@
+//! Adds and removes QEMU's disks and NICs while the VM runs, from hardware revision 4 on.
+//!
+//! A device's backend, its block nodes or its tap, stays until the monitor closes it. A device that the guest released can
+//! therefore be plugged in again.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use cluster_model::replicated::state::{Device, HardwareRevision};
+use migration_core::HostError;
+use monitor_core::hypervisor::{Hotplug, PlugError, PlugState, WatchedDisk};
+use serde_json::{Value, json};
+
+use super::child::qmp::QmpError;
+use super::child::{DeviceModels, device_id};
+use super::disks::Disks;
+use super::guest::{QemuGuest, blocking};
+use crate::disks::OtherFiles;
+use crate::passed_taps::PassedTap;
+use crate::spec::{MachineDisk, MachineFile, MachineNic};
+
+/// How often a removal request is repeated: a guest that is still booting misses it.
+const ASK_AGAIN: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug)]
+struct OpenDevice {
+    state: PlugState,
+    /// The `-device` options that the guest can observe.
+    model: String,
+    /// A NIC's backend.
+    netdev: Option<String>,
+    /// The descriptors of a tap that QEMU does not have yet.
+    tap: Option<Arc<TapFiles>>,
+}
+
+#[derive(Debug)]
+struct TapFiles {
+    queues: Vec<File>,
+    vhost: Vec<File>,
+}
+
+/// The pluggable devices of one VM.
+#[derive(Debug)]
+pub(super) struct Devices {
+    guest: Arc<QemuGuest>,
+    disks: Arc<Disks>,
+    files: OtherFiles,
+    models: DeviceModels,
+    open: Mutex<BTreeMap<Device, OpenDevice>>,
+}
+
+impl Devices {
+    /// Starts with the devices of the machine file. Returns `None` if its hardware has no hot-plugging.
+    pub fn start(
+        file: &MachineFile,
+        (guest, disks): (Arc<QemuGuest>, Arc<Disks>),
+        files: OtherFiles,
+    ) -> Option<Arc<Devices>> {
+        let pc = file.boot.pc()?;
+        if pc.hardware_revision < HardwareRevision::V4 {
+            return None;
+        }
+        let models = DeviceModels::of(file, pc);
+        let plugged = |model, netdev| OpenDevice {
+            state: PlugState::Plugged,
+            model,
+            netdev,
+            tap: None,
+        };
+        let drives = file.disks.iter().enumerate();
+        let drives = drives.filter_map(|(number, disk)| {
+            Some((disk.device()?, plugged(models.disk(number, disk), None)))
+        });
+        let nics = file.nics.iter().enumerate().filter_map(|(number, nic)| {
+            let netdev = Some(format!("net{number}"));
+            Some((nic.device()?, plugged(models.nic(number, nic), netdev)))
+        });
+        let open = Mutex::new(drives.chain(nics).collect());
+        let devices = Arc::new(Devices {
+            guest,
+            disks,
+            files,
+            models,
+            open,
+        });
+        tokio::spawn(devices.clone().watch());
+        Some(devices)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Device, OpenDevice>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn update(&self, device: Device, change: impl FnOnce(&mut OpenDevice)) {
+        self.lock().get_mut(&device).map(change);
+    }
+
+    /// The devices that the guest has, in the form of [`super::child::Started::hardware`].
+    pub fn hardware(&self) -> Vec<String> {
+        let (open, deleted) = (self.lock(), self.guest.deleted.borrow().clone());
+        let plugged = open.iter().filter(|(device, open)| {
+            open.state != PlugState::Unplugged && !deleted.contains(&device_id(**device))
+        });
+        (plugged.map(|(_, open)| format!("-device {}", open.model))).collect()
+    }
+
+    /// Notes the devices that the guest releases, and repeats the requests that it has not answered.
+    async fn watch(self: Arc<Self>) {
+        let mut changes = self.guest.deleted.subscribe();
+        loop {
+            let deleted = changes.borrow_and_update().clone();
+            for id in deleted {
+                let mut devices = self.devices().into_iter().map(|(device, _)| device);
+                if let Some(device) = devices.find(|device| device_id(*device) == id) {
+                    self.flush(device).await;
+                    self.update(device, |open| open.state = PlugState::Unplugged);
+                    tracing::info!(%device, "the guest has released a device");
+                }
+                self.guest.deleted.send_if_modified(|all| all.remove(&id));
+            }
+            let changed = tokio::time::timeout(ASK_AGAIN, changes.changed());
+            if changed.await.is_err() {
+                self.ask_guest();
+            }
+        }
+    }
+
+    async fn flush(&self, device: Device) {
+        while let Some(drive) = self.disks.find(device)
+            && let Err(error) = drive.served.flush().await
+        {
+            tracing::warn!(%device, %error, "cannot flush a released disk yet");
+            tokio::time::sleep(ASK_AGAIN).await;
+        }
+    }
+
+    fn ask_guest(&self) {
+        if !self.guest.runs() || *self.guest.sends.borrow() {
+            return;
+        }
+        for (device, state) in self.devices() {
+            if state == PlugState::Unplugging {
+                self.guest
+                    .post("device_del", json!({ "id": device_id(device) }));
+            }
+        }
+    }
+
+    /// Returns the `-device` options that name the device's backend, and creates that if necessary.
+    async fn backend(&self, device: Device, open: &OpenDevice) -> Result<String, HostError> {
+        if let Some(drive) = self.disks.find(device) {
+            let node = self.disks.connect(&self.guest, &drive).await?;
+            return Ok(self.models.disk_backend(&node, &drive.config));
+        }
+        let netdev = open.netdev.as_deref().ok_or("no such device")?;
+        if let Some(tap) = open.tap.clone() {
+            let (guest, id) = (self.guest.clone(), netdev.to_owned());
+            let options = blocking(move || lend_tap(&guest, &id, &tap)).await?;
+            self.guest.call("netdev_add", options).await?;
+            self.update(device, |open| open.tap = None);
+        }
+        Ok(format!(",netdev={netdev}"))
+    }
+
+    async fn exists(&self, device: Device) -> Result<bool, HostError> {
+        let path = json!({ "path": "/machine/peripheral" });
+        let children = self.guest.call("qom-list", path).await?;
+        let mut children = children.as_array().into_iter().flatten();
+        Ok(children.any(|child| child["name"] == device_id(device)))
+    }
+}
+
+/// Passes a tap's descriptors to QEMU, and returns the arguments of `netdev_add`.
+fn lend_tap(guest: &QemuGuest, id: &str, tap: &TapFiles) -> Result<Value, HostError> {
+    let lend = |files: &[File]| {
+        let names = files.iter().map(|file| {
+            let name = guest.unique_name();
+            guest.lend(&name, file).map(|()| name)
+        });
+        let names: Result<Vec<String>, HostError> = names.collect();
+        names.map(|names| Value::from(names.join(":")))
+    };
+    let plural = if tap.queues.len() > 1 { "s" } else { "" };
+    let mut options = json!({ "type": "tap", "id": id });
+    options[format!("fd{plural}")] = lend(&tap.queues)?;
+    if !tap.vhost.is_empty() {
+        options["vhost"] = true.into();
+        options[format!("vhostfd{plural}")] = lend(&tap.vhost)?;
+    }
+    Ok(options)
+}
+
+/// Converts the value of `-device` to the arguments of `device_add`, which QEMU 9.2 and later require to be typed.
+fn typed(options: &str) -> Value {
+    let typed = options.split(',').map(|option| {
+        let (name, value) = option.split_once('=').unwrap_or(("driver", option));
+        let value = match value {
+            "on" | "off" => Value::from(value == "on"),
+            _ => value.parse::<u64>().map_or(value.into(), Value::from),
+        };
+        (name.to_owned(), value)
+    });
+    Value::Object(typed.collect())
+}
+
+#[async_trait]
+impl Hotplug for Devices {
+    fn devices(&self) -> Vec<(Device, PlugState)> {
+        let open = self.lock();
+        open.iter().map(|(id, open)| (*id, open.state)).collect()
+    }
+
+    fn insert_disk(
+        &self,
+        number: usize,
+        config: &MachineDisk,
+        disk: Arc<WatchedDisk>,
+    ) -> Result<(), HostError> {
+        let device = config.device().ok_or("the disk has no slot")?;
+        self.files.insert(number, config)?;
+        self.disks.insert(number, config, disk);
+        let open = OpenDevice {
+            state: PlugState::Unplugged,
+            model: self.models.disk(number, config),
+            netdev: None,
+            tap: None,
+        };
+        self.lock().insert(device, open);
+        Ok(())
+    }
+
+    fn insert_nic(&self, config: &MachineNic) -> Result<(), HostError> {
+        let device = config.device().ok_or("the NIC has no slot")?;
+        let PassedTap { tap, vhost } = PassedTap::take(self.files.passed(), config)?;
+        let queues = tap.queues().map(File::try_clone);
+        let queues = queues.collect::<Result<_, _>>()?;
+        self.guest.add_tap(device, tap);
+        let open = OpenDevice {
+            state: PlugState::Unplugged,
+            model: self.models.nic(0, config),
+            netdev: Some(self.guest.unique_name()),
+            tap: Some(Arc::new(TapFiles { queues, vhost })),
+        };
+        self.lock().insert(device, open);
+        Ok(())
+    }
+
+    async fn plug(&self, device: Device) -> Result<(), PlugError> {
+        let open = self.lock().get(&device).cloned();
+        let open = open.ok_or_else(|| PlugError::Refused("no such device".into()))?;
+        if *self.guest.sends.borrow() {
+            return Err(PlugError::Unknown(
+                "QEMU is still ending a migration".into(),
+            ));
+        }
+        // An earlier attempt may have succeeded after its timeout.
+        if !self.exists(device).await.map_err(PlugError::Unknown)? {
+            let backend = self.backend(device, &open).await;
+            let options = typed(&(open.model + &backend.map_err(PlugError::Refused)?));
+            let added = self.guest.call("device_add", options).await;
+            added.map_err(|error| match error.downcast_ref() {
+                Some(QmpError::Refused { .. }) => PlugError::Refused(error),
+                _ => PlugError::Unknown(error),
+            })?;
+        }
+        self.update(device, |open| open.state = PlugState::Plugged);
+        Ok(())
+    }
+
+    fn request_removal(&self, devices: &[Device]) {
+        for (device, open) in self.lock().iter_mut() {
+            open.state = match (open.state, devices.contains(device)) {
+                (PlugState::Unplugged, _) => PlugState::Unplugged,
+                (_, true) => PlugState::Unplugging,
+                (_, false) => PlugState::Plugged,
+            };
+        }
+        self.ask_guest();
+    }
+
+    fn close(&self, device: Device) -> Option<Arc<WatchedDisk>> {
+        if let Some(netdev) = self.lock().remove(&device)?.netdev {
+            self.guest.remove_tap(device);
+            self.guest.post("netdev_del", json!({ "id": netdev }));
+        }
+        let (number, disk) = self.disks.remove(&self.guest, device)?;
+        self.files.remove(number);
+        Some(disk)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn device_options_get_the_types_of_their_properties() {
+        let expected =
+            json!({ "driver": "e1000e", "addr": "0x1", "mq": true, "vectors": 6, "romfile": "" });
+        assert_eq!(typed("e1000e,addr=0x1,mq=on,vectors=6,romfile="), expected);
+    }
+}
