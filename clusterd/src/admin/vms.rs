@@ -246,7 +246,7 @@ impl AdminService {
             let (bridge, _) = state.port_of(nic, me);
             if !self.backend.has_bridge(bridge) {
                 let what = format!(
-                    "there is no bridge {bridge} on this node ({here}); create it on every node, or define a network for it: clusterctl network add. Use --no-start to create a new VM anyway"
+                    "there is no bridge {bridge} on this node ({here}); create it on every node, or define a network for it: clusterctl network add. `vm create --no-start` skips this check"
                 );
                 return Err(status(Code::NotFound, "E-BRIDGE", what));
             }
@@ -566,7 +566,14 @@ impl AdminService {
         }
         let followers = preflight
             .and(followers)
-            .map_err(|rejection| rejected(&state, &rejection))?;
+            .map_err(|rejection| match rejection {
+                cluster_model::Rejection::SameNode { .. } if !request.to_volume.is_empty() => {
+                    let (name, volume) = (&vm.name, &request.to_volume);
+                    let what = format!("the disks of {name} are already on {volume}");
+                    status(Code::InvalidArgument, "E-SAMENODE", what)
+                }
+                other => rejected(&state, &other),
+            })?;
         let queue = |vm, why| Command::QueueMigration {
             vm,
             to,

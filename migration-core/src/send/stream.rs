@@ -281,6 +281,11 @@ impl<S: MachineSource + ?Sized> Driver<S> {
             }
             _ => Switchover::Within(Duration::from_micros(prediction.next_round_us.max(1_000))),
         };
+        // Rounds that pass while the hypervisor has yet to pause are not why the copy ends.
+        let reason = match (reason, requested) {
+            (StopReason::BoundReached { .. }, Some(earlier)) => earlier.reason,
+            _ => reason,
+        };
         let at = Instant::now();
         transfer.requested = Some(Request { reason, when, at });
         let what = "pause the VM in the hypervisor";

@@ -38,7 +38,7 @@ fn contents(lane: usize) -> Vec<u8> {
 
 /// The hypervisors of both sides.
 #[derive(Default)]
-struct Pair {
+pub struct Pair {
     switchover: watch::Sender<Option<Switchover>>,
     may_finish: watch::Sender<bool>,
     layout: Mutex<Option<StreamLayout>>,
@@ -129,7 +129,7 @@ impl Pair {
         Some(())
     }
 
-    async fn all_intact(&self) -> u16 {
+    pub async fn all_intact(&self) -> u16 {
         let lanes = self.layout.lock().unwrap().unwrap().lanes;
         let mut intact = self.intact.subscribe();
         let all = intact.wait_for(|count| *count == lanes);
@@ -208,7 +208,7 @@ impl StreamSink for Side {
     }
 }
 
-async fn migrate(attempt: Attempt, pair: &Arc<Pair>) -> Outcome {
+pub async fn migrate(attempt: Attempt, pair: &Arc<Pair>) -> Outcome {
     let sending = send_stream(
         attempt.caller,
         credentials(),

@@ -117,6 +117,18 @@ async fn a_running_machine_moves_by_rdma_and_its_memory_is_equal() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs RDMA devices: cargo xtask rdma"]
+async fn the_lanes_of_a_stream_arrive_intact_by_rdma() {
+    let (caller, port) = ends(Able::Both, SOURCE, DESTINATION).await;
+    let (attempt, pair, before) = (Attempt::new(caller, port, 4), Arc::default(), packets());
+    let outcome = crate::lanes::migrate(attempt, &pair).await;
+    let status = outcome.source.unwrap().status;
+    outcome.destination.unwrap();
+    assert_eq!(pair.all_intact().await, 5);
+    assert!(packets() - before > status.sent_bytes / 4_096);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs RDMA devices: cargo xtask rdma"]
 async fn a_link_that_goes_away_half_way_and_comes_back_costs_no_migration() {
     let (caller, port) = ends(Able::Both, SOURCE, DESTINATION).await;
     let (source, sink) = (Fake::filled(51), Fake::new());

@@ -21,10 +21,8 @@ use crate::counter::{self, counted, counts_beyond};
 
 /// The machine of every row.
 const VM: &str = "vm-a";
-/// Slow enough that memory is on its way for seconds.
-const SLOW_BYTES_S: u64 = 12 << 20;
-/// So much of it has been sent when a row without a failpoint begins its deeds.
-const UNDER_WAY_BYTES: u64 = 1 << 20;
+/// A row without a failpoint begins after this much of the copy, as a fraction of a second.
+const UNDER_WAY_DIVISOR: u64 = 12;
 /// Everybody of a row.
 const PARTIES: [Party; 3] = [Party::Source, Party::Destination, Party::Third];
 
@@ -44,6 +42,14 @@ pub enum Guest {
 }
 
 impl Guest {
+    /// A bandwidth limit at which its memory takes seconds to copy. The QEMU guest compresses to about 4 MB.
+    fn slow_bytes_s(self) -> u64 {
+        match self {
+            Guest::SelfChecking => 12 << 20,
+            Guest::Counting => 1 << 20,
+        }
+    }
+
     /// How often it was booted.
     async fn boots(self, cluster: &TestCluster) -> anyhow::Result<usize> {
         Ok(match self {
@@ -299,11 +305,12 @@ impl Scene<'_> {
             self.cluster.arm(self.name(party), &armed.join(","))?;
         }
         let slow = matches!(row.point, Point::Copying);
+        let slow_bytes_s = self.guest.slow_bytes_s();
         let request = VmMigrateRequest {
             change: Some(clusterctl::client::change(None, "test")),
             name: VM.into(),
             to: self.destination.clone(),
-            bandwidth_max_bytes_s: if slow { SLOW_BYTES_S } else { 0 },
+            bandwidth_max_bytes_s: if slow { slow_bytes_s } else { 0 },
             ..VmMigrateRequest::default()
         };
         let reply = self.cluster.api().await?.api.vm_migrate(request).await?;
@@ -313,7 +320,7 @@ impl Scene<'_> {
             self.cluster
                 .wait("memory on its way", async || {
                     let view = self.view().await?;
-                    Ok((view.sent_bytes > UNDER_WAY_BYTES).then_some(()))
+                    Ok((view.sent_bytes > slow_bytes_s / UNDER_WAY_DIVISOR).then_some(()))
                 })
                 .await?;
         }

@@ -151,8 +151,10 @@ async fn snapshots_follow_the_disks_of_a_running_vm_from_nfs_to_a_directory_and_
 
     scene.ctl("vm migrate db --to n2 --to-volume own").await?;
     ensure!(snapshot_files(folder.path())?.len() == 6);
-    scene.ctl("vm move-storage db --to-volume vol-a").await?;
+    let again = "vm move-storage db --to-volume vol-a";
+    scene.ctl(again).await?;
     ensure!(cluster.wait_progress("db").await?.errors == guest.errors);
+    cluster.refuses(again, "are already on vol-a").await?;
     let root = cluster.local.nfs_root();
     let one_copy = async || {
         let counts = (

@@ -627,7 +627,10 @@ pub(crate) const ERROR_CODES: &[ErrorCode] = &[
     ErrorCode {
         name: "E-SAMENODE",
         meaning: "The VM is already on the migration's destination.",
-        causes: &["`--to` names the VM's current node."],
+        causes: &[
+            "`--to` names the VM's current node.",
+            "`vm move-storage` names the volume that already has the VM's disks.",
+        ],
         next_steps: &[
             "Choose another node, or omit `--to`. To move only the disks, use `clusterctl vm move-storage`.",
         ],

@@ -158,19 +158,20 @@ pub(super) async fn run(c: &Context, args: ApplyArgs) -> Result<ExitCode, CliErr
             operations::wait(&mut connection, operation, Some(c.timeout)).await?;
         }
         reply = applied;
-        if let Some(after) = reply.after.take() {
-            reply.after = Some(super::hotplug::wait(c, &mut connection, &before, after).await?);
-        }
     }
     let after = reply.after.unwrap_or_else(|| before.clone());
-    let mut all = changes::of(&before, &after);
+    let latest = match args.diff {
+        true => after.clone(),
+        false => super::hotplug::wait(c, &mut connection, &before, &after).await?,
+    };
+    let mut all = changes::as_of(&before, &after, &latest);
     all.extend(reply.growth.into_iter().map(|growth| Change {
         what: format!("size of {}", growth.path),
         from: Some(output::bytes(growth.from_bytes)),
         to: Some(output::bytes(growth.to_bytes)),
         at_next_start: before.node.is_empty(),
     }));
-    c.tell(&all, changes::in_words(&after, &all, args.diff))
+    c.tell(&all, changes::in_words(&latest, &all, args.diff))
 }
 
 #[cfg(test)]

@@ -116,11 +116,16 @@ pub fn between(before: &VmSpec, after: &VmSpec) -> Vec<Change> {
 
 /// What a request has changed of a machine.
 pub fn of(before: &VmView, after: &VmView) -> Vec<Change> {
-    let now = after.spec.as_ref().map(fields).unwrap_or_default();
+    as_of(before, after, after)
+}
+
+/// The changes of a request that returned `after`, with their status in `latest`. Other changes in `latest` are not the request's.
+pub fn as_of(before: &VmView, after: &VmView, latest: &VmView) -> Vec<Change> {
+    let now = latest.spec.as_ref().map(fields).unwrap_or_default();
     let mut changes = between(&wanted(before), &wanted(after));
     for change in &mut changes {
         change.at_next_start = now.get(&change.what) != change.to.as_ref()
-            && !after.hotplugging.contains(&change.what);
+            && !latest.hotplugging.contains(&change.what);
     }
     if before.balloon_mib != after.balloon_mib {
         let left =
@@ -156,13 +161,15 @@ pub fn in_words(vm: &VmView, changes: &[Change], is_plan: bool) -> String {
     };
     let mut words = output::table_string(&["WHEN", "CHANGE"], changes.iter().map(row).collect());
     if changes.iter().any(Change::detaches) {
-        words.push_str("\nThe file of a removed disk is kept: clusterctl volume files VOLUME");
+        words.push_str(
+            "\nRemoving a disk does not delete its file; see: clusterctl volume files VOLUME",
+        );
     }
     if changes
         .iter()
         .any(|it| is_unfinished(it) && it.from.is_some())
     {
-        words.push_str("\nThe guest has not released the device yet. It is removed when the guest does, or at the next start; see: clusterctl vm show");
+        words.push_str("\nThe removal finishes when the guest releases the device, or at the next start; see: clusterctl vm show");
     }
     if !vm.node.is_empty() && changes.iter().any(|change| change.at_next_start) {
         words.push_str("\nTo apply pending changes, run `vm reboot`, or `vm stop` and `vm start`. A reboot inside the guest, a migration or a failover does not apply them.");
@@ -174,5 +181,40 @@ impl Change {
     /// Whether the machine loses a disk by it.
     pub fn detaches(&self) -> bool {
         self.what.starts_with("disk ") && self.to.is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::admin::DiskSpec;
+
+    use super::*;
+
+    fn vm(disks: &[(&str, &str)]) -> VmView {
+        let disks = disks.iter().map(|(volume, path)| DiskSpec {
+            volume: (*volume).into(),
+            path: (*path).into(),
+            ..DiskSpec::default()
+        });
+        let spec = VmSpec {
+            disks: disks.collect(),
+            ..VmSpec::default()
+        };
+        VmView {
+            spec: Some(spec),
+            ..VmView::default()
+        }
+    }
+
+    #[test]
+    fn a_storage_move_during_the_wait_is_not_among_the_changes() {
+        let before = vm(&[("a", "boot.raw")]);
+        let after = vm(&[("a", "boot.raw"), ("a", "data.raw")]);
+        let latest = vm(&[("b", "boot.m7.raw"), ("a", "data.raw")]);
+        let changes = as_of(&before, &after, &latest);
+        let listed: Vec<_> = (changes.iter())
+            .map(|change| (change.what.as_str(), change.at_next_start))
+            .collect();
+        assert_eq!(listed, [("disk a:data.raw", false)]);
     }
 }

@@ -16,20 +16,22 @@ pub(super) async fn wait(
     c: &Context,
     connection: &mut Connection,
     before: &VmView,
-    after: VmView,
+    after: &VmView,
 ) -> Result<VmView, CliError> {
     let is_done = |vm: &VmView| {
         let mut changes = vm.hotplugging.iter();
         changes.all(|change| before.hotplugging.contains(change))
     };
-    if c.no_wait || is_done(&after) {
-        return Ok(after);
+    if c.no_wait || is_done(after) {
+        return Ok(after.clone());
     }
     let name = &after.name;
     let vm = watch(connection, name, c.timeout.min(PATIENCE), is_done).await?;
     if !vm.hotplug_failure.is_empty() {
         let why = &vm.hotplug_failure;
-        eprintln!("warning: cannot add the device while {name} runs: {why}");
+        eprintln!(
+            "warning: cannot add the device while {name} runs: {why}\nTo withdraw it, remove it by its file name or MAC address: clusterctl vm set {name} --remove-disk FILE, or --remove-nic MAC"
+        );
     }
     Ok(vm)
 }

@@ -124,7 +124,7 @@ fn place<T>(
         )));
     }
     let found = wanted.iter().position(is_meant);
-    found.ok_or_else(|| CliError::Local(format!("the VM has no disk or interface `{text}`, or its removal is already pending; see: clusterctl vm show")))
+    found.ok_or_else(|| CliError::Local(format!("the VM has no disk or interface `{text}`, or its removal is already pending. A pending addition has no number: use its file name or MAC address. See: clusterctl vm show")))
 }
 
 impl SetArgs {
@@ -290,13 +290,14 @@ pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<Exi
         .into_inner()
         .vm
         .unwrap_or_default();
-    let after = match args.dry_run {
-        true => after,
-        false => super::hotplug::wait(c, &mut connection, &before, after).await?,
+    let latest = match args.dry_run {
+        true => after.clone(),
+        false => super::hotplug::wait(c, &mut connection, &before, &after).await?,
     };
+    let (all, after) = (changes::as_of(&before, &after, &latest), latest);
     let words = match args.accept_disks {
         true => format!("✔ accepted the disk files of {name}"),
-        false => changes::in_words(&after, &changes::of(&before, &after), args.dry_run),
+        false => changes::in_words(&after, &all, args.dry_run),
     };
     for mac in removed_static_nics(&changes::wanted(&before), &changes::wanted(&after)) {
         eprintln!(

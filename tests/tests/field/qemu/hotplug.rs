@@ -111,7 +111,7 @@ fn a_guest_that_does_not_answer_still_migrates_and_failures_leave_changes_pendin
         let said = cluster
             .does("--timeout 2 vm set pc --remove-disk 1")
             .await?;
-        ensure!(said.contains("has not released"), "{said}");
+        ensure!(said.contains("when the guest releases"), "{said}");
         migrate(&cluster).await?;
         holds(&cluster, "/dev/vdb", "kept").await?;
         cluster
