@@ -14,6 +14,8 @@ const LEVEL: i32 = 1;
 /// While chunks are sent uncompressed, the start of one in this many is compressed as a sample.
 const SAMPLE_EVERY: u32 = 8;
 const SAMPLE_BYTES: usize = 16 << 10;
+/// The first measurements include zstd's allocations and can be a hundred times too slow, so the best of this many counts.
+const WARM_UP_SAMPLES: u32 = 4;
 /// Data that keeps more of its size than this, in thousandths, is not worth compressing.
 const RATIO_MAX: u64 = 950;
 
@@ -27,10 +29,34 @@ struct Compression {
     zstd: Compressor<'static>,
     /// How many compressors can run at the same time.
     threads: u64,
-    /// Moving averages; 0 until measured.
-    ns_per_kib: u64,
+    cost: Cost,
+    /// A moving average; 0 until measured.
     ratio: u64,
     chunks: u32,
+}
+
+/// An estimate of the time that compression takes.
+#[derive(Default)]
+struct Cost {
+    ns_per_kib: u64,
+    samples: u32,
+}
+
+impl Cost {
+    fn is_known(&self) -> bool {
+        self.samples >= WARM_UP_SAMPLES
+    }
+
+    fn record(&mut self, ns_per_kib: u64) {
+        let known = self.ns_per_kib;
+        match self.samples {
+            0 => self.ns_per_kib = ns_per_kib,
+            1..WARM_UP_SAMPLES => self.ns_per_kib = known.min(ns_per_kib),
+            // A thread that was preempted is not a slow compressor.
+            _ => average(&mut self.ns_per_kib, ns_per_kib.min(known * 2)),
+        }
+        self.samples = self.samples.saturating_add(1);
+    }
 }
 
 impl Encoder {
@@ -42,7 +68,7 @@ impl Encoder {
         let compression = zstd.map(|zstd| Compression {
             zstd,
             threads: u64::from(channels).min(cpus / 2).max(1),
-            ns_per_kib: 0,
+            cost: Cost::default(),
             ratio: 0,
             chunks: 0,
         });
@@ -64,7 +90,7 @@ impl Encoder {
             return None;
         }
         if !compression.pays(data.len(), outbox) {
-            if compression.chunks.is_multiple_of(SAMPLE_EVERY) {
+            if !compression.cost.is_known() || compression.chunks.is_multiple_of(SAMPLE_EVERY) {
                 compression.compress(chunk.prefix, &data[..SAMPLE_BYTES]);
             }
             compression.chunks = compression.chunks.wrapping_add(1);
@@ -80,13 +106,13 @@ impl Encoder {
 
 impl Compression {
     fn pays(&self, bytes: usize, outbox: &Outbox) -> bool {
-        if !(1..=RATIO_MAX).contains(&self.ratio) {
+        if !self.cost.is_known() || self.ratio > RATIO_MAX {
             return false;
         }
         let (flow, in_flight_bytes) = outbox.flow();
-        let bytes_s = self.threads * 1_024_000_000_000 / self.ns_per_kib.max(1);
+        let bytes_s = self.threads * 1_024_000_000_000 / self.cost.ns_per_kib.max(1);
         // An uncompressed chunk for a link that would otherwise idle also shows when the link has become faster.
-        let gap_ns = self.ns_per_kib * bytes as u64 / 1_024 / self.threads;
+        let gap_ns = self.cost.ns_per_kib * bytes as u64 / 1_024 / self.threads;
         flow.is_slower_than(bytes_s) && flow.stays_busy(in_flight_bytes, gap_ns)
     }
 
@@ -104,12 +130,7 @@ impl Compression {
         rest.set_position(ChunkPrefix::BYTES as u64);
         let length = self.zstd.compress_to_buffer(data, &mut rest).ok()?;
         let ns_per_kib = began.elapsed().as_nanos() as u64 * 1_024 / data.len() as u64;
-        // A thread that was preempted is not a slow compressor.
-        let limit = Some(self.ns_per_kib * 2).filter(|limit| *limit != 0);
-        average(
-            &mut self.ns_per_kib,
-            ns_per_kib.min(limit.unwrap_or(u64::MAX)),
-        );
+        self.cost.record(ns_per_kib.max(1));
         average(&mut self.ratio, (length * 1_000 / data.len()) as u64);
         (length < data.len()).then(|| payload.into())
     }
@@ -165,6 +186,19 @@ mod tests {
             false => data.to_vec(),
         };
         [&prefix.encode()[..], &data].concat()
+    }
+
+    #[test]
+    fn a_cold_start_or_a_preemption_does_not_keep_compression_off() {
+        let mut cost = Cost::default();
+        for ns_per_kib in [341_000, 24_000, 3_000, 5_000] {
+            assert!(!cost.is_known());
+            cost.record(ns_per_kib);
+        }
+        assert!(cost.is_known());
+        assert_eq!(cost.ns_per_kib, 3_000);
+        cost.record(100_000);
+        assert_eq!(cost.ns_per_kib, 3_750);
     }
 
     #[test]

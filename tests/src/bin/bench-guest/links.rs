@@ -99,10 +99,16 @@ async fn compression(
         Options::over(Transport::Tcp),
     );
     let mut rates = [const { Vec::new() }; 5];
+    let mut sent_mib = [const { Vec::new() }; 2];
     for _ in 0..rounds {
         shape(&ours, 1)?;
-        rates[0].push(rate(adaptive).await?);
-        rates[1].push(mib_s(plain.migrate(zstd).await?.total));
+        let compressed = ours.migrate(adaptive, downtime_ms).await?;
+        rates[0].push(mib_s(copied_in(&compressed)));
+        let native = plain.migrate(zstd).await?;
+        rates[1].push(mib_s(native.total));
+        let bytes: u64 = compressed.rounds.iter().map(|round| round.bytes).sum();
+        sent_mib[0].push(bytes as f64 / f64::from(1 << 20));
+        sent_mib[1].push(native.sent_bytes as f64 / f64::from(1 << 20));
         rates[2].push(rate(tcp).await?);
         shape(&ours, 0)?;
         rates[3].push(rate(adaptive).await?);
@@ -110,6 +116,8 @@ async fn compression(
     }
     let [slow, zstd, slow_tcp, fast, fast_tcp] = rates.map(|all| percentile(&all, 0.5));
     result.add_beside("compressed_over_qemu_zstd", slow, "MiB/s", "QEMU", zstd);
+    let [sent, native_sent] = sent_mib.map(|all| percentile(&all, 0.5));
+    result.add_beside("compressed_size", sent, "MiB", "QEMU", native_sent);
     result.add_beside("compressed_over_tcp", slow, "MiB/s", "tcp", slow_tcp);
     result.add_beside(
         "adaptive_over_tcp_fast_link",
