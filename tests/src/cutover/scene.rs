@@ -30,6 +30,7 @@ const PARTIES: [Party; 3] = [Party::Source, Party::Destination, Party::Third];
 pub(super) struct Stage {
     pub(super) cluster: TestCluster,
     guest: Guest,
+    slow_bytes_s: u64,
 }
 
 /// What the machine of the rows runs, and so how it is told what has become of it.
@@ -42,11 +43,11 @@ pub enum Guest {
 }
 
 impl Guest {
-    /// A bandwidth limit at which its memory takes seconds to copy. The QEMU guest compresses to about 4 MB.
-    fn slow_bytes_s(self) -> u64 {
-        match self {
-            Guest::SelfChecking => 12 << 20,
-            Guest::Counting => 1 << 20,
+    /// A bandwidth limit at which its memory takes seconds to copy. The QEMU guest compresses from 33 MB to 4 MB.
+    fn slow_bytes_s(self, transport: Option<&str>) -> u64 {
+        match (self, transport) {
+            (Guest::SelfChecking, _) | (_, Some("tcp")) => 12 << 20,
+            (Guest::Counting, _) => 1 << 20,
         }
     }
 
@@ -77,6 +78,7 @@ type Holds = BTreeMap<PathBuf, usize>;
 struct Scene<'a> {
     cluster: &'a mut TestCluster,
     guest: Guest,
+    slow_bytes_s: u64,
     /// The last number that was seen on the disk of a guest that counts.
     number: u32,
     source: String,
@@ -137,7 +139,11 @@ impl Stage {
                 counts_beyond(&cluster, VM, 25).await?;
             }
         }
-        Ok(Stage { cluster, guest })
+        Ok(Stage {
+            cluster,
+            guest,
+            slow_bytes_s: guest.slow_bytes_s(transport),
+        })
     }
 
     pub(super) async fn play(&mut self, row: &Row) -> anyhow::Result<Played> {
@@ -153,6 +159,7 @@ impl Stage {
         let mut scene = Scene {
             cluster: &mut self.cluster,
             guest: self.guest,
+            slow_bytes_s: self.slow_bytes_s,
             number,
             source,
             destination,
@@ -305,7 +312,7 @@ impl Scene<'_> {
             self.cluster.arm(self.name(party), &armed.join(","))?;
         }
         let slow = matches!(row.point, Point::Copying);
-        let slow_bytes_s = self.guest.slow_bytes_s();
+        let slow_bytes_s = self.slow_bytes_s;
         let request = VmMigrateRequest {
             change: Some(clusterctl::client::change(None, "test")),
             name: VM.into(),
