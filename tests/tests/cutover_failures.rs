@@ -92,6 +92,13 @@ async fn every_row_on_qemu(transport: &str) -> anyhow::Result<()> {
     play_over(Some(transport), Guest::Counting, &rows).await
 }
 
+/// The failpoints of resizing and hot-plugging, which their own tests arm.
+const NOT_OF_A_CUTOVER: [&str; 3] = [
+    "agent.before_grow",
+    "agent.after_new_disk",
+    "agent.before_set_devices",
+];
+
 /// The names in `failpoint::reach("…")` in the sources of one program.
 fn failpoints(program: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
@@ -117,7 +124,7 @@ fn every_failpoint_of_a_cutover_is_armed_by_a_row_and_every_row_arms_one_that_is
     let there: BTreeSet<String> = ["clusterd", "monitor-core", "vmm"]
         .into_iter()
         .flat_map(failpoints)
-        .filter(|name| !name.starts_with("operation.") && name != "agent.before_grow")
+        .filter(|name| !name.starts_with("operation.") && !NOT_OF_A_CUTOVER.contains(&&**name))
         .collect();
     assert!(there.len() > 10, "{there:?}");
     let armed = rows().flat_map(Row::failpoints).map(str::to_owned);
