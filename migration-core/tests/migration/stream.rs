@@ -21,6 +21,8 @@ pub struct Hypervisor {
     rest: watch::Sender<bool>,
     /// Nobody listened any more before the rest was let go.
     gave_up: AtomicBool,
+    /// The first pass never ends, so a cut lands before the stop however much is buffered.
+    endless: AtomicBool,
 }
 
 impl Hypervisor {
@@ -33,6 +35,9 @@ impl Hypervisor {
     async fn run(&self, says: mpsc::Sender<Result<Streamed, HostError>>) -> Option<()> {
         for number in 0..RUNNING {
             says.send(Ok(self.piece(number))).await.ok()?;
+        }
+        while self.endless.load(SeqCst) {
+            says.send(Ok(self.piece(RUNNING))).await.ok()?;
         }
         // It writes faster than it is copied, round after round, until it is stopped.
         let mut stops = self.stops.subscribe();
@@ -135,6 +140,7 @@ async fn a_hypervisor_gives_up_what_breaks_before_quiet_and_nothing_after_it() {
     let mut after = 0;
     for tenth in 1..10 {
         let (hypervisor, source, sink) = machines();
+        hypervisor.endless.store(tenth == 1, SeqCst);
         let (caller, port, _) = network(0, Cut::Sent(whole * tenth / 10));
         let failed = Attempt::new(caller, port, 1)
             .run(&source, &sink)
