@@ -89,7 +89,7 @@ pub enum Message {
         rpc: u64,
         refused: Option<String>,
         said: u64,
-        view: Option<MonitorView>,
+        view: Option<Box<MonitorView>>,
     },
     /// A monitor says how it stands.
     Status { said: u64, view: Box<MonitorView> },

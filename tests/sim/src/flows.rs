@@ -392,6 +392,9 @@ impl World {
             Step::MakeNewDisk { .. } | Step::SetDevices { .. } => {
                 unreachable!("simulated monitors report no devices")
             }
+            Step::FetchFiles { .. } | Step::AskCommit { .. } => {
+                unreachable!("this simulation has one cluster")
+            }
             Step::Run(permit) => {
                 let session = self.daemon(node).map_or(0, |daemon| daemon.session());
                 let call = MonitorCall::Run(Offered {
@@ -668,7 +671,7 @@ impl World {
             ..
         } = &message
         {
-            self.described(node, *said, view.clone());
+            self.described(node, *said, (**view).clone());
         }
         let Some(id) = self
             .daemon(node)
@@ -745,7 +748,7 @@ impl World {
                 },
             ) if *asked == rpc => match (refused, of) {
                 (Some(why), _) => failed(FailureKind::Host, &why),
-                (None, Some(of)) if *view => Answer::Monitor(of),
+                (None, Some(of)) if *view => Answer::Monitor(*of),
                 (None, _) => Answer::Done,
             },
             (

@@ -324,7 +324,7 @@ impl World {
             rpc,
             refused,
             said: monitor.said,
-            view: Some(monitor.view(clock)),
+            view: Some(Box::new(monitor.view(clock))),
         };
         self.send(Place::Monitor(node, nonce), Place::Daemon(node), message);
     }
