@@ -93,6 +93,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "admin.proto",
         "files.proto",
         "operations.proto",
+        "remotes.proto",
     ];
     let files: Vec<String> = files.iter().map(|file| format!("proto/{file}")).collect();
     for file in &files {

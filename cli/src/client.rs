@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::operations_client::OperationsClient;
+use proto::admin::remotes_client::RemotesClient;
 use proto::admin::{Change, VersionRequest};
 use proto::token::AccessToken;
 use tonic::service::interceptor::InterceptedService;
@@ -97,6 +98,8 @@ pub struct Client {
     /// The API for operations, VM backups and schedules.
     pub operations: OperationsClient<InterceptedService<Noted, Bearer>>,
     /// Every server that may be asked, and the token.
+    /// Pairing, and moves between clusters.
+    pub remotes: RemotesClient<InterceptedService<Noted, Bearer>>,
     endpoint: Endpoint,
 }
 
@@ -112,6 +115,8 @@ impl Client {
         let several = servers.len() > 1;
         let client = |channel: Channel| Client {
             operations: OperationsClient::with_interceptor(Noted(channel.clone()), bearer.clone())
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+            remotes: RemotesClient::with_interceptor(Noted(channel.clone()), bearer.clone())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
             api: AdminClient::with_interceptor(Noted(channel), bearer.clone())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),

@@ -17,6 +17,7 @@ pub mod network;
 pub mod node;
 pub mod operation;
 pub mod plan;
+pub mod remote;
 pub mod rule;
 pub mod token;
 pub mod vm;

@@ -8,6 +8,7 @@ mod guests;
 mod image;
 mod liveness;
 mod report;
+mod second_cluster;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -245,6 +246,12 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
 
     heading(
         7,
+        "A second cluster. A VM moves to a standalone host and back, with its disk. The source's log decides who owns it.",
+    );
+    second_cluster::perform(&mut report, &cluster.plan, &mut connection).await?;
+
+    heading(
+        8,
         "Failover. A node's clusterd, storage broker and VMM processes are killed. Its VMs restart on other nodes.",
     );
     failover(&mut report, cluster, &witness).await?;

@@ -172,6 +172,9 @@ enum Command {
     /// Monitor and control live migrations.
     #[command(subcommand)]
     Migration(migration::Command),
+    /// Pair with other clusters and standalone hosts, to move VMs between them.
+    #[command(subcommand)]
+    Remote(commands::remote::Command),
     /// Manage VM placement rules.
     #[command(subcommand)]
     Rule(rule::Command),
@@ -440,6 +443,7 @@ async fn run(args: Args, output: Format) -> Result<ExitCode, CliError> {
         Command::Operation(command) => operation::run(c, command).await,
         Command::Lease(command) => lease::run(c, command).await,
         Command::Migration(command) => migration::run(c, command).await,
+        Command::Remote(command) => commands::remote::run(c, command).await,
         Command::Rule(command) => rule::run(c, command).await,
         Command::Balance(command) => balance::run(c, command).await,
         Command::Ha(command) => ha::run(c, command).await,

@@ -59,6 +59,11 @@ number!(
     Incarnation, "i"
 );
 
+impl NodeId {
+    /// Stands for the end of a migration that is in another cluster. No node has this ID.
+    pub const REMOTE: NodeId = NodeId(0);
+}
+
 impl DiskId {
     /// More disks than one entry records.
     pub const EACH: u64 = 64;

@@ -8,6 +8,7 @@
 //! | [`replicated`] | State, commands, rejections, settings and format levels |
 //! | [`scheduling`] | Placement, failover, drains and load balancing |
 //! | [`migration`] | Live migration control |
+//! | [`remote`] | Pairing, and moves between clusters |
 //! | [`ownership`] | Leases, run permits and fencing |
 //! | [`node`] | The node agent and its flows |
 //! | [`storage`] | Snapshots, storage migration and storage paths |
@@ -24,6 +25,7 @@ pub mod migration;
 pub mod node;
 pub mod operations;
 pub mod ownership;
+pub mod remote;
 pub mod replicated;
 pub mod safeguards;
 pub mod scheduling;

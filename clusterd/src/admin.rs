@@ -24,6 +24,7 @@ mod operations;
 mod page;
 mod plans;
 mod principal;
+mod remotes;
 mod rules;
 mod scheduling_policy;
 mod service;

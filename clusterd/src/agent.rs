@@ -15,6 +15,7 @@
 mod devices;
 mod executor;
 mod handover;
+mod imports;
 mod limits;
 mod measurements;
 pub mod permit;

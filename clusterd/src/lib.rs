@@ -11,6 +11,7 @@
 //!  ├ check, join       host checks, before and after joining
 //!  ├ backup            backups of the cluster state
 //!  ├ operations        copies the data of clones, VM backups and restores
+//!  ├ remote            communicates with paired clusters
 //!  ├ volume_files      private files on volumes, through the storage broker
 //!  ├ event_logger      writes events and audit records to the daemon log
 //!  ├ service           notifications to systemd
@@ -41,6 +42,7 @@ pub mod node;
 mod operations;
 pub mod peer_service;
 pub mod recover;
+mod remote;
 pub mod service;
 pub mod telemetry;
 pub mod trust;

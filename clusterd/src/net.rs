@@ -62,6 +62,10 @@ struct DialerInner {
     local: IpAddr,
     keeper: CertificateStore,
     shared: Mutex<HashMap<String, Channel>>,
+    /// Channels to paired clusters, by cluster ID and address.
+    remote: Mutex<HashMap<(String, String), Channel>>,
+    /// The last known address of each paired cluster's leader.
+    remote_leaders: Mutex<HashMap<String, String>>,
     links: Links,
 }
 
@@ -74,6 +78,8 @@ impl Dialer {
                 local,
                 keeper,
                 shared: Mutex::default(),
+                remote: Mutex::default(),
+                remote_leaders: Mutex::default(),
                 links: Links::default(),
             }),
         }
@@ -123,6 +129,38 @@ impl Dialer {
         config: Arc<ClientConfig>,
     ) -> Result<Channel, AddressError> {
         self.connecting(address, move || Ok(config.clone().into()))
+    }
+
+    /// The shared channel to a node of a paired cluster.
+    pub(crate) fn remote_channel(
+        &self,
+        cluster: &str,
+        address: &str,
+    ) -> Result<Channel, AddressError> {
+        let key = (cluster.to_owned(), address.to_owned());
+        let mut channels = lock(&self.inner.remote);
+        if let Some(channel) = channels.get(&key) {
+            return Ok(channel.clone());
+        }
+        let (keeper, cluster) = (self.inner.keeper.clone(), cluster.to_owned());
+        let channel = self.connecting(address, move || keeper.remote_introduction(&cluster))?;
+        if channels.len() >= CHANNELS_MAX {
+            channels.clear();
+        }
+        Ok(channels.entry(key).or_insert(channel).clone())
+    }
+
+    /// Makes the next call to that node use a new connection.
+    pub(crate) fn forget_remote_channel(&self, cluster: &str, address: &str) {
+        lock(&self.inner.remote).remove(&(cluster.to_owned(), address.to_owned()));
+    }
+
+    pub(crate) fn remote_leader(&self, cluster: &str) -> Option<String> {
+        lock(&self.inner.remote_leaders).get(cluster).cloned()
+    }
+
+    pub(crate) fn set_remote_leader(&self, cluster: &str, address: String) {
+        lock(&self.inner.remote_leaders).insert(cluster.to_owned(), address);
     }
 
     fn connecting(

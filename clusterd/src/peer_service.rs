@@ -72,9 +72,12 @@ fn node_of<T>(request: &Request<T>, says: u64) -> Result<NodeId, Status> {
                 NodeId(says)
             )))
         }
-        Credential::Local { .. } | Credential::Foreign(_) | Credential::Nothing => Err(
-            Status::unauthenticated("a node certificate is required to act as a node"),
-        ),
+        Credential::Local { .. }
+        | Credential::Foreign(_)
+        | Credential::Remote(_)
+        | Credential::Nothing => Err(Status::unauthenticated(
+            "a node certificate is required to act as a node",
+        )),
     }
 }
 
@@ -320,7 +323,7 @@ fn may_propose(
 
 /// Where the monitor of an incoming migration listens, once it knows whom to let in. The agent makes it as soon as
 /// the migration's start is applied here; until then, and while it is built, the answer is "not yet".
-async fn incoming(
+pub(crate) async fn incoming(
     me: &Identity,
     state: &ClusterState,
     monitors: &Monitors,

@@ -32,6 +32,8 @@ pub struct MonitorConfig {
 pub struct Incoming {
     /// The migration.
     pub migration: MigrationId,
+    /// The number that the source presents. It differs if the source is in another cluster.
+    pub source_migration: MigrationId,
     /// Who shows it is let in, once.
     pub ticket: Ticket,
     /// Where the memory stream is accepted; port 0 takes a free one.

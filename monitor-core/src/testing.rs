@@ -338,6 +338,7 @@ pub fn config(incoming: Option<(MigrationId, Ticket)>) -> MonitorConfig {
         token: TOKEN,
         on_reboot: OnEnd::Restart,
         incoming: incoming.map(|(migration, ticket)| Incoming {
+            source_migration: migration,
             migration,
             ticket,
             listen: vec!["127.0.0.1:0".parse().unwrap()],

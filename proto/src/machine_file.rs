@@ -42,6 +42,9 @@ pub struct MachineFile {
     pub version: u32,
     /// The machine.
     pub vm_id: VmId,
+    /// Its number in the cluster that created it, if that is another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub birth_id: Option<VmId>,
     /// Its name.
     pub vm_name: String,
     /// The node it runs on.
@@ -353,6 +356,9 @@ fn is_false(flag: &bool) -> bool {
 pub struct Incoming {
     /// The migration.
     pub migration_id: MigrationId,
+    /// The source's number for it, if the source is in another cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_migration_id: Option<MigrationId>,
     /// Its ticket: 64 hexadecimal digits.
     pub ticket: String,
     /// Where the memory stream is accepted; port 0 takes a free one.
@@ -394,6 +400,11 @@ pub enum ReadMachineFileError {
 }
 
 impl MachineFile {
+    /// The number from which the guest's serial numbers and addresses are derived. It never changes.
+    pub fn guest_id(&self) -> VmId {
+        self.birth_id.unwrap_or(self.vm_id)
+    }
+
     /// Reads a file.
     ///
     /// # Errors

@@ -7,7 +7,9 @@
 //! A certificate identifies a node, not an address, so host names are not compared. Every connection is verified in full:
 //! there is no session resumption and no early data.
 
+mod chain;
 mod identity;
+mod remote;
 mod verify;
 
 use std::fmt;
@@ -22,9 +24,11 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+pub use chain::Usage;
 pub use identity::{Identity, IdentityError};
+pub use remote::{RemoteAnchors, RemoteNode};
 pub use tokio_rustls::{client::TlsStream as ClientStream, server::TlsStream as ServerStream};
-pub use verify::{Anchors, Expect, Member, Usage};
+pub use verify::{Anchors, Expect, Member};
 
 /// How long a handshake may take, both sides.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -193,8 +197,20 @@ pub fn client(
 /// # Errors
 /// When the credentials cannot be used.
 pub fn server(anchors: Anchors, credentials: &Credentials) -> Result<Arc<ServerConfig>, TlsError> {
+    server_with_remotes(anchors, RemoteAnchors::default(), credentials)
+}
+
+/// As [`server`], and also accepts the nodes of paired clusters.
+///
+/// # Errors
+/// When the credentials cannot be used.
+pub fn server_with_remotes(
+    anchors: Anchors,
+    remotes: RemoteAnchors,
+    credentials: &Credentials,
+) -> Result<Arc<ServerConfig>, TlsError> {
     let provider = provider();
-    let verifier = Arc::new(verify::Clients::new(anchors, &provider));
+    let verifier = Arc::new(verify::Clients::new(anchors, remotes, &provider));
     let mut config = ServerConfig::builder_with_details(provider, Arc::new(Clock))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier)

@@ -1,4 +1,4 @@
-//! Encodes and parses join tokens and access tokens.
+//! Encodes and parses join, pairing and access tokens.
 //!
 //! Each is a prefix and the base64url form (RFC 4648 section 5, no padding) of a small JSON object. It pins the cluster's
 //! root certificate by its SHA-256 fingerprint, so that a client can verify the cluster before it sends the secret.
@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 const JOIN: &str = "BJ1.";
 /// What an access token begins with.
 const ACCESS: &str = "BT1.";
+/// The prefix of a pairing token.
+const PAIRING: &str = "BP1.";
 /// The longest line read, bytes.
 const LINE_BYTES_MAX: usize = 4_096;
 /// Bytes of a secret.
@@ -133,6 +135,49 @@ fn hash(what: &'static str, prefix: &'static str, hex: &str) -> Result<[u8; 32],
             prefix,
             why: error.to_string(),
         })
+}
+
+/// Lets one cluster pair with the cluster that issued it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PairingToken {
+    /// The issuing cluster's ID.
+    pub cluster: String,
+    /// The fingerprint of its root certificate, in hex.
+    pub ca_sha256: String,
+    /// The addresses of its voters.
+    pub addresses: Vec<String>,
+    /// Its name for the other cluster.
+    pub name: String,
+    /// The secret.
+    pub secret: Secret,
+    /// When it expires, in ms since the Unix epoch.
+    pub expires_at_ms: u64,
+}
+
+impl PairingToken {
+    /// The token as one line of text.
+    pub fn line(&self) -> String {
+        line(PAIRING, self)
+    }
+
+    /// Parses a line.
+    ///
+    /// # Errors
+    /// If it is not a whole pairing token.
+    pub fn parse(text: &str) -> Result<PairingToken, TokenError> {
+        let mut token: PairingToken = parse("a pairing token", PAIRING, text)?;
+        token.addresses.truncate(ADDRESSES_MAX);
+        Ok(token)
+    }
+
+    /// The pinned root's fingerprint.
+    ///
+    /// # Errors
+    /// If it is malformed.
+    pub fn root(&self) -> Result<[u8; 32], TokenError> {
+        hash("a pairing token", PAIRING, &self.ca_sha256)
+    }
 }
 
 impl JoinToken {

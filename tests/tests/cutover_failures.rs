@@ -124,7 +124,8 @@ fn every_failpoint_of_a_cutover_is_armed_by_a_row_and_every_row_arms_one_that_is
     let there: BTreeSet<String> = ["clusterd", "monitor-core", "vmm"]
         .into_iter()
         .flat_map(failpoints)
-        .filter(|name| !name.starts_with("operation.") && !NOT_OF_A_CUTOVER.contains(&&**name))
+        .filter(|name| !name.starts_with("operation.") && !name.starts_with("remote."))
+        .filter(|name| !NOT_OF_A_CUTOVER.contains(&&**name))
         .collect();
     assert!(there.len() > 10, "{there:?}");
     let armed = rows().flat_map(Row::failpoints).map(str::to_owned);

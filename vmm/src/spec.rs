@@ -250,6 +250,9 @@ impl ValidatedSpec {
             wishes: self.file.wishes.wishes,
             incoming: incoming.map(|(incoming, ticket)| config::Incoming {
                 migration: incoming.migration_id,
+                source_migration: incoming
+                    .source_migration_id
+                    .unwrap_or(incoming.migration_id),
                 ticket,
                 listen: incoming.listen.clone(),
             }),

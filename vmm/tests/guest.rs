@@ -70,6 +70,7 @@ impl Host {
         let file = MachineFile {
             version: proto::machine_file::VERSION,
             vm_id: VmId(1),
+            birth_id: None,
             vm_name: "checked".into(),
             node_id: NodeId(1),
             node_uid: 1000,
@@ -104,6 +105,7 @@ impl Host {
             on_isolation: OnIsolation::Freeze,
             on_reboot: OnEnd::Restart,
             incoming: incoming.then(|| Incoming {
+                source_migration_id: None,
                 migration_id: MigrationId(1),
                 ticket: "ab".repeat(32),
                 listen: vec!["127.0.0.1:0".parse().unwrap()],

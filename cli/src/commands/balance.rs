@@ -3,10 +3,13 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use proto::admin::{BalanceMove, BalancePlan, BalanceRunRequest, BalanceStatusRequest};
+use proto::admin::{
+    BalanceMove, BalancePlan, BalanceRemoteRequest, BalanceRunRequest, BalanceStatusRequest,
+};
 
 use crate::Context;
 use crate::client::CliError;
+use crate::commands::remote::moves::{self, MappingArgs};
 use crate::output::{self, Format};
 
 /// Subcommands of `balance`.
@@ -14,11 +17,22 @@ use crate::output::{self, Format};
 pub enum Command {
     /// Compute a balancing plan and run it now.
     #[command(after_help = "Examples:
-  clusterctl balance run --dry-run")]
+  clusterctl balance run --dry-run
+  clusterctl balance run --across site-a,site-b --dry-run")]
     Run {
         /// Show the plan without running it.
         #[arg(long)]
         dry_run: bool,
+        /// Even out the memory use of these comma-separated clusters, by moving VMs that have the
+        /// tag `movable`. Name this cluster and its remotes.
+        #[arg(long = "across", value_name = "CLUSTERS", value_delimiter = ',')]
+        remote: Vec<String>,
+        /// Also move VMs whose disks have to be copied to the other cluster.
+        #[arg(long, requires = "remote")]
+        with_storage: bool,
+        /// Volume and network mappings.
+        #[command(flatten)]
+        mapping: MappingArgs,
     },
     /// Show the cluster's load balance and whether automatic balancing is enabled.
     Status,
@@ -31,7 +45,21 @@ pub enum Command {
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let plan = match command {
-        Command::Run { dry_run } => connection
+        Command::Run {
+            dry_run,
+            remote,
+            with_storage,
+            mapping,
+        } if !remote.is_empty() => {
+            let request = BalanceRemoteRequest {
+                change: c.change(),
+                clusters: remote.iter().map(|name| name.trim().to_owned()).collect(),
+                mapping: mapping.mapping(with_storage)?,
+                dry_run,
+            };
+            return moves::balance(c, request).await;
+        }
+        Command::Run { dry_run, .. } => connection
             .api
             .balance_run(BalanceRunRequest {
                 change: c.change(),

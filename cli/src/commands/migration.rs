@@ -7,11 +7,11 @@ use clap::Subcommand;
 use indicatif::{ProgressBar, ProgressStyle};
 use proto::admin::{
     DiskCopyView, MigrationCancelRequest, MigrationLimitRequest, MigrationListRequest,
-    MigrationState, MigrationView, MigrationWatchRequest, Transport,
+    MigrationResolveRequest, MigrationState, MigrationView, MigrationWatchRequest, Transport,
 };
 
 use crate::Context;
-use crate::client::{CliError, Connection};
+use crate::client::{CliError, Connection, exit};
 use crate::commands::vm::parse_bytes;
 use crate::output::{self, Format};
 
@@ -50,6 +50,24 @@ pub enum Command {
     Cancel {
         /// The migration's ID, from `migration list`.
         id: String,
+    },
+    /// Decide an unfinished move between clusters, when the other cluster is permanently gone or has
+    /// lost its record of the move.
+    #[command(group = clap::ArgGroup::new("decision").required(true), after_help = "\
+Examples:
+  clusterctl migration resolve m-42 --keep")]
+    Resolve {
+        /// The migration's ID, from `migration list`.
+        id: String,
+        /// Keep the VM in this cluster. If it was running, it restarts from its disks.
+        #[arg(long, group = "decision")]
+        keep: bool,
+        /// Leave the VM to the other cluster. A destination deletes its copy of the disks.
+        #[arg(long, group = "decision")]
+        discard: bool,
+        /// Keep the VM although its disks are not known to be complete.
+        #[arg(long, conflicts_with = "discard")]
+        force: bool,
     },
 }
 
@@ -146,9 +164,47 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 .into_inner();
             match c.output {
                 Format::Json => output::json(&view)?,
+                Format::Table if view.state() == MigrationState::Active => output::text(format!(
+                    "✔ the move of {} will be aborted, unless {} has already committed it",
+                    view.vm, view.remote
+                ))?,
                 Format::Table => output::text(format!("✔ {} stays on {}", view.vm, view.from))?,
             }
             Ok(ExitCode::SUCCESS)
+        }
+        Command::Resolve {
+            id, keep, force, ..
+        } => {
+            let MigrationView { vm, remote, .. } = first(&mut connection, &id).await?;
+            let (question, result) = match keep {
+                true => (
+                    format!(
+                        "Is it certain that {remote} does not run {vm}, and never will? Otherwise the VM would run twice."
+                    ),
+                    format!("✔ {vm} belongs to this cluster"),
+                ),
+                false => (
+                    format!("Give up {vm}? If {remote} does not have it either, it is lost."),
+                    format!("✔ this cluster no longer has {vm}"),
+                ),
+            };
+            if !remote.is_empty() && !output::confirm(c.yes, &question)? {
+                return Ok(ExitCode::FAILURE);
+            }
+            let request = MigrationResolveRequest {
+                change: c.change(),
+                migration: id,
+                keep,
+                force,
+            };
+            c.tell(
+                &connection
+                    .remotes
+                    .migration_resolve(request)
+                    .await?
+                    .into_inner(),
+                result,
+            )
         }
     }
 }
@@ -174,7 +230,11 @@ fn row(m: &MigrationView) -> Vec<String> {
         m.from.clone(),
         m.to.clone(),
         m.state().to_string(),
-        m.stage.clone(),
+        if m.obstacle.is_empty() {
+            m.stage.clone()
+        } else {
+            format!("waiting for {}", m.remote)
+        },
         if let Some(disks) = copying(m) {
             output::bytes(disks.left_bytes)
         } else if active {
@@ -267,6 +327,31 @@ pub async fn follow(
     }
 }
 
+/// Follows a migration that a request has just queued, unless --no-wait was given.
+pub(super) async fn follow_new(
+    c: &Context,
+    connection: &mut Connection,
+    queued: Option<MigrationView>,
+) -> Result<ExitCode, CliError> {
+    let Some(view) = queued else {
+        return Err(CliError::Local(
+            "the node accepted the migration but returned no ID".into(),
+        ));
+    };
+    if c.no_wait {
+        match c.output {
+            Format::Json => output::json(&view)?,
+            Format::Table => output::text(format!(
+                "{} is queued: clusterctl migration watch {}",
+                view.id, view.id
+            ))?,
+        }
+        return Ok(ExitCode::SUCCESS);
+    }
+    let end = follow(connection, &view.id, c.timeout).await?;
+    print_end(c, &end)
+}
+
 async fn watch_once(
     connection: &mut Connection,
     id: &str,
@@ -312,12 +397,15 @@ fn progress_words(m: &MigrationView) -> String {
             0 => String::new(),
             us => format!(" · guest writes delayed {}", output::micros(us)),
         };
+        let rate = match m.stopped {
+            true => String::new(),
+            false => format!(" · {}/s", output::bytes(disks.rate_bytes_s)),
+        };
         return format!(
-            "{eta}{} · left {} of {} · {}/s{waited}",
+            "{eta}{} · left {} of {}{rate}{waited}",
             m.stage,
             output::bytes(disks.left_bytes),
             output::bytes(disks.total_bytes),
-            output::bytes(disks.rate_bytes_s)
         );
     }
     match m.state() {
@@ -358,10 +446,10 @@ pub fn print_end(c: &Context, end: &MigrationView) -> Result<ExitCode, CliError>
         Format::Json => output::json(end)?,
         Format::Table => output::text(describe(end))?,
     }
-    Ok(if end.state() == MigrationState::CutOver {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
+    Ok(match end.state() {
+        MigrationState::CutOver if end.unfinished => exit::IN_PART.into(),
+        MigrationState::CutOver => ExitCode::SUCCESS,
+        _ => ExitCode::FAILURE,
     })
 }
 
@@ -369,6 +457,14 @@ pub fn print_end(c: &Context, end: &MigrationView) -> Result<ExitCode, CliError>
 pub fn describe(m: &MigrationView) -> String {
     let mut lines = Vec::new();
     match m.state() {
+        MigrationState::CutOver if m.unfinished => lines.push(format!(
+            "! {} belongs to {} since log entry {}, but that cluster has not confirmed this yet",
+            m.vm, m.remote, m.cutover_index
+        )),
+        MigrationState::CutOver if m.stopped => lines.push(format!(
+            "✔ {} moved from {} to {}, and is stopped; cutover was log entry {}",
+            m.vm, m.from, m.to, m.cutover_index
+        )),
         MigrationState::CutOver if m.in_place => {
             lines.push(format!(
                 "✔ {} runs on {} with its new disks, token t{} (was t{}); cutover was log entry {}",
@@ -426,6 +522,13 @@ pub fn describe(m: &MigrationView) -> String {
             m.to,
             progress_words(m)
         )),
+    }
+    if !m.obstacle.is_empty() {
+        lines.push(format!("  waiting: {}", output::hanging(&m.obstacle, 2)));
+        lines.push(format!(
+            "  This ends by itself when {} answers. If it never will: clusterctl migration resolve {} --help",
+            m.remote, m.id
+        ));
     }
     lines.push(format!(
         "  {} · {} · requested by {}",

@@ -34,6 +34,7 @@ use proto::admin::{
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::migration;
+use crate::commands::remote::moves::{self, MappingArgs};
 use crate::operations;
 use crate::output::{self, Format};
 
@@ -344,7 +345,16 @@ pub struct MigrateArgs {
     /// Migrate all of the VM's disks to this volume.
     #[arg(long, value_name = "VOLUME", default_value = "")]
     to_volume: String,
-    /// Only check whether the VM can be migrated, and list every obstacle.
+    /// Move the VM to this paired cluster. It may be running or stopped. --to and --to-volume then
+    /// name a node and a volume there.
+    #[arg(long = "to-cluster", value_name = "REMOTE")]
+    remote: Option<String>,
+    /// The VM's name in the other cluster. Default: its current name.
+    #[arg(long, value_name = "NAME", requires = "remote")]
+    new_name: Option<String>,
+    #[command(flatten)]
+    mapping: MappingArgs,
+    /// Only check whether the VM can be migrated, and list every obstacle. Another cluster reports its first one.
     #[arg(long, visible_alias = "check")]
     dry_run: bool,
 }
@@ -675,7 +685,16 @@ pub async fn migrate(c: &Context, args: MigrateArgs) -> Result<ExitCode, CliErro
         to_volume: args.to_volume,
         dry_run: args.dry_run,
     };
-    begin_migration(c, request).await
+    let Some(remote) = args.remote else {
+        return begin_migration(c, request).await;
+    };
+    let request = proto::admin::VmMigrateRemoteRequest {
+        migration: Some(request),
+        remote,
+        mapping: args.mapping.mapping(args.with_storage)?,
+        new_name: args.new_name.unwrap_or_default(),
+    };
+    moves::migrate(c, request).await
 }
 
 async fn begin_migration(c: &Context, request: VmMigrateRequest) -> Result<ExitCode, CliError> {
@@ -717,21 +736,5 @@ async fn begin_migration(c: &Context, request: VmMigrateRequest) -> Result<ExitC
             ExitCode::FAILURE
         });
     }
-    let Some(view) = reply.migration else {
-        return Err(CliError::Local(
-            "the node accepted the migration but returned no ID".into(),
-        ));
-    };
-    if c.no_wait {
-        match c.output {
-            Format::Json => output::json(&view)?,
-            Format::Table => output::text(format!(
-                "{} is queued: clusterctl migration watch {}",
-                view.id, view.id
-            ))?,
-        }
-        return Ok(ExitCode::SUCCESS);
-    }
-    let end = migration::follow(&mut connection, &view.id, c.timeout).await?;
-    migration::print_end(c, &end)
+    migration::follow_new(c, &mut connection, reply.migration).await
 }

@@ -6,8 +6,9 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use proto::admin::{
-    FileState, VolumeAddRequest, VolumeCheckRequest, VolumeFile, VolumeFileLeaveRequest,
-    VolumeFilesRequest, VolumeListRequest, VolumeRemoveRequest, VolumeView,
+    FileState, VolumeAddRequest, VolumeAddSharedRequest, VolumeCheckRequest, VolumeFile,
+    VolumeFileLeaveRequest, VolumeFilesRequest, VolumeListRequest, VolumeRemoveRequest,
+    VolumeShareRequest, VolumeView,
 };
 
 use crate::Context;
@@ -43,6 +44,34 @@ Examples:
         /// Comma-separated nodes that can access the volume. Default: all nodes.
         #[arg(long, value_delimiter = ',')]
         nodes: Vec<String>,
+        /// Add a volume that this paired cluster owns and has shared with `volume share`.
+        #[arg(long, value_name = "REMOTE")]
+        shared_by: Option<String>,
+    },
+    /// Let a paired cluster add an NFS volume, so that VMs move there without copying their disks.
+    ///
+    /// The other cluster can then read and write every file on the volume.
+    #[command(after_help = "\
+Examples:
+  clusterctl volume share vol-a --with site-b")]
+    Share {
+        /// The volume's name.
+        name: String,
+        /// The paired cluster.
+        #[arg(long, value_name = "REMOTE")]
+        with: String,
+    },
+    /// Stop sharing a volume, after the other cluster has removed it.
+    Unshare {
+        /// The volume's name.
+        name: String,
+        /// The paired cluster, or its ID if the pairing has ended.
+        #[arg(long, value_name = "REMOTE")]
+        with: String,
+        /// Do not ask the other cluster. Its files then count as orphans, so use this only if it is
+        /// permanently gone.
+        #[arg(long)]
+        force: bool,
     },
     /// Repeat a volume's fencing test and report its fence class.
     Check {
@@ -166,6 +195,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             tls_ca,
             mount_in_clear,
             nodes,
+            shared_by,
         } => {
             let tls_ca = tls_ca.as_deref().map(read_authority).transpose()?;
             let request = VolumeAddRequest {
@@ -177,7 +207,47 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 tls_ca: tls_ca.unwrap_or_default(),
                 mount_in_clear,
             };
-            tell_fence(c, &connection.api.volume_add(request).await?.into_inner())?;
+            let view = match shared_by {
+                None => connection.api.volume_add(request).await?,
+                Some(remote) => {
+                    let volume = Some(request);
+                    let request = VolumeAddSharedRequest { volume, remote };
+                    connection.remotes.volume_add_shared(request).await?
+                }
+            };
+            tell_fence(c, &view.into_inner())?;
+        }
+        Command::Share { name, with } => {
+            let volumes = connection.api.volume_list(VolumeListRequest {}).await?;
+            let mut volumes = volumes.into_inner().volumes.into_iter();
+            let url = volumes.find(|it| it.name == name).unwrap_or_default().url;
+            let text = format!(
+                "✔ {name} is shared with {with}; there, run this with its name for this cluster as REMOTE:\n  clusterctl volume add {name} '{url}' --shared-by REMOTE"
+            );
+            let request = VolumeShareRequest {
+                change: c.change(),
+                volume: name,
+                remote: with,
+                ..VolumeShareRequest::default()
+            };
+            c.tell(
+                &connection.remotes.volume_share(request).await?.into_inner(),
+                text,
+            )?;
+        }
+        Command::Unshare { name, with, force } => {
+            let text = format!("✔ {name} is no longer shared with {with}");
+            let request = VolumeShareRequest {
+                change: c.change(),
+                volume: name,
+                remote: with,
+                unshare: true,
+                force,
+            };
+            c.tell(
+                &connection.remotes.volume_share(request).await?.into_inner(),
+                text,
+            )?;
         }
         Command::Check { name, thorough } => {
             let request = VolumeCheckRequest {
@@ -372,7 +442,11 @@ fn row(volume: &VolumeView) -> Vec<String> {
             String::new()
         },
         volume.leases.to_string(),
-        nodes(volume),
+        match volume.shared_with.join(", ") {
+            others if others.is_empty() => nodes(volume),
+            owner if volume.borrowed => format!("{} (shared by {owner})", nodes(volume)),
+            others => format!("{} (shared with {others})", nodes(volume)),
+        },
         volume.url.clone(),
     ]
 }

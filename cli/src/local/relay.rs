@@ -7,14 +7,19 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 /// How much is read at a time.
 const CHUNK: usize = 256 * 1024;
+
+/// The reads that a delayed link holds at most, which bounds its memory like a TCP window.
+const IN_FLIGHT: usize = 256;
 
 /// One direction of a link: from a party's address to another's.
 type Way = (IpAddr, IpAddr);
@@ -28,31 +33,33 @@ pub struct Relay {
     tasks: Vec<JoinHandle<()>>,
 }
 
+/// The state of one direction of a link.
+#[derive(Clone, Copy, Default)]
+struct Link {
+    is_cut: bool,
+    delay: Duration,
+}
+
 #[derive(Default)]
 struct Ways {
-    open: Mutex<HashMap<Way, watch::Sender<bool>>>,
+    open: Mutex<HashMap<Way, watch::Sender<Link>>>,
 }
 
 impl Ways {
-    /// Whether bytes may pass, now and from now on.
-    fn watch(&self, way: Way) -> watch::Receiver<bool> {
+    fn link(&self, way: Way) -> watch::Sender<Link> {
         let mut open = self
             .open
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
-        open.entry(way)
-            .or_insert_with(|| watch::channel(true).0)
-            .subscribe()
+        open.entry(way).or_default().clone()
+    }
+
+    fn watch(&self, way: Way) -> watch::Receiver<Link> {
+        self.link(way).subscribe()
     }
 
     fn set(&self, way: Way, passes: bool) {
-        let mut open = self
-            .open
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
-        open.entry(way)
-            .or_insert_with(|| watch::channel(true).0)
-            .send_replace(passes);
+        self.link(way).send_modify(|link| link.is_cut = !passes);
     }
 }
 
@@ -90,6 +97,13 @@ impl Relay {
         self.ways.set((ANYONE, to), false);
     }
 
+    /// Delays the data between two parties by `one_way` in each direction. TCP's own handshake is not delayed.
+    pub fn delay(&self, a: IpAddr, b: IpAddr, one_way: Duration) {
+        for way in [(a, b), (b, a)] {
+            self.ways.link(way).send_modify(|link| link.delay = one_way);
+        }
+    }
+
     /// Heals both ways.
     pub fn heal(&self, a: IpAddr, b: IpAddr) {
         self.ways.set((a, b), true);
@@ -104,7 +118,7 @@ impl Relay {
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
         for way in open.values() {
-            way.send_replace(true);
+            way.send_modify(|link| link.is_cut = false);
         }
     }
 }
@@ -128,7 +142,7 @@ async fn accept(listener: TcpListener, back: SocketAddr, ways: Arc<Ways>) {
                 let home = ways.watch((back.ip(), from.ip()));
                 let mut admits = ways.watch((ANYONE, back.ip()));
                 connections.spawn(async move {
-                    let blocked = async { admits.wait_for(|admits| !admits).await.is_ok() };
+                    let blocked = async { admits.wait_for(|link| link.is_cut).await.is_ok() };
                     tokio::select! {
                         biased;
                         true = blocked => {}
@@ -145,11 +159,11 @@ async fn carry(
     client: TcpStream,
     from: SocketAddr,
     back: SocketAddr,
-    mut there: watch::Receiver<bool>,
-    home: watch::Receiver<bool>,
+    mut there: watch::Receiver<Link>,
+    home: watch::Receiver<Link>,
 ) {
     // A connect through a cut link hangs until the link is whole.
-    if there.wait_for(|passes| *passes).await.is_err() {
+    if there.wait_for(|link| !link.is_cut).await.is_err() {
         return;
     }
     let connect = async {
@@ -184,20 +198,24 @@ enum End {
 async fn pump(
     mut from: tokio::net::tcp::OwnedReadHalf,
     mut to: tokio::net::tcp::OwnedWriteHalf,
-    mut passes: watch::Receiver<bool>,
+    mut passes: watch::Receiver<Link>,
 ) -> End {
     let mut chunk = vec![0; CHUNK];
     loop {
         let count = match from.read(&mut chunk).await {
             Ok(0) | Err(_) => {
                 // The news of an end does not pass a cut link either.
-                let _ = passes.wait_for(|passes| *passes).await;
+                let _ = passes.wait_for(|link| !link.is_cut).await;
                 return End::Closed;
             }
             Ok(count) => count,
         };
-        if passes.wait_for(|passes| *passes).await.is_err() {
+        if passes.wait_for(|link| !link.is_cut).await.is_err() {
             return End::Closed;
+        }
+        if !passes.borrow().delay.is_zero() {
+            chunk.truncate(count);
+            return pump_delayed(from, to, passes, chunk).await;
         }
         if to.write_all(&chunk[..count]).await.is_err() {
             return End::NobodyListens;
@@ -205,10 +223,47 @@ async fn pump(
     }
 }
 
+/// Continues [`pump`] on a delayed link. It keeps reading while earlier data is in flight, so delays do not add up.
+async fn pump_delayed(
+    mut from: tokio::net::tcp::OwnedReadHalf,
+    mut to: tokio::net::tcp::OwnedWriteHalf,
+    mut passes: watch::Receiver<Link>,
+    first: Vec<u8>,
+) -> End {
+    let (queue, mut in_flight) = mpsc::channel(IN_FLIGHT);
+    let read = async move {
+        let (mut data, mut chunk) = (first, vec![0; CHUNK]);
+        while queue.send((Instant::now(), data)).await.is_ok() {
+            match from.read(&mut chunk).await {
+                Ok(0) | Err(_) => break,
+                Ok(count) => data = chunk[..count].to_vec(),
+            }
+        }
+        drop(queue);
+        std::future::pending().await
+    };
+    let write = async {
+        while let Some((sent, data)) = in_flight.recv().await {
+            let link = passes.wait_for(|link| !link.is_cut).await;
+            let Ok(delay) = link.map(|link| link.delay) else {
+                break;
+            };
+            tokio::time::sleep_until(sent + delay).await;
+            if to.write_all(&data).await.is_err() {
+                return End::NobodyListens;
+            }
+        }
+        End::Closed
+    };
+    tokio::select! {
+        end = read => end,
+        end = write => end,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     #[tokio::test]
     async fn a_cut_link_holds_bytes_and_a_healed_one_delivers_them() {
@@ -235,5 +290,13 @@ mod tests {
             .await
             .expect("received after healing");
         assert_eq!(&byte, b"b");
+
+        let (delay, sent) = (Duration::from_millis(30), Instant::now());
+        relay.delay(me, back.ip(), delay);
+        client.write_all(b"cd").await.expect("sent");
+        drop(client);
+        let mut rest = Vec::new();
+        served.read_to_end(&mut rest).await.expect("received");
+        assert!(rest == b"cd" && sent.elapsed() >= delay);
     }
 }

@@ -121,6 +121,17 @@ calls! {
     OperationReport: Operator, Machine, Changes;
     OperationRead:   Viewer,   Look,    Reads;
 
+    RemoteAdd:        Admin,    Cluster, Changes;
+    RemoteSet:        Admin,    Cluster, Changes;
+    RemoteList:       Viewer,   Cluster, Reads;
+    RemoteRemove:     Admin,    Cluster, Changes;
+    VolumeShare:      Admin,    Cluster, Changes;
+    VolumeAddShared:  Admin,    Cluster, Changes;
+    VmMigrateRemote:  Operator, Cluster, Changes;
+    NodeDrainRemote:  Operator, Cluster, Changes;
+    BalanceRemote:    Operator, Cluster, Changes;
+    MigrationResolve: Admin,    Cluster, Changes;
+
     NetworkSet:      Admin,    Cluster, Changes;
     NetworkList:     Viewer,   Look,    Reads;
 

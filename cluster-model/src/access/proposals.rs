@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 use crate::access::authorization::{Denied, Who, authorise_tagged};
 use crate::access::call::Call;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, VmId};
+use crate::replicated::command::remote::RemoteCommand;
 use crate::replicated::command::{Command, Envelope, SchedulingCommand};
 use crate::replicated::state::{
     ClusterState, Desired, ImageChange, MigrationCause, Node, SnapshotChange,
@@ -272,6 +273,16 @@ impl ClusterState {
             Command::Scheduling(command) => {
                 matches!(command, SchedulingCommand::MissingBridges { node, .. } if *node == me)
             }
+            Command::Remote(command) => match &**command {
+                RemoteCommand::Complete { migration } | RemoteCommand::Stall { migration, .. } => {
+                    destination(migration)
+                }
+                RemoteCommand::Decide { cluster, key, .. } => {
+                    let import = self.remotes.import(cluster, *key);
+                    import.is_some_and(|(migration, _)| destination(&migration))
+                }
+                _ => false,
+            },
             Command::Note { .. } => true,
             Command::LimitMigration { .. }
             | Command::GrowDisk { .. }
@@ -402,6 +413,7 @@ impl ClusterState {
             | Command::DistrustCluster { .. }
             | Command::Operation(_)
             | Command::Scheduling(_)
+            | Command::Remote(_)
             | Command::Note { .. } => None,
         }
     }
@@ -435,6 +447,7 @@ fn small_enough(node: &Node, envelope: &Envelope) -> Result<(), ProposalDenied> 
 fn call_of(command: &Command) -> Option<Call> {
     match command {
         Command::Operation(command) => command.call(),
+        Command::Remote(command) => command.call(),
         Command::Scheduling(command) => match command {
             SchedulingCommand::StartDrains { .. } => Some(Call::NodeDrain),
             SchedulingCommand::SetLabels { .. } => Some(Call::NodeLabel),

@@ -296,6 +296,17 @@ pub fn of_state(state: &ClusterState) -> Vec<Shown> {
     }) {
         say("votes-needed", format!("{name} is drained; {why}"));
     }
+    for migration in state.migrations.values() {
+        if let Some(obstacle) = state.remotes.obstacle(migration.id) {
+            let ([vm, from, to], id) = (state.migration_labels(migration), migration.id);
+            say(
+                "move-unfinished",
+                format!(
+                    "the move of {vm} from {from} to {to} is unfinished: {obstacle}; see: clusterctl migration show {id}"
+                ),
+            );
+        }
+    }
     let vms = state.vms.with(Key::Held).chain(state.vms.unowned());
     let vms: BTreeMap<_, _> = vms.map(|vm| (vm.id, vm)).collect();
     for vm in vms.values() {

@@ -95,7 +95,11 @@ pub fn may_power_off_without(
         .filter(|&id| !away.contains(&id) && is(id, |node| node.duty != Duty::Active))
         .collect();
     let most = |off: usize| (state.voters.len() - off) * 2 > state.voters.len();
-    if state.voters.len() == 1 {
+    let is_empty = || state.vms.values().all(|vm| vm.ownership.owner.is_none());
+    if state.nodes.len() == 1 && !state.remotes.peers.is_empty() && is_empty() {
+        // A standalone host whose VMs have moved to its remotes.
+        Ok(())
+    } else if state.voters.len() == 1 {
         Err(text!(
             state.level,
             "keep {name} powered on: it is the only voter, and without quorum all VMs freeze",

@@ -37,7 +37,7 @@ pub fn next(state: &ClusterState, observed: &Observed) -> Vec<Next> {
     let mut queued: Vec<(&Migration, Option<&Vm>)> = state
         .migrations
         .values()
-        .filter(|migration| migration.state == MigrationState::Queued)
+        .filter(|migration| migration.state == MigrationState::Queued && !migration.is_export())
         .map(|migration| (migration, state.vms.get(&migration.vm)))
         .collect();
     if queued.is_empty() {

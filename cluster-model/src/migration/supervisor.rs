@@ -39,6 +39,11 @@ impl Supervisor {
     /// The aborts to propose now; `wall_ms` as `at_ms` in commands, `steady_ms` of a clock that only grows.
     /// To be asked regularly.
     pub fn aborts(&mut self, state: &ClusterState, wall_ms: u64, steady_ms: u64) -> Vec<Command> {
+        for (id, export) in &state.remotes.exports {
+            if export.copied_bytes > 0 {
+                self.note_progress(*id, export.copied_bytes, steady_ms);
+            }
+        }
         let open: Vec<&Migration> = state
             .migrations
             .values()
@@ -95,10 +100,14 @@ fn verdict(
             .is_none_or(|node| matches!(node.liveness, Liveness::Lost | Liveness::Quarantined))
     };
     for (side, node) in [("source", migration.from), ("destination", migration.to)] {
-        if gone(node) {
+        if node != NodeId::REMOTE && gone(node) {
             let label = state.node_label(node);
             return Some(format!("the {side} {label} is lost"));
         }
+    }
+    // Only the source cluster sees progress, and only it can decide.
+    if migration.is_import() {
+        return None;
     }
     // A new leader has not heard from the source yet, so the wall clock says nothing about an active migration's progress.
     let took_ms = match migration.is_active() {

@@ -58,7 +58,7 @@ pub use view::{
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::incoming::receive;
+use self::incoming::{receive, receive_stopped};
 use self::monitor_role::{MonitorRole, classify, has_successor_here};
 use self::owned::Owned;
 use crate::ids::{MigrationId, NodeId, Token, VmId};
@@ -221,7 +221,10 @@ fn decide_vm(
         return;
     };
     if let Some(migration) = incoming {
-        let received = receive(view, session_since, migration, receiving);
+        let received = match state.remotes.imports.get(&migration.id) {
+            Some(import) if !migration.is_live() => receive_stopped(view, migration, import),
+            _ => receive(view, session_since, migration, receiving),
+        };
         // One that moves to other volumes of its node is its source's too.
         if received.is_some() || migration.from != view.me {
             acts.extend(received);

@@ -134,7 +134,7 @@ fn scheduled(state: &ClusterState, wall_ms: u64) -> Vec<OperationCommand> {
                 || state
                     .backup_writer(&vm.name, schedule.spec.volume)
                     .is_some();
-            if !is_busy {
+            if !is_busy && state.locked_by_remote(vm.id).is_none() {
                 let last_ms = schedule.runs.get(&vm.id).map(|run| run.started_at_ms);
                 due.push((last_ms, vm.id, name));
             }

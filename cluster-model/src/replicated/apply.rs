@@ -26,6 +26,7 @@ mod networks;
 mod operations;
 mod power_actions;
 mod recover;
+pub(crate) mod remotes;
 mod scheduling;
 mod settings;
 mod snapshots;
@@ -222,6 +223,7 @@ impl ClusterState {
         if self.level >= crate::replicated::level::LOSSLESS_RECOVERY {
             self.check_sizes_for(command)?;
         }
+        self.check_not_locked(command)?;
         match command {
             Command::InitCluster {
                 id,
@@ -506,6 +508,7 @@ impl ClusterState {
             Command::Image { name, change } => self.change_image(entry, name, change),
             Command::Operation(command) => self.apply_operation(entry, command),
             Command::Scheduling(command) => self.apply_scheduling(entry, command),
+            Command::Remote(command) => self.apply_remote(entry, command),
             Command::GiveUp { vm, expects, why } => self.give_up(entry, *vm, *expects, why),
             Command::Redirect {
                 volume,
@@ -607,6 +610,9 @@ impl ClusterState {
 
     /// What people call a node, or its number once it is gone.
     pub fn node_label(&self, node: NodeId) -> String {
+        if node == NodeId::REMOTE {
+            return "another cluster".to_owned();
+        }
         self.nodes
             .get(&node)
             .map_or_else(|| node.to_string(), |node| node.name.to_string())

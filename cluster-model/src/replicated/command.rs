@@ -1,12 +1,14 @@
 //! Defines the commands of the Raft log.
 
 mod object;
+pub(crate) mod remote;
 mod scheduling;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use self::remote::RemoteCommand;
 pub use self::scheduling::SchedulingCommand;
 use crate::access::{Asked, Authority, Issuing, Role, Root, Sha256, TrustedCluster};
 use crate::cluster::recovery::RecoveryNode;
@@ -21,6 +23,12 @@ use crate::replicated::state::{
     Desired, DiskSpec, FenceClass, HotplugStep, ImageChange, MigrationCause, MigrationOptions,
     Network, NodeFacts, NodeRole, PowerAction, Rule, SnapshotChange, VmChange, VmSpec,
 };
+
+impl From<RemoteCommand> for Command {
+    fn from(command: RemoteCommand) -> Command {
+        Command::Remote(Box::new(command))
+    }
+}
 
 /// One entry of the log: a command, who asks, and the id under which it is done once.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -502,6 +510,8 @@ pub enum Command {
     Operation(Box<OperationCommand>),
     /// Changes the scheduler's records.
     Scheduling(SchedulingCommand),
+    /// Pairs clusters, or moves a VM between them.
+    Remote(Box<RemoteCommand>),
     /// Asks for a live migration; the leader starts it when there is room.
     QueueMigration {
         /// Which machine.

@@ -19,8 +19,9 @@ pub use self::range::{
     EXPORTS, FENCING, FIRST, FREE_PAGES, GROWTH, GUEST_ANNOUNCES, GUEST_TIMEOUTS,
     HARDWARE_REVISIONS, HOT_GUESTS, HOTPLUG, IDENTITY, IMAGES, IN_PLACE_MOVES, LARGE_MEMBERSHIP,
     LEVELS, LOSSLESS_RECOVERY, Levels, MIGRATION_SUPPORT, OPERATIONS, PENDING_DISKS_FOLLOW,
-    POST_COPY, REDIRECTS, RETAINED_EVENTS, REVISED_WORDING, SCHEDULER, SNAPSHOT_MERGES, SNAPSHOTS,
-    STORAGE_MOVES, TEMPORARY_SNAPSHOTS, TRANSPORTS, UNIQUE_FILE_NAMES, USED_TRANSPORTS, WATCHDOGS,
+    POST_COPY, REDIRECTS, REMOTES, RETAINED_EVENTS, REVISED_WORDING, SCHEDULER, SNAPSHOT_MERGES,
+    SNAPSHOTS, STORAGE_MOVES, TEMPORARY_SNAPSHOTS, TRANSPORTS, UNIQUE_FILE_NAMES, USED_TRANSPORTS,
+    WATCHDOGS,
 };
 use crate::replicated::command::{Command, ReleaseReason};
 use crate::replicated::event::AlertKind;
@@ -35,6 +36,7 @@ impl Command {
             return level;
         }
         match self {
+            Command::Remote(_) => REMOTES,
             Command::Hotplug { .. } => HOTPLUG,
             Command::SwitchDisks { .. } => IN_PLACE_MOVES,
             Command::QueueMigration { options, .. } if options.is_in_place() => IN_PLACE_MOVES,

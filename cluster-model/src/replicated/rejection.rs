@@ -345,4 +345,16 @@ pub enum Rejection {
         /// The bound.
         max: u64,
     },
+    /// A pairing, a shared volume or a move between clusters does not allow it.
+    #[error("{problem}")]
+    Remote {
+        /// What is wrong.
+        problem: String,
+    },
+    /// A move between clusters has to wait for something that passes by itself.
+    #[error("{problem}")]
+    RemoteBusy {
+        /// What it waits for.
+        problem: String,
+    },
 }

@@ -14,8 +14,10 @@ mod nodes;
 mod operations;
 mod pc;
 mod power_actions;
+pub(crate) mod remotes;
 mod rules;
 mod scheduling;
+mod sharing;
 mod snapshots;
 mod vm_spec;
 mod vms;
@@ -43,6 +45,7 @@ pub use self::nodes::{Absence, Duty, Liveness, MigrationSupport, Node, NodeFacts
 pub use self::operations::Operations;
 pub use self::pc::{Bus, CloudInit, Firmware, NicModel, Os, Pc, Qemu, QemuFacts, QemuVersion};
 pub use self::power_actions::{PowerAction, PowerRequests, Pressed};
+use self::remotes::Remotes;
 pub use self::rules::{GeneralRule, Labels, Rule, RuleEffect, RuleTerms};
 pub use self::scheduling::{
     BootTimes, Disarmed, DrainStrategy, FAULT_DOMAIN, FailoverReport, Readiness, Restarted,
@@ -152,6 +155,9 @@ pub struct ClusterState {
     /// Node labels, failover reports and the scheduler's other records.
     #[serde(default, skip_serializing_if = "pc::is_default")]
     pub scheduling: Scheduling,
+    /// Paired clusters, shared volumes and unfinished moves between clusters.
+    #[serde(default, skip_serializing_if = "pc::is_default")]
+    pub remotes: Remotes,
     /// What an operator should look at, as the leader wrote it down.
     #[serde(default)]
     pub alerts: Vec<Alert>,
@@ -288,7 +294,7 @@ impl ClusterState {
             .migrations
             .values()
             .filter(|migration| migration.is_active() && migration.to == node)
-            .filter(|migration| !migration.options.is_in_place())
+            .filter(|migration| migration.is_live() && !migration.options.is_in_place())
             .filter_map(|migration| self.vms.get(&migration.vm));
         let (memory_mib, vcpus) =
             self.owned_by(node)

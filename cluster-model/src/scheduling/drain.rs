@@ -7,6 +7,7 @@
 mod evacuation;
 #[cfg(test)]
 mod tests;
+mod to_cluster;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -318,6 +319,7 @@ pub(crate) fn next_beside(
             .is_some_and(|deadline| elapsed_ms >= u64::from(deadline.after_s) * 1_000)
     };
     let running = state.drains.values().filter(|drain| drain.ended_at_ms == 0);
+    let running = running.filter(|drain| !state.remotes.drains.contains_key(&drain.node));
     let (overdue, timely): (Vec<&Drain>, Vec<&Drain>) = running.partition(is_overdue);
     let mut commands: Vec<Command> = overdue
         .iter()
@@ -342,6 +344,11 @@ pub(crate) fn next_beside(
             && state.served_by(node).next().is_none()
         {
             commands.push(Command::EndDrain { node });
+        }
+    }
+    for (node, remote) in &state.remotes.drains {
+        if let Some(drain) = state.drains.get(node).filter(|it| it.ended_at_ms == 0) {
+            commands.extend(to_cluster::next(state, drain, &remote.target));
         }
     }
     commands

@@ -211,12 +211,30 @@ impl<'s> Fleet<'s> {
 
     /// Counts a queued or active migration. A move in place takes slots, but no memory.
     pub(crate) fn promise_migration(&mut self, vm: &Vm, migration: &crate::Migration) {
-        if !migration.options.is_in_place() {
+        if migration.remote.is_some() {
+            self.promise_remote_move(vm.id, migration);
+        } else if !migration.options.is_in_place() {
             self.promise_move(vm, migration.from, migration.to);
         } else if let Some(at) = self.position(migration.from) {
             self.hosts[at].used.moves_out += 1;
             self.hosts[at].used.moves_in += 1;
         }
+    }
+
+    /// Counts this cluster's end of a move between clusters. Only the other cluster can end it, so it is no [`Transit`].
+    fn promise_remote_move(&mut self, vm: VmId, migration: &crate::Migration) {
+        let node = migration.from.max(migration.to);
+        let (Some(vm), Some(at)) = (self.state.vms.get(&vm), self.position(node)) else {
+            return;
+        };
+        match migration.is_export() {
+            true => self.hosts[at].used.moves_out += 1,
+            false => self.hosts[at].used.moves_in += 1,
+        }
+        if migration.is_import() && migration.is_live() {
+            self.add(&self.item(vm), at);
+        }
+        self.coming.insert(vm.id, at);
     }
 
     /// Frees a migration's destination, as its abort would.

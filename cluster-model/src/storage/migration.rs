@@ -86,7 +86,7 @@ impl ClusterState {
             let to = self.goes_to(disk, node.id, storage)?;
             Some(Disk {
                 volume: to.id,
-                path: moved_file(&self.base_name(disk), migration),
+                path: self.file_name(to.id, moved_file(&self.base_name(disk), migration)),
                 made: false,
                 image: None,
                 since: Token::NONE,
@@ -154,6 +154,9 @@ impl ClusterState {
     /// A machine as whoever receives it by that migration has it: on the disks that it will have there.
     pub fn as_received(&self, vm: VmId, migration: Option<MigrationId>) -> Option<Cow<'_, Vm>> {
         let known = self.vms.get(&vm)?;
+        if let Some(export) = migration.and_then(|id| self.remotes.exports.get(&id)) {
+            return Some(Cow::Owned(export.as_sent(known)));
+        }
         let migration = migration.and_then(|id| self.migrations.get(&id));
         Some(match migration {
             Some(migration) if migration.vm == vm && !migration.disks.is_empty() => {

@@ -149,8 +149,15 @@ impl AdminService {
                 name: name.to_string(),
                 sha256: cluster.fingerprint.to_string(),
             });
+        let remotes = state.remotes.peers.iter().filter_map(|(name, peer)| {
+            let root = proto::tls::certificates(peer.identity.roots.last()?).ok()?;
+            Some(TrustView {
+                name: format!("remote/{name}"),
+                sha256: cluster_model::Sha256(proto::tls::fingerprint(root.first()?)).to_string(),
+            })
+        });
         Ok(TrustListReply {
-            clusters: clusters.collect(),
+            clusters: clusters.chain(remotes).collect(),
         })
     }
 

@@ -54,6 +54,8 @@ pub enum Served {
 pub trait Backend: Send + Sync + 'static {
     /// This node's name.
     fn name(&self) -> String;
+    /// Waits until the node has opened its log after a start. Before that, it looks like a node without a cluster.
+    async fn started(&self) {}
     /// The wall clock, ms since the Unix epoch.
     fn wall_ms(&self) -> u64;
     /// The replicated state as this node has applied it.

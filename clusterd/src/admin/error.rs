@@ -47,6 +47,12 @@ fn known(state: &ClusterState, kind: &str) -> Vec<String> {
             .values()
             .map(|volume| volume.name.to_string())
             .collect(),
+        "remote" => state
+            .remotes
+            .peers
+            .keys()
+            .map(ToString::to_string)
+            .collect(),
         "rule" => state.rules.keys().map(ToString::to_string).collect(),
         _ => Vec::new(),
     }
@@ -138,6 +144,9 @@ pub fn rejected(state: &ClusterState, rejection: &Rejection) -> Status {
         Rejection::Hypervisor { .. } => (Code::FailedPrecondition, "E-QEMU"),
         Rejection::HasSnapshots { .. } | Rejection::Saving { .. } => {
             (Code::FailedPrecondition, "E-SNAPSHOT")
+        }
+        Rejection::Remote { .. } | Rejection::RemoteBusy { .. } => {
+            (Code::FailedPrecondition, "E-REMOTE")
         }
         Rejection::TokensUsedUp => (Code::ResourceExhausted, "E-TOKENS"),
         Rejection::Trust(refusal) => trust(refusal),

@@ -39,7 +39,9 @@ impl AdminService {
         let wanted = state
             .migrations
             .values()
-            .filter(|migration| request.all || migration.is_open())
+            .filter(|migration| {
+                request.all || migration.is_open() || state.remotes.is_unfinished(migration.id)
+            })
             .filter(|migration| only.is_none_or(|only| only == migration.vm))
             .filter(|migration| principal.sees_what_is_of(state.vms.get(&migration.vm)))
             .map(|migration| (migration.id.0, migration));
@@ -77,8 +79,9 @@ impl AdminService {
                         .await;
                     return;
                 };
-                let ended = !view.cancellable;
-                let measured = view.measured || view.state() == MigrationState::Aborted;
+                let (ended, view_is_unfinished) = (!view.cancellable, view.unfinished);
+                let measured =
+                    view.measured || view.stopped || view.state() == MigrationState::Aborted;
                 if last.as_ref() != Some(&view) {
                     if sender.send(Ok(view.clone())).await.is_err() {
                         return;
@@ -87,7 +90,7 @@ impl AdminService {
                 }
                 if ended {
                     let since = *ended_since.get_or_insert_with(tokio::time::Instant::now);
-                    if measured || since.elapsed() > SUMMARY_PATIENCE {
+                    if (measured && !view_is_unfinished) || since.elapsed() > SUMMARY_PATIENCE {
                         return;
                     }
                 }

@@ -158,6 +158,10 @@ impl Backend for NodeBackend {
         self.node.config().name.to_string()
     }
 
+    async fn started(&self) {
+        self.node.started().await;
+    }
+
     fn wall_ms(&self) -> u64 {
         self.node.clock().wall_ms()
     }

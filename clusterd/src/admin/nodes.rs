@@ -166,8 +166,14 @@ impl AdminService {
             .stranded_without(node.id)
             .map(|vm| vm.name.to_string())
             .collect();
-        let left: Vec<&Vm> = state.owned_by(node.id).collect();
+        let left: Vec<&Vm> = match state.remotes.drains.contains_key(&node.id) {
+            true => state.leaving_with(node.id).collect(),
+            false => state.owned_by(node.id).collect(),
+        };
         status.state = match (node.duty, drain.ended_at_ms) {
+            (Duty::Drained, _) if left.iter().any(|vm| drain.stuck.contains_key(&vm.id)) => {
+                DrainState::Incomplete
+            }
             (Duty::Drained, _) => DrainState::Drained,
             (_, 0) => DrainState::Draining,
             _ => DrainState::Incomplete,

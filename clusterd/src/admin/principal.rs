@@ -245,7 +245,7 @@ fn who(
             _ => Who::Node(identity.node),
         },
         Credential::Foreign(name) => Who::Foreign(name.clone()),
-        Credential::Nothing => Who::Nobody,
+        Credential::Remote(_) | Credential::Nothing => Who::Nobody,
     };
     Ok((who, None))
 }

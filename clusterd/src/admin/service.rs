@@ -152,6 +152,7 @@ impl AdminService {
         request: Request<()>,
     ) -> BoxFuture<'a, Result<Principal, Status>> {
         Box::pin(async move {
+            self.backend.started().await;
             let prove = || Principal::prove(name, &request, &self.state(), self.backend.wall_ms());
             match prove() {
                 Err(refusal)

@@ -17,9 +17,9 @@ use super::service::{AdminService, asked, name};
 use crate::trust;
 
 /// A join token's time unless another is asked for, seconds: one hour.
-const JOIN_TTL_S: u64 = 3_600;
+pub(super) const JOIN_TTL_S: u64 = 3_600;
 /// The longest, seconds: a week.
-const JOIN_TTL_S_MAX: u64 = 7 * 24 * 3_600;
+pub(super) const JOIN_TTL_S_MAX: u64 = 7 * 24 * 3_600;
 /// An access token's time unless another is asked for, seconds: 30 days.
 const ACCESS_TTL_S: u64 = 30 * 24 * 3_600;
 /// The longest, seconds: a year.
@@ -27,7 +27,7 @@ const ACCESS_TTL_S_MAX: u64 = 366 * 24 * 3_600;
 /// Audit records in one answer at most.
 const AUDIT_ROWS_MAX: u32 = 4_096;
 
-fn ttl(asked_s: u64, usual_s: u64, max_s: u64) -> Result<u64, Status> {
+pub(super) fn ttl(asked_s: u64, usual_s: u64, max_s: u64) -> Result<u64, Status> {
     match asked_s {
         0 => Ok(usual_s),
         asked if asked <= max_s => Ok(asked),
@@ -39,7 +39,7 @@ fn ttl(asked_s: u64, usual_s: u64, max_s: u64) -> Result<u64, Status> {
 }
 
 /// A repeated request whose answer was a secret: what would be shown now, the log never saw.
-fn shown_before(revoke: &str) -> Status {
+pub(super) fn shown_before(revoke: &str) -> Status {
     status(
         Code::AlreadyExists,
         "E-SHOWN",
@@ -61,11 +61,11 @@ fn two_nodes(state: &ClusterState, role: NodeRole) -> String {
     }
 }
 
-fn no_randomness(error: trust::NoRandomness) -> Status {
+pub(super) fn no_randomness(error: trust::NoRandomness) -> Status {
     status(Code::Internal, "E-INTERNAL", error.to_string())
 }
 
-fn root(state: &ClusterState) -> Result<Sha256, Status> {
+pub(super) fn root(state: &ClusterState) -> Result<Sha256, Status> {
     let authority = state.trust.authority.as_ref();
     authority
         .and_then(|authority| authority.roots.last())
@@ -80,7 +80,7 @@ fn root(state: &ClusterState) -> Result<Sha256, Status> {
 }
 
 /// Where a node that joins asks: those that can let it in, the living first.
-fn doors(state: &ClusterState) -> Vec<String> {
+pub(super) fn doors(state: &ClusterState) -> Vec<String> {
     let mut voters: Vec<_> = state
         .nodes
         .values()

@@ -1,5 +1,6 @@
 //! Builds the API's views from the replicated state and the nodes' soft state. Performs no I/O.
 
+use cluster_model::remote::Share;
 use cluster_model::{
     ClusterState, Desired, Duty, Event, Keeps, Leftover, Liveness, Migration, MigrationCause,
     MigrationId, MigrationState, MigrationSummary, Name, Node, NodeId, Object, OwnershipCause,
@@ -151,6 +152,10 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
         failover: vm.spec.failover,
         migration: state
             .open_migration(vm.id)
+            .or(state
+                .remotes
+                .import_of(vm.id)
+                .and(state.migrations.get(&MigrationId(vm.id.0))))
             .map(|open| migration(state, soft, open)),
         guest: guest.map(|guest| GuestView {
             steps: guest.steps,
@@ -232,6 +237,7 @@ fn hotplugging(state: &ClusterState, vm: &Vm) -> Vec<String> {
 fn vm_state(state: &ClusterState, vm: &Vm, monitor: Option<&MonitorStatus>) -> VmState {
     let Some(owner) = vm.ownership.owner else {
         return match (vm.desired, &vm.held, vm.ownership.cause) {
+            _ if state.remotes.import_of(vm.id).is_some() => VmState::Migrating,
             (Desired::Stopped, _, _) => VmState::Stopped,
             (_, Some(_), _) => VmState::Held,
             (_, _, OwnershipCause::NodeLost | OwnershipCause::NodeRebooted) => VmState::Lost,
@@ -319,7 +325,17 @@ pub fn volume(state: &ClusterState, volume: &Volume) -> VolumeView {
         .flat_map(|vm| &vm.disks)
         .filter(|disk| disk.volume == volume.id)
         .count();
+    let others = match state.remotes.shares.get(&volume.id) {
+        Some(Share::Lent(borrowers)) => borrowers.iter().collect(),
+        Some(Share::Borrowed(owner)) => vec![&owner.cluster],
+        None => Vec::new(),
+    };
     VolumeView {
+        shared_with: others
+            .into_iter()
+            .map(|it| state.remotes.label(it))
+            .collect(),
+        borrowed: state.is_borrowed(volume.id),
         id: volume.id.0,
         name: volume.name.to_string(),
         url: volume.url.clone(),
@@ -402,12 +418,25 @@ pub fn migration(state: &ClusterState, soft: &SoftState, migration: &Migration) 
         .monitor(migration.from, migration.vm)
         .and_then(|monitor| monitor.migration.as_ref())
         .filter(|progress| progress.migration_id == migration.id.0);
+    let ([vm, from, to], remotes) = (state.migration_labels(migration), &state.remotes);
     let mut view = MigrationView {
         id: migration.id.to_string(),
-        vm: state.vm_label(migration.vm),
-        from: state.node_label(migration.from),
-        to: state.node_label(migration.to),
+        vm,
+        from,
+        to,
+        remote: (migration
+            .remote
+            .as_ref()
+            .map(|it| remotes.label(&it.cluster)))
+        .unwrap_or_default(),
+        stopped: !migration.is_live(),
+        unfinished: remotes.is_unfinished(migration.id),
+        obstacle: remotes
+            .obstacle(migration.id)
+            .unwrap_or_default()
+            .to_owned(),
         cause: match migration.cause {
+            MigrationCause::Asked if migration.is_import() => "sent by a remote".to_owned(),
             MigrationCause::Asked => "by hand".to_owned(),
             MigrationCause::Drain(node) => format!("drain of {}", state.node_label(node)),
             MigrationCause::Balance => "balance".to_owned(),
@@ -488,7 +517,36 @@ pub fn migration(state: &ClusterState, soft: &SoftState, migration: &Migration) 
     if let Some(summary) = &migration.summary {
         fill_from_summary(&mut view, summary);
     }
+    fill_from_remotes(&mut view, state, migration);
     view
+}
+
+/// Fills in what only the records of a move between clusters know.
+fn fill_from_remotes(view: &mut MigrationView, state: &ClusterState, migration: &Migration) {
+    if let Some(import) = state.remotes.imports.get(&migration.id) {
+        // The destination's own abort decides nothing.
+        view.state = wire::MigrationState::Active.into();
+        view.stage = match migration.is_active() && !import.is_complete {
+            true => "receiving",
+            false => "awaiting the source's decision",
+        }
+        .into();
+    } else if let Some(export) = state.remotes.exports.get(&migration.id)
+        && let Some(vm) = state.vms.get(&migration.vm)
+        && migration.is_active()
+        && !migration.is_live()
+    {
+        let copied = vm
+            .files()
+            .filter(|file| export.copied.contains(&file.volume));
+        let total_bytes: u64 = copied.map(|file| file.size_bytes).sum();
+        view.stage = stage_words(MigrationStage::StorageCopy).into();
+        view.disks = Some(DiskCopyView {
+            total_bytes,
+            left_bytes: total_bytes.saturating_sub(export.copied_bytes),
+            ..DiskCopyView::default()
+        });
+    }
 }
 
 /// Fills in what both sides measured.

@@ -606,7 +606,7 @@ impl AdminService {
     }
 
     /// Whether a machine's QEMU would send it, as its monitor last said; nothing of a machine that has none.
-    async fn sends(
+    pub(super) async fn sends(
         &self,
         vm: &cluster_model::Vm,
         (from, to): (NodeId, NodeId),

@@ -52,6 +52,11 @@ impl Security {
         })
     }
 
+    /// Whether the URL disables TLS.
+    pub(super) fn is_off(&self) -> bool {
+        self.off
+    }
+
     /// Whether the server is to be asked if it offers TLS: where its answer changes what is said.
     pub(super) fn asks(&self) -> bool {
         self.is_nfs && self.authority.is_none()

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cluster_model::{ClusterState, Command, FenceClass, Outcome, Token, Volume};
 use proto::admin::{
-    Done, LeaseListReply, LeaseListRequest, Page, VolumeAddRequest, VolumeCheckRequest,
+    Done, FileState, LeaseListReply, LeaseListRequest, Page, VolumeAddRequest, VolumeCheckRequest,
     VolumeFileLeaveRequest, VolumeFilesReply, VolumeFilesRequest, VolumeListReply,
     VolumeListRequest, VolumeRemoveRequest, VolumeState, VolumeView,
 };
@@ -198,7 +198,7 @@ impl AdminService {
             .ok_or(super::BackendError::NoCluster)?;
         let broker = self.backend.broker().ok();
         let views = state.volumes.values().map(|volume| {
-            let (broker, cluster) = (broker.clone(), cluster.clone());
+            let (broker, owner) = (broker.clone(), state.volume_owner(volume.id));
             let mut view = views::volume(&state, volume);
             let tls_ca = volume.tls_ca.clone().unwrap_or_default();
             async move {
@@ -207,8 +207,8 @@ impl AdminService {
                 };
                 let probe = ProbeVolumeRequest {
                     url: view.url.clone(),
-                    cluster_id: cluster.id,
-                    broker_uid: cluster.broker_uid,
+                    cluster_id: owner.cluster,
+                    broker_uid: owner.broker_uid,
                     tls_ca,
                     ..Default::default()
                 };
@@ -276,6 +276,11 @@ impl AdminService {
                 .await;
         }
         let mut disks = self.disks_on(&state, volume).await?;
+        // On a shared volume, an unknown file may be another cluster's.
+        let is_known = |disk: &ListedDisk| {
+            views::volume_file(&state, volume, disk).state() != FileState::Unknown
+        };
+        disks.retain(|disk| !state.is_shared(volume.id) || is_known(disk));
         disks.sort_unstable_by(|one, other| one.path.cmp(&other.path));
         let disks = disks.into_iter().map(|disk| (disk.path.clone(), disk));
         let (disks, next_page) = page::cut(request.page, FILES_MAX, disks)?;
@@ -296,7 +301,7 @@ impl AdminService {
         volume: &Volume,
         page: Option<Page>,
     ) -> Result<VolumeFilesReply, Status> {
-        if volume.is_device() {
+        if volume.is_device() || state.is_shared(volume.id) {
             return Ok(VolumeFilesReply::default());
         }
         let broker = self.backend.broker()?;
@@ -401,12 +406,17 @@ impl AdminService {
     }
 }
 
-fn broker_failed(error: &crate::host::broker::BrokerError) -> Status {
+pub(super) fn broker_failed(error: &crate::host::broker::BrokerError) -> Status {
     status(Code::FailedPrecondition, "E-VOLUME", error.to_string())
 }
 
 /// Refuses a volume that cannot be this cluster's.
-fn check_probe(url: &str, cluster_id: &str, uid: u32, probe: &VolumeProbe) -> Result<(), Status> {
+pub(super) fn check_probe(
+    url: &str,
+    cluster_id: &str,
+    uid: u32,
+    probe: &VolumeProbe,
+) -> Result<(), Status> {
     if !probe.reachable {
         return Err(status(
             Code::FailedPrecondition,
@@ -423,7 +433,7 @@ fn check_probe(url: &str, cluster_id: &str, uid: u32, probe: &VolumeProbe) -> Re
             Code::FailedPrecondition,
             "E-FOREIGN",
             format!(
-                "{url} is a volume of another cluster ({}); if that cluster is permanently gone, remove .baton-volume.json from the volume",
+                "{url} is a volume of another cluster ({}); if that is a remote that shares it, add --shared-by REMOTE; if it is permanently gone, remove .baton-volume.json from the volume",
                 probe.owner_cluster_id
             ),
         ));

@@ -25,6 +25,7 @@ use crate::host::retries::Subject;
 use crate::host::watchdog::{NotArmed, WatchedCall};
 use crate::log::CommandError;
 use crate::raft::ReadError;
+use crate::remote::files::FetchError;
 
 /// How long a monitor that is ended may take to say what it measured.
 const LAST_WORD: Duration = Duration::from_millis(300);
@@ -69,6 +70,10 @@ pub(super) enum StepError {
     DeviceRefused(String),
     #[error(transparent)]
     NotArmed(#[from] NotArmed),
+    #[error(transparent)]
+    Fetch(#[from] FetchError),
+    #[error("the source cluster's decision is not known yet")]
+    Undecided,
 }
 
 impl StepError {
@@ -80,7 +85,10 @@ impl StepError {
                 FailureKind::RefusedForGood
             }
             StepError::Broker(error) if error.is_passing() => FailureKind::Storage,
-            StepError::Command(_) | StepError::Read(_) | StepError::Tripped(_) => FailureKind::Log,
+            StepError::Command(_)
+            | StepError::Read(_)
+            | StepError::Tripped(_)
+            | StepError::Undecided => FailureKind::Log,
             StepError::Broker(
                 BrokerError::NotStarted { .. }
                 | BrokerError::TimedOut { .. }
@@ -96,6 +104,7 @@ impl StepError {
             | StepError::NoWay { .. }
             | StepError::SharedFile { .. }
             | StepError::NotArmed(_)
+            | StepError::Fetch(_)
             | StepError::BadTicket => FailureKind::Host,
         };
         Failure::new(kind, chain(self))
@@ -269,6 +278,8 @@ impl Executor {
             }
             Step::SetDevices { nonce } => self.set_devices(nonce).await?,
             Step::CopyDisks { nonce, migration } => self.copy_disks(nonce, migration).await?,
+            Step::FetchFiles { migration } => self.fetch_files(migration).await?,
+            Step::AskCommit { migration, token } => self.ask_commit(migration, token).await?,
             Step::Built => {
                 let building = self.building.take().ok_or(StepError::NotBuilding)?;
                 let built = building.await.map_err(|_| StepError::BuildEnded)??;
@@ -506,6 +517,7 @@ impl Executor {
         let incoming = match migration {
             Some(migration) => Some(Incoming {
                 migration_id: migration,
+                source_migration_id: self.remote_end(migration).map(|it| it.key.migration),
                 ticket: self
                     .ticket(migration)
                     .ok_or(StepError::BadTicket)?

@@ -6,6 +6,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant, SystemTime};
 
 use cluster_model::node::flow::{Answer, Next, Ready, Step, Waits};
+use cluster_model::remote::{RemoteEnd, printable};
 use cluster_model::{
     HotGuest, Migration, MigrationId, MigrationOptions, MigrationState, NodeId, Transport, Vm,
 };
@@ -13,6 +14,7 @@ use proto::failpoint;
 use proto::monitor as wire;
 use proto::peer as peer_wire;
 use proto::peer::peer_client::PeerClient;
+use proto::peer::remote_client::RemoteClient;
 
 use super::executor::{Executor, StepError};
 use super::readiness_timer::ReadinessTimer;
@@ -27,10 +29,15 @@ impl Executor {
         self.state.migrations.get(&id)
     }
 
+    pub(super) fn remote_end(&self, id: MigrationId) -> Option<&RemoteEnd> {
+        self.migration(id)?.remote.as_deref()
+    }
+
     /// Whether an incoming VM gets userfaultfd. QEMU keeps that access for life, so it gets it only on request.
     pub(super) fn may_use_post_copy(&self, vm: &Vm, id: MigrationId) -> bool {
         let policy = |known: &Migration| known.options.in_force(vm, &self.state).hot_guest;
-        vm.pc().is_none() || self.migration(id).and_then(policy) == Some(HotGuest::PostCopy)
+        let is_wanted = self.migration(id).and_then(policy) == Some(HotGuest::PostCopy);
+        self.remote_end(id).is_none() && (vm.pc().is_none() || is_wanted)
     }
 
     /// The ticket of a migration under way.
@@ -106,9 +113,18 @@ impl Executor {
             why,
             for_good: false,
         };
-        let node = self.state.nodes.get(&to);
-        let address = node.map(|node| node.address.clone()).unwrap_or_default();
-        let channel = match self.context.dialer.channel(&address) {
+        let (dialer, remote) = (&self.context.dialer, self.remote_end(migration));
+        let node = self.state.nodes.get(&to).map(|node| &node.address);
+        let address = remote
+            .map(|it| &it.address)
+            .or(node)
+            .cloned()
+            .unwrap_or_default();
+        let channel = match remote {
+            Some(remote) => dialer.remote_channel(&remote.cluster, &address),
+            None => dialer.channel(&address),
+        };
+        let channel = match channel {
             Ok(channel) => channel,
             Err(error) => {
                 return Ok(Answer::NotReady {
@@ -117,13 +133,23 @@ impl Executor {
                 });
             }
         };
-        let request = peer_wire::PrepareIncomingRequest {
-            migration_id: migration.0,
-            from_node: self.context.me.node.0,
-            source_fingerprint: monitor.status.channel_fingerprint.clone(),
+        let source_fingerprint = monitor.status.channel_fingerprint.clone();
+        let asking = async {
+            if let Some(remote) = remote {
+                let request = peer_wire::RemoteIncomingRequest {
+                    key: Some(crate::remote::keys::to_wire(remote.key)),
+                    source_fingerprint,
+                };
+                return RemoteClient::new(channel).remote_incoming(request).await;
+            }
+            let request = peer_wire::PrepareIncomingRequest {
+                migration_id: migration.0,
+                from_node: self.context.me.node.0,
+                source_fingerprint,
+            };
+            PeerClient::new(channel).prepare_incoming(request).await
         };
-        let mut client = PeerClient::new(channel);
-        let asked = tokio::time::timeout(ASK_TIMEOUT, client.prepare_incoming(request)).await;
+        let asked = tokio::time::timeout(ASK_TIMEOUT, asking).await;
         Ok(
             match asked.map(|answer| answer.map(tonic::Response::into_inner)) {
                 Ok(Ok(reply)) if reply.ready => Answer::Ready(Ready {
@@ -131,11 +157,11 @@ impl Executor {
                     fingerprint: reply.destination_fingerprint,
                 }),
                 Ok(Ok(reply)) if !reply.refused.is_empty() => Answer::NotReady {
-                    why: reply.refused,
+                    why: printable(&reply.refused),
                     for_good: true,
                 },
                 Ok(Ok(_)) => not_yet("its monitor is still starting".to_owned()),
-                Ok(Err(status)) => not_yet(status.message().to_owned()),
+                Ok(Err(status)) => not_yet(printable(status.message())),
                 Err(_) => not_yet(format!("{address} does not answer")),
             },
         )

@@ -2,13 +2,16 @@
 
 use std::time::{Duration, SystemTime};
 
-use cluster_model::{Command, MigrationId, SUMMARY_BYTES_MAX, VmId};
+use cluster_model::remote::Request;
+use cluster_model::{Command, Migration, MigrationId, SUMMARY_BYTES_MAX, VmId};
 use proto::monitor as wire;
 use proto::peer::SourceProgressRequest;
 use proto::peer::peer_client::PeerClient;
 
 use super::executor::{Executor, StepError};
 use super::summary::{is_whole, put_together, used_transport};
+use crate::remote::client::{exchange, node_client};
+use crate::remote::keys;
 
 /// The source is asked this often for what it measured; it may be gone.
 const ASK_TRIES: u32 = 5;
@@ -26,12 +29,11 @@ impl Executor {
         let (from, to) = (nodes.get(&migration.from), nodes.get(&migration.to));
         let same_host = match (from, to) {
             (Some(from), Some(to)) => from.incarnation == to.incarnation,
-            _ => false,
+            _ => migration.remote.as_ref().is_some_and(|it| it.is_same_host),
         };
-        let source = match from {
-            _ if migration.options.is_in_place() => Some(progress.clone()),
-            Some(from) => self.ask_source(&from.address, id).await,
-            None => None,
+        let source = match migration.options.is_in_place() {
+            true => Some(progress.clone()),
+            false => self.ask_source(migration).await,
         };
         let handover = self.context.measured.of(id).handover;
         let mut summary = put_together(source.as_ref(), &progress, &handover, same_host);
@@ -58,6 +60,12 @@ impl Executor {
         );
         if summary.bytes() > SUMMARY_BYTES_MAX {
             summary.rounds.clear();
+        }
+        if let Some(remote) = &migration.remote {
+            let (key, summary) = (remote.key, Box::new(summary.clone()));
+            let (dialer, request) = (&self.context.dialer, Request::Report { key, summary });
+            // The source only displays these figures, so a failure is not retried.
+            let _ = exchange(dialer, &self.state, &remote.cluster, &request).await;
         }
         let command = Command::ReportMigration {
             migration: id,
@@ -93,14 +101,31 @@ impl Executor {
         find().map(|(_, progress)| progress).unwrap_or_default()
     }
 
-    async fn ask_source(&self, address: &str, id: MigrationId) -> Option<wire::MigrationProgress> {
-        let mut client = PeerClient::new(self.context.dialer.channel(address).ok()?);
-        let mut last = None;
+    async fn source_progress(&self, migration: &Migration) -> Option<Vec<u8>> {
+        let dialer = &self.context.dialer;
+        let reply = match &migration.remote {
+            Some(remote) => {
+                let mut client = node_client(dialer, &remote.cluster, &remote.address).ok()?;
+                client.remote_progress(keys::to_wire(remote.key)).await
+            }
+            None => {
+                let address = &self.state.nodes.get(&migration.from)?.address;
+                let migration_id = migration.id.0;
+                let mut client = PeerClient::new(dialer.channel(address).ok()?);
+                client
+                    .source_progress(SourceProgressRequest { migration_id })
+                    .await
+            }
+        };
+        Some(reply.ok()?.into_inner().progress)
+    }
+
+    async fn ask_source(&self, migration: &Migration) -> Option<wire::MigrationProgress> {
+        let (id, mut last) = (migration.id, None);
         for _ in 0..ASK_TRIES {
-            let request = SourceProgressRequest { migration_id: id.0 };
-            let asked = tokio::time::timeout(ASK_TIMEOUT, client.source_progress(request)).await;
-            if let Ok(Ok(reply)) = asked
-                && let Ok(progress) = serde_json::from_slice(&reply.into_inner().progress)
+            let asked = tokio::time::timeout(ASK_TIMEOUT, self.source_progress(migration)).await;
+            if let Ok(Some(json)) = asked
+                && let Ok(progress) = serde_json::from_slice(&json)
             {
                 if is_whole(&progress) {
                     return Some(progress);

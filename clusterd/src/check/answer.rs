@@ -70,7 +70,7 @@ pub async fn answer_join_check(
             })
             .collect(),
         volumes: volumes
-            .filter(|volume| volume.nodes.is_empty())
+            .filter(|volume| volume.nodes.is_empty() && !state.is_borrowed(volume.id))
             .map(|volume| JoinVolume {
                 name: volume.name.to_string(),
                 url: volume.url.clone(),

@@ -62,7 +62,7 @@ pub async fn check(
         qemu_probe(&me.config.vmm, &me.config.qemu, me.config.qemu_accel),
         HostFacts::read(&me.config),
         peers(me.node, log, &host.clock, dialer, &state),
-        volumes(me.node, log.cluster_id(), host, &state)
+        volumes(me.node, host, &state)
     );
     let own = state.nodes.get(&me.node);
     let registered_mib = own.map_or(0, |node| node.facts.memory_mib);
@@ -216,7 +216,7 @@ fn reference(peers: &[Peer], leader: Option<NodeId>) -> (Option<i64>, String) {
     }
 }
 
-async fn volumes(me: NodeId, cluster_id: &str, host: &Host, state: &ClusterState) -> Vec<Finding> {
+async fn volumes(me: NodeId, host: &Host, state: &ClusterState) -> Vec<Finding> {
     if is_witness(state, me) {
         return vec![Finding::ok("volumes", "a witness needs none")];
     }
@@ -228,23 +228,20 @@ async fn volumes(me: NodeId, cluster_id: &str, host: &Host, state: &ClusterState
     if here.is_empty() {
         return vec![Finding::ok("volumes", "the cluster has none for this node")];
     }
-    let broker_uid = state
-        .cluster
-        .as_ref()
-        .map_or(0, |cluster| cluster.broker_uid);
     let mut findings = Vec::new();
     for together in here.chunks(VOLUMES_TOGETHER) {
         let looks = together.iter().map(|volume| async move {
+            let owner = state.volume_owner(volume.id);
             let request = ProbeVolumeRequest {
                 url: volume.url.clone(),
-                cluster_id: cluster_id.to_owned(),
-                broker_uid,
+                cluster_id: owner.cluster.clone(),
+                broker_uid: owner.broker_uid,
                 tls_ca: volume.tls_ca.clone().unwrap_or_default(),
                 ..Default::default()
             };
             let probe = host.broker.probe_volume(request).await;
             let probe = probe.map_err(|error| error.to_string());
-            super::volume(volume.name.as_str(), &volume.url, cluster_id, &probe)
+            super::volume(volume.name.as_str(), &volume.url, &owner.cluster, &probe)
         });
         findings.extend(futures::future::join_all(looks).await);
     }

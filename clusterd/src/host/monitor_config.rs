@@ -172,15 +172,11 @@ impl Files<'_> {
         }))
     }
 
-    /// A restored or cloned VM has a new number or is in another cluster, and a reverted one has a new generation.
+    /// A restored or cloned VM was created under a new number or in another cluster, and a reverted one has a new generation.
     fn generation_id(self) -> VmUuid {
-        let cluster = self
-            .state
-            .cluster
-            .as_ref()
-            .map_or("", |cluster| &cluster.id);
+        let birth = self.state.birth_of(self.vm.id);
         let generation = self.vm.generation.unwrap_or(Token::NONE);
-        let source = format!("{cluster}/{}/{}", self.vm.id.0, generation.0);
+        let source = format!("{}/{}/{}", birth.cluster, birth.vm.0, generation.0);
         VmUuid(xxhash_rust::xxh3::xxh3_128(source.as_bytes()).max(1))
     }
 }
@@ -281,6 +277,7 @@ pub fn write(
     let contents = machine_file::MachineFile {
         version,
         vm_id: vm.id,
+        birth_id: Some(state.birth_of(vm.id).vm).filter(|id| *id != vm.id),
         vm_name: vm.name.as_str().to_owned(),
         node_id: place.node,
         node_uid: state.nodes.get(&place.node).map_or(0, |node| node.uid),
@@ -413,6 +410,7 @@ mod tests {
         };
         let bridges = BTreeMap::from([("lan".to_owned(), "br7".to_owned())]);
         let incoming = Incoming {
+            source_migration_id: None,
             migration_id: MigrationId(9),
             ticket: "ab".repeat(32),
             listen: vec!["127.0.0.9:0".parse().unwrap()],

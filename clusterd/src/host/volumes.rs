@@ -37,13 +37,11 @@ pub async fn watch(me: NodeId, log: Log, host: Host) {
         failures.retain(|id, _| here.iter().any(|volume| volume.id == *id));
         for volumes in here.chunks(TOGETHER) {
             let looks = volumes.iter().map(|volume| {
+                let owner = state.volume_owner(volume.id);
                 let request = ProbeVolumeRequest {
                     url: volume.url.clone(),
-                    cluster_id: log.cluster_id().to_owned(),
-                    broker_uid: state
-                        .cluster
-                        .as_ref()
-                        .map_or(0, |cluster| cluster.broker_uid),
+                    cluster_id: owner.cluster,
+                    broker_uid: owner.broker_uid,
                     tls_ca: volume.tls_ca.clone().unwrap_or_default(),
                     ..Default::default()
                 };

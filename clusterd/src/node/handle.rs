@@ -66,6 +66,8 @@ pub(super) struct Shared {
     pub(super) beginning: tokio::sync::Mutex<()>,
     /// The cluster has taken this node out.
     pub(super) removed: CancellationToken,
+    /// Cancelled once the node has opened its log, or found that it has none.
+    pub(super) started: CancellationToken,
     pub(super) tasks: Mutex<JoinSet<()>>,
 }
 
@@ -88,6 +90,11 @@ impl NodeHandle {
     /// Its membership, once it belongs to a cluster.
     pub fn member(&self) -> Option<Arc<Member>> {
         self.shared.member.borrow().clone()
+    }
+
+    /// Waits until [`NodeHandle::member`] tells whether this node is in a cluster.
+    pub async fn started(&self) {
+        self.shared.started.cancelled().await;
     }
 
     /// The newest state applied here; empty before the node belongs to a cluster.

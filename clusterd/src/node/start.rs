@@ -76,6 +76,7 @@ impl Node {
                 raft_service: DeferredService::default(),
                 beginning: tokio::sync::Mutex::default(),
                 removed: CancellationToken::new(),
+                started: CancellationToken::new(),
                 tasks: Mutex::default(),
                 config: Arc::new(config),
             }),
@@ -111,6 +112,7 @@ impl Node {
         } else {
             tracing::info!("this node is not in a cluster yet; waiting for init or join");
         }
+        node.handle.shared.started.cancel();
         Ok(node)
     }
 

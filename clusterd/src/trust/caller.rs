@@ -1,7 +1,7 @@
 //! Identifies the client of a connection that this node accepted.
 
 use cluster_model::Name;
-use proto::tls::Identity;
+use proto::tls::{Identity, RemoteNode};
 
 /// Who calls. Every request carries it among its extensions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +24,8 @@ pub enum Credential {
     Node(Identity),
     /// A node of a cluster that is trusted under this name.
     Foreign(Name),
+    /// A node of a paired cluster.
+    Remote(RemoteNode),
     /// No certificate: someone with a token, or nobody.
     Nothing,
 }

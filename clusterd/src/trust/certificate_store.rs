@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use cluster_model::access::{Issuing, Trust};
 use cluster_model::{ClusterState, Name, NodeId};
-use proto::tls::{self, Anchors, Credentials, Expect, Identity};
+use proto::tls::{self, Anchors, Credentials, Expect, Identity, RemoteAnchors};
 use rcgen::KeyPair;
 use rustls::{ClientConfig, ServerConfig};
 use serde::{Deserialize, Serialize};
@@ -143,6 +143,7 @@ struct Inner {
     addresses: Mutex<Arc<HashMap<String, NodeId>>>,
     /// Set, and another laid in its place, when there are new certificates.
     outdated: Mutex<Arc<AtomicBool>>,
+    remotes: RemoteAnchors,
 }
 
 /// The TLS configuration for one outgoing connection.
@@ -281,6 +282,7 @@ impl CertificateStore {
                 next: Mutex::default(),
                 addresses: Mutex::default(),
                 outdated: Mutex::default(),
+                remotes: RemoteAnchors::default(),
             }),
         }
     }
@@ -329,7 +331,7 @@ impl CertificateStore {
             roots: Arc::new(roots),
             foreign,
         };
-        let server = tls::server(anchors.clone(), &credentials)?;
+        let server = tls::server_with_remotes(anchors.clone(), self.remotes(), &credentials)?;
         Ok(Current {
             papers: papers.clone(),
             identity,
@@ -383,6 +385,7 @@ impl CertificateStore {
             .map(|node| (node.address.clone(), node.id))
             .collect();
         *lock(&self.inner.addresses) = Arc::new(addresses);
+        self.inner.remotes.set(state.remotes.peers.values());
         let Some(papers) = self.papers() else {
             return Ok(());
         };
@@ -527,6 +530,22 @@ impl CertificateStore {
         } else {
             TlsClientSetup { config, outdated }
         })
+    }
+
+    /// The paired clusters' roots and keys.
+    pub(crate) fn remotes(&self) -> RemoteAnchors {
+        self.inner.remotes.clone()
+    }
+
+    /// The configuration for connecting to a node of the paired cluster with this ID.
+    pub(crate) fn remote_introduction(
+        &self,
+        cluster: &str,
+    ) -> Result<TlsClientSetup, CertificateStoreError> {
+        let current = self.inner.current.borrow().clone();
+        let current = current.ok_or(CertificateStoreError::NoPapers)?;
+        let expect = Expect::Remote(self.remotes(), cluster.to_owned());
+        Ok(tls::client(expect, Some(&current.credentials))?.into())
     }
 
     /// Waits until the node has certificates.

@@ -171,7 +171,10 @@ pub fn answer_issuing_key(
             .nodes
             .get(&identity.node)
             .is_some_and(|node| node.role.may_lead()),
-        Credential::Local { .. } | Credential::Foreign(_) | Credential::Nothing => false,
+        Credential::Local { .. }
+        | Credential::Foreign(_)
+        | Credential::Remote(_)
+        | Credential::Nothing => false,
     };
     if !voter {
         tracing::warn!(

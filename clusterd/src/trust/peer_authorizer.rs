@@ -1,7 +1,7 @@
 //! Decides which calls a peer may make, before any service sees the request.
 
 use cluster_model::ClusterState;
-use cluster_model::access::MemberStatus;
+use cluster_model::access::{MemberStatus, Sha256};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
@@ -10,8 +10,10 @@ use super::caller::{Caller, Credential};
 /// The services, as their paths begin.
 const RAFT: &str = "/baton.peer.v1.Raft/";
 const PEER: &str = "/baton.peer.v1.Peer/";
+const REMOTE: &str = "/baton.peer.v1.Remote/";
 /// Calls of a node that has no certificate, or one that has ended: they bring their own proof.
-const OPEN: [&str; 3] = [
+const OPEN: [&str; 4] = [
+    "/baton.peer.v1.Remote/Pair",
     "/baton.peer.v1.Peer/Join",
     "/baton.peer.v1.Peer/JoinCheck",
     "/baton.peer.v1.Peer/Renew",
@@ -32,13 +34,19 @@ pub fn says_removed(status: &Status) -> bool {
 /// # Errors
 /// The status with which to refuse the call.
 pub fn authorize_peer(state: &ClusterState, caller: &Caller, path: &str) -> Result<(), Status> {
+    if path.starts_with(REMOTE) && !OPEN.contains(&path) {
+        return authorize_remote(state, caller);
+    }
     let (raft, peer) = (path.starts_with(RAFT), path.starts_with(PEER));
     if (!raft && !peer) || OPEN.contains(&path) {
         return Ok(());
     }
     let node = match &caller.shown {
         Credential::Node(identity) => identity.node,
-        Credential::Local { .. } | Credential::Foreign(_) | Credential::Nothing => {
+        Credential::Local { .. }
+        | Credential::Foreign(_)
+        | Credential::Remote(_)
+        | Credential::Nothing => {
             return Err(Status::unauthenticated(
                 "this call is only for cluster nodes, and requires a node certificate",
             ));
@@ -59,4 +67,17 @@ pub fn authorize_peer(state: &ClusterState, caller: &Caller, path: &str) -> Resu
             Err(status)
         }
     }
+}
+
+/// Checked for every call, so that removing a pairing also ends the use of open connections.
+fn authorize_remote(state: &ClusterState, caller: &Caller) -> Result<(), Status> {
+    if let Credential::Remote(node) = &caller.shown
+        && let Some((_, peer)) = state.remotes.peer(&node.cluster)
+        && !peer.revoked_keys.contains(&Sha256(node.key))
+    {
+        return Ok(());
+    }
+    Err(Status::permission_denied(
+        "it is not paired with this cluster; the pairing may have been removed there",
+    ))
 }

@@ -181,7 +181,8 @@ impl TlsListener {
         let stream = tls::accept(config, stream).await?;
         let shown = self.shown(&stream)?;
         let counted = match shown {
-            Credential::Nothing => Some(
+            // Another cluster must not be able to use up this node's descriptors.
+            Credential::Nothing | Credential::Remote(_) => Some(
                 unnamed
                     .one(from.ip(), UNNAMED_OF_ONE_MAX, UNNAMED_MAX)
                     .ok_or_else(|| {
@@ -215,6 +216,9 @@ impl TlsListener {
         };
         let gone = || io::Error::other("this node's certificates were removed");
         let now = UnixTime::since_unix_epoch(Duration::from_nanos(proto::clock::realtime_ns()));
+        if let Ok(node) = self.keeper.remotes().node(leaf, above, Usage::Client, now) {
+            return Ok(Credential::Remote(node));
+        }
         let member = self
             .keeper
             .anchors()

@@ -504,7 +504,7 @@ impl Monitor {
         let acceptor = self.acceptor(listeners, expected.clone())?;
         let id = incoming.migration;
         let credentials = Credentials {
-            migration_id: id.0,
+            migration_id: incoming.source_migration.0,
             ticket: incoming.ticket,
         };
         let (status, watch_status) = watch::channel(ReceiveStatus::default());

@@ -11,13 +11,11 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
-    SignatureScheme,
-};
-use webpki::KeyUsage;
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
 
-use super::{CHAIN_MAX, Identity, fingerprint};
+use super::chain::{Usage, check, wrong};
+use super::remote::RemoteAnchors;
+use super::{Identity, fingerprint};
 
 /// Whose certificates lead to a node: this cluster's roots, and those of clusters that it trusts.
 #[derive(Clone)]
@@ -59,6 +57,8 @@ pub enum Expect {
     Node(Anchors, Arc<Meant>),
     /// Any node of the cluster whose root has this SHA-256 fingerprint, as a token pins it.
     Root([u8; 32]),
+    /// Any node of the paired cluster with this ID.
+    Remote(RemoteAnchors, String),
 }
 
 impl Anchors {
@@ -95,62 +95,6 @@ impl Anchors {
     }
 }
 
-/// For which side of a connection a certificate is shown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Usage {
-    /// The accepting side's.
-    Server,
-    /// The connecting side's.
-    Client,
-}
-
-fn wrong(why: impl Into<String>) -> Error {
-    let why: String = why.into();
-    let cause: Arc<dyn std::error::Error + Send + Sync> =
-        Arc::from(Box::<dyn std::error::Error + Send + Sync>::from(why));
-    Error::InvalidCertificate(CertificateError::Other(OtherError(cause)))
-}
-
-fn check(
-    leaf: &CertificateDer<'_>,
-    above: &[CertificateDer<'_>],
-    roots: &RootCertStore,
-    usage: Usage,
-    now: UnixTime,
-) -> Result<Identity, Error> {
-    if above.len() >= CHAIN_MAX {
-        return Err(wrong("its chain is too long"));
-    }
-    let parsed = webpki::EndEntityCert::try_from(leaf).map_err(|error| wrong(error.to_string()))?;
-    let usage = match usage {
-        Usage::Server => KeyUsage::server_auth(),
-        Usage::Client => KeyUsage::client_auth(),
-    };
-    parsed
-        .verify_for_usage(
-            webpki::ALL_VERIFICATION_ALGS,
-            &roots.roots,
-            above,
-            now,
-            usage,
-            None,
-            None,
-        )
-        .map_err(|error| match error {
-            webpki::Error::CertExpired { .. } => {
-                Error::InvalidCertificate(CertificateError::Expired)
-            }
-            webpki::Error::CertNotValidYet { .. } => {
-                Error::InvalidCertificate(CertificateError::NotValidYet)
-            }
-            webpki::Error::UnknownIssuer => {
-                Error::InvalidCertificate(CertificateError::UnknownIssuer)
-            }
-            other => wrong(other.to_string()),
-        })?;
-    Identity::of(leaf).map_err(|error| wrong(error.to_string()))
-}
-
 impl Expect {
     fn check(
         &self,
@@ -169,6 +113,12 @@ impl Expect {
                     Member::Foreign(name, _) => {
                         Err(wrong(format!("a node of the cluster {name} answered")))
                     }
+                }
+            }
+            Expect::Remote(remotes, cluster) => {
+                match remotes.node(leaf, above, Usage::Server, now)?.cluster == *cluster {
+                    true => Ok(()),
+                    false => Err(wrong("a node of another cluster answered")),
                 }
             }
             Expect::Root(pinned) => {
@@ -246,13 +196,19 @@ impl ServerCertVerifier for Servers {
 /// The accepting side's check of who comes.
 pub(super) struct Clients {
     anchors: Anchors,
+    remotes: RemoteAnchors,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Clients {
-    pub(super) fn new(anchors: Anchors, provider: &CryptoProvider) -> Clients {
+    pub(super) fn new(
+        anchors: Anchors,
+        remotes: RemoteAnchors,
+        provider: &CryptoProvider,
+    ) -> Clients {
         Clients {
             anchors,
+            remotes,
             algorithms: provider.signature_verification_algorithms,
         }
     }
@@ -280,8 +236,14 @@ impl ClientCertVerifier for Clients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.anchors
-            .member(end_entity, intermediates, Usage::Client, now)?;
+        let usage = Usage::Client;
+        if self
+            .remotes
+            .node(end_entity, intermediates, usage, now)
+            .is_err()
+        {
+            self.anchors.member(end_entity, intermediates, usage, now)?;
+        }
         Ok(ClientCertVerified::assertion())
     }
 

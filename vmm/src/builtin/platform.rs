@@ -150,7 +150,7 @@ pub async fn build(
         }
         for (index, disk) in disks.iter().enumerate() {
             let (address, irq) = (virtio_mmio_address(index), virtio_irq(index));
-            let serial = format!("{}-{index}", file.vm_id);
+            let serial = format!("{}-{index}", file.guest_id());
             let config = BlockConfig {
                 index,
                 address,
@@ -249,7 +249,7 @@ fn load_guest(
             });
             let working_set_mib = u64::from(*working_set_mib);
             let params = boot_params(
-                file.vm_id.0,
+                file.guest_id().0,
                 file.memory_mib,
                 file.vcpus,
                 working_set_mib,

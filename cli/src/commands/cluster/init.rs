@@ -1,10 +1,12 @@
 //! `clusterctl cluster init`: creates a cluster on this host, and prints its secrets once.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use proto::admin::{ClusterInitReply, ClusterInitRequest, NodeListRequest, NodeState};
+use proto::admin::{
+    ClusterInitReply, ClusterInitRequest, NodeListRequest, NodeState, VolumeAddRequest,
+};
 
 use crate::Context;
 use crate::client::{CliError, Connection};
@@ -17,6 +19,9 @@ pub struct Args {
     /// The cluster's name, using a-z, 0-9 and '-'.
     #[arg(default_value = "baton")]
     name: String,
+    /// Set up a standalone host: also add this directory as the volume `local`, for its disks.
+    #[arg(long, value_name = "DIRECTORY", conflicts_with = "takes_over")]
+    standalone: Option<PathBuf>,
     /// Declare a node lost after 2.8 s instead of 6.5 s. Use only on networks without stalls.
     #[arg(long)]
     fast: bool,
@@ -47,6 +52,11 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     }
     let tls_ca = args.tls_ca.as_deref().map(read_authority).transpose()?;
     let mut connection = Connection::open(&c.given.socket()?).await?;
+    let directory = args
+        .standalone
+        .as_deref()
+        .map(create_directory)
+        .transpose()?;
     let request = ClusterInitRequest {
         change: c.change(),
         name: args.name.clone(),
@@ -65,7 +75,12 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
                 Err(_) => None,
             };
             let address = address.map_or_else(|| "HOST:7440".to_owned(), |node| node.address);
-            output::text(screen(&args.name, &reply, &address))?;
+            let next = if directory.is_some() {
+                NEXT_STANDALONE
+            } else {
+                NEXT
+            };
+            output::text(format!("{}\n{next}", screen(&args.name, &reply, &address)))?;
             if let Some(url) = &args.takes_over {
                 output::text(format!(
                     "\nTo recover the VMs of the replaced cluster:\n  clusterctl volume add NAME {url}\n  clusterctl cluster recover --scan NAME"
@@ -73,11 +88,43 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             }
         }
     }
-    if !c.no_wait {
+    if !c.no_wait || directory.is_some() {
         wait_until_up(&mut connection).await;
+    }
+    if let Some(directory) = directory {
+        let request = VolumeAddRequest {
+            change: c.change_of("volume"),
+            name: "local".into(),
+            url: format!("dir:{}", directory.display()),
+            nodes: vec![reply.node.clone()],
+            ..VolumeAddRequest::default()
+        };
+        if let Err(error) = connection.api.volume_add(request).await {
+            eprintln!(
+                "note: the cluster exists, but has no volume; add one: clusterctl volume add local dir:DIRECTORY --nodes {}",
+                reply.node
+            );
+            return Err(error.into());
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
+
+/// Creates a directory if necessary, and returns its absolute path.
+fn create_directory(path: &Path) -> Result<PathBuf, CliError> {
+    let created = std::fs::create_dir_all(path).and_then(|()| path.canonicalize());
+    created.map_err(|error| CliError::Local(format!("cannot create {}: {error}", path.display())))
+}
+
+const NEXT: &str = "\
+Next (on this node with sudo; three nodes survive the loss of one):
+  clusterctl node add n2
+  clusterctl volume add NAME nfs://server/export";
+
+const NEXT_STANDALONE: &str = "\
+Next (disks go to the volume `local`):
+  clusterctl vm create --help
+  clusterctl remote add OTHER-HOST --volume local --network BRIDGE";
 
 /// Gives the first node time to register, so that a script's next command finds it up. The cluster exists either way.
 async fn wait_until_up(connection: &mut Connection) {
@@ -114,10 +161,7 @@ fn screen(name: &str, reply: &ClusterInitReply, address: &str) -> String {
          create another before then with `clusterctl token create`.\n\n\
          {token}\n\n\
          On your workstation (it prompts for the token):\n\
-         \x20 clusterctl context add {name} {address}\n\
-         Next (on this node with sudo; three nodes survive the loss of one):\n\
-         \x20 clusterctl node add n2\n\
-         \x20 clusterctl volume add NAME nfs://server/export",
+         \x20 clusterctl context add {name} {address}",
         id = reply.cluster_id,
         node = reply.node,
         recovery = reply.recovery_key,
@@ -138,7 +182,7 @@ mod tests {
             access_token: "BT1.first".into(),
             ca_sha256: "ab".repeat(32),
         };
-        let text = screen("lab", &reply, "10.0.0.11:7440");
+        let text = screen("lab", &reply, "10.0.0.11:7440") + NEXT;
         assert_eq!(text.matches("RECOVER-ME").count(), 1);
         assert_eq!(text.matches("BT1.first").count(), 1);
         for words in [

@@ -263,7 +263,7 @@ pub(crate) const ERROR_CODES: &[ErrorCode] = &[
             "The cluster was recreated, and the volume still has the old one's marker, `.baton-volume.json`.",
         ],
         next_steps: &[
-            "Check the URL. Two clusters must never share a volume.",
+            "Check the URL. To use a paired cluster's volume, run `volume share` there, and add it here with `--shared-by`.",
             "If the other cluster is permanently gone, take over its disks as the manual describes.",
         ],
         manual: Some("disaster-recovery.md#take-over-the-disks-without-a-backup"),
@@ -562,6 +562,19 @@ pub(crate) const ERROR_CODES: &[ErrorCode] = &[
         causes: &["A precondition was not met, or the state changed during the request."],
         next_steps: &["Follow the message, and retry."],
         manual: None,
+    },
+    ErrorCode {
+        name: "E-REMOTE",
+        meaning: "A pairing, a shared volume or a move between clusters does not allow the request.",
+        causes: &[
+            "The other cluster is unreachable, has removed the pairing, or does not allow a volume, network or amount that the VM needs.",
+            "The VM's name, UUID or MAC address is in use there, or no node there can run it.",
+            "The VM is locked by an unfinished move, or by a recovery that a remote has not confirmed yet.",
+        ],
+        next_steps: &[
+            "See `clusterctl remote show NAME` and `clusterctl migration list`. Try a move with `migrate --check`.",
+        ],
+        manual: Some("moving-between-clusters.md"),
     },
     ErrorCode {
         name: "E-REMOVED",

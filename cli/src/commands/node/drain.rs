@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use proto::admin::{
-    DrainPlan, DrainState, DrainStatus, NodeDrainRequest, NodeDrainStatusRequest, NodeState,
-    NodeUncordonRequest,
+    DrainPlan, DrainState, DrainStatus, NodeDrainRemoteRequest, NodeDrainRequest,
+    NodeDrainStatusRequest, NodeState, NodeUncordonRequest,
 };
 
 use super::drain_text::{drain_line, each_plan, moves_table, moving_words, plan_text};
 use crate::client::{CliError, Connection, exit};
+use crate::commands::remote::moves::{self, MappingArgs};
 use crate::output::{self, Format};
 use crate::{Context, span};
 
@@ -26,6 +27,7 @@ const SUMMARY_PATIENCE: Duration = Duration::from_secs(2);
 Examples:
   clusterctl drain n1 --dry-run
   clusterctl drain n1 --with-storage
+  clusterctl drain n1 --to-cluster host-b --with-storage
   clusterctl drain n1 n2 --deadline 20m --on-deadline shutdown")]
 pub struct DrainArgs {
     /// The nodes to drain in one plan. `drain node NAME` is accepted too.
@@ -33,6 +35,16 @@ pub struct DrainArgs {
     nodes: Vec<String>,
     #[command(flatten)]
     options: DrainOptions,
+    /// Move the node's VMs to this paired cluster, including stopped VMs that no other node could
+    /// start.
+    #[arg(
+        long = "to-cluster",
+        value_name = "REMOTE",
+        conflicts_with = "deadline"
+    )]
+    remote: Option<String>,
+    #[command(flatten)]
+    mapping: MappingArgs,
     /// Show the plan without running it.
     #[arg(long)]
     dry_run: bool,
@@ -127,6 +139,22 @@ pub async fn drain(c: &Context, mut args: DrainArgs) -> Result<ExitCode, CliErro
         args.nodes.remove(0);
     }
     let mut connection = c.connect().await?;
+    if let Some(remote) = args.remote.take() {
+        let [node] = &args.nodes[..] else {
+            return Err(CliError::local("--to-cluster drains one node at a time"));
+        };
+        let request = NodeDrainRemoteRequest {
+            change: c.change(),
+            node: node.clone(),
+            remote,
+            mapping: args.mapping.mapping(args.options.with_storage)?,
+            dry_run: args.dry_run,
+        };
+        return match moves::begin_drain(c, &mut connection, request).await? {
+            Some(code) => Ok(code),
+            None => follow_drains(c, &mut connection, &args, [node.clone()]).await,
+        };
+    }
     let request = NodeDrainRequest {
         change: c.change(),
         ..args.options.request(&args.nodes[0], &args.nodes[1..])
@@ -159,9 +187,19 @@ pub async fn drain(c: &Context, mut args: DrainArgs) -> Result<ExitCode, CliErro
         }
         return Ok(ExitCode::SUCCESS);
     }
+    let nodes: Vec<String> = each_plan(&plan).map(|plan| plan.node.clone()).collect();
+    follow_drains(c, &mut connection, &args, nodes).await
+}
+
+async fn follow_drains(
+    c: &Context,
+    connection: &mut Connection,
+    args: &DrainArgs,
+    nodes: impl IntoIterator<Item = String>,
+) -> Result<ExitCode, CliError> {
     let mut statuses = Vec::new();
-    for plan in each_plan(&plan) {
-        statuses.push(watch_drain(&mut connection, &plan.node, args.options.timeout(c)).await?);
+    for node in nodes {
+        statuses.push(watch_drain(connection, &node, args.options.timeout(c)).await?);
     }
     let text = statuses
         .iter()

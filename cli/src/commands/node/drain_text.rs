@@ -128,9 +128,14 @@ pub(super) fn drain_line(status: &DrainStatus) -> String {
 
 fn drain_summary(status: &DrainStatus) -> String {
     let node = &status.node;
+    // VMs that have left for another cluster do not fail back.
+    let failback = match status.returning.is_empty() && status.gone > status.shut_down {
+        true => "",
+        false => " --failback",
+    };
     match status.state() {
         DrainState::Drained => format!(
-            "✔ {node} is drained{} · {} migrated{}{}{}\n  to return it to service: clusterctl uncordon {node} --failback",
+            "✔ {node} is drained{} · {} migrated{}{}{}\n  to return it to service: clusterctl uncordon {node}{failback}",
             match status.power_off.is_empty() {
                 true => " and safe to power off",
                 false => "",

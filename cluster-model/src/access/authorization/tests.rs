@@ -26,6 +26,7 @@ fn tagged(tags: &[&str]) -> (World, VmId) {
 
 /// What each role may do that the one below may not, in the API's own words.
 const VIEWER: &[&str] = &[
+    "RemoteList",
     "VmBackupList",
     "ScheduleList",
     "OperationList",
@@ -57,6 +58,9 @@ const VIEWER: &[&str] = &[
     "NetworkList",
 ];
 const OPERATOR: &[&str] = &[
+    "VmMigrateRemote",
+    "NodeDrainRemote",
+    "BalanceRemote",
     "VmClone",
     "VmApply",
     "VmShutdown",
@@ -100,6 +104,12 @@ const OPERATOR: &[&str] = &[
     "VolumeFiles",
 ];
 const ADMIN: &[&str] = &[
+    "RemoteAdd",
+    "RemoteSet",
+    "RemoteRemove",
+    "VolumeShare",
+    "VolumeAddShared",
+    "MigrationResolve",
     "ClusterInit",
     "SettingsSet",
     "HaDisarm",

@@ -114,6 +114,12 @@ fn rule(command: &Command) -> Rule {
             | SchedulingCommand::ReleaseQuarantine { .. }
             | SchedulingCommand::CloseFailover { .. } => Rule::Never,
         },
+        Command::Remote(command) => match **command {
+            RemoteCommand::Complete { .. } => Rule::Own,
+            RemoteCommand::Export { .. } => Rule::Cluster(Role::Operator),
+            RemoteCommand::Resolve { .. } => Rule::Cluster(Role::Admin),
+            _ => Rule::Never,
+        },
         Command::Operation(_) => Rule::Machine(Role::Operator),
         Command::AbortMigration { .. } => Rule::OwnOrMachine(Role::Operator),
         Command::Snapshot { change, .. } => match change {

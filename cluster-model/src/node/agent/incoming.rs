@@ -2,8 +2,9 @@
 
 use super::{Act, Arrival, MonitorPhase, MonitorView, NodeView};
 use crate::RENEWALS_MAX;
-use crate::ids::LogIndex;
+use crate::ids::{LogIndex, Token};
 use crate::replicated::command::ReleaseReason;
+use crate::replicated::state::remotes::Import;
 use crate::replicated::state::{Migration, MigrationState};
 
 /// The destination's side of a migration under way.
@@ -31,6 +32,11 @@ pub(super) fn receive(
             reason,
         })
     };
+    // An import's token cannot be renewed, so copying the rest would be in vain.
+    let is_complete = monitor.is_some_and(|it| it.phase == MonitorPhase::Complete);
+    if migration.is_import() && *reserved_at <= session_since && !is_complete {
+        return abort("the destination's daemon restarted".into());
+    }
     let Some(monitor) = monitor else {
         return if view.prepared.contains(&id) {
             abort(match view.start_failures.get(&(vm, reserved)) {
@@ -88,6 +94,16 @@ pub(super) fn receive(
             migration: id,
             reserved,
         })
+    } else if migration.is_import() {
+        // The source fences out only the token that its log has recorded, so there is no renewal. An earlier run of this
+        // daemon may have asked for the commit: without a claim, the request is for an abort, and its answer tells.
+        complete.then_some(Act::ProposeCutover {
+            vm,
+            migration: id,
+            expects: *expects,
+            claimed: Token::NONE,
+            post_copy: false,
+        })
     } else if *renewals < RENEWALS_MAX {
         Some(Act::RenewToken {
             vm,
@@ -97,4 +113,34 @@ pub(super) fn receive(
     } else {
         abort("the destination's storage did not acknowledge its claims".into())
     }
+}
+
+/// The destination's side of a stopped VM's move from another cluster. After a restart of the daemon, the copy begins again.
+pub(super) fn receive_stopped(
+    view: &NodeView,
+    migration: &Migration,
+    import: &Import,
+) -> Option<Act> {
+    let (vm, id) = (migration.vm, migration.id);
+    Some(if import.is_complete {
+        Act::ProposeCutover {
+            vm,
+            migration: id,
+            expects: import.expects,
+            claimed: import.reserved,
+            post_copy: false,
+        }
+    } else if view.prepared.contains(&id) {
+        Act::ProposeAbort {
+            vm,
+            migration: id,
+            reason: "the destination could not copy the disks".into(),
+        }
+    } else {
+        Act::PrepareIncoming {
+            vm,
+            migration: id,
+            reserved: import.reserved,
+        }
+    })
 }

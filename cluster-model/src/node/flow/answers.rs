@@ -118,7 +118,7 @@ impl Flow {
                 self.ops = [program::abort(*migration, &failure.why)].into();
             }
             (Some(Act::PrepareIncoming { migration, .. }), _)
-                if matches!(op, Op::MakeDisks(..)) =>
+                if matches!(op, Op::MakeDisks(..) | Op::FetchFiles(_)) =>
             {
                 self.ops = [program::abort(*migration, &failure.why)].into();
                 self.failure = Some(failure);

@@ -71,6 +71,13 @@ impl Flow {
                 nonce: *nonce,
                 migration: *migration,
             },
+            Op::FetchFiles(migration) => Step::FetchFiles {
+                migration: *migration,
+            },
+            Op::AskCommit(migration, token) => Step::AskCommit {
+                migration: *migration,
+                token: *token,
+            },
             Op::SayKept(nonce, token, kept) => {
                 if let Some(say) = self.say_kept(seen.monitor(*nonce), *token, kept) {
                     self.ops.push_front(say);

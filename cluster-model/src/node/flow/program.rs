@@ -8,6 +8,7 @@ use crate::ids::{MigrationId, SnapshotId, Token, VmId};
 use crate::node::agent::{Act, MonitorView};
 use crate::replicated::apply::disk_resize::Growth;
 use crate::replicated::command::Command;
+use crate::replicated::command::remote::RemoteCommand;
 use crate::replicated::level::{GUEST_TIMEOUTS, SNAPSHOT_MERGES};
 use crate::replicated::state::{
     Device, HotplugStep, MergeChange, MigrationState, Pc, SnapshotChange, Vm,
@@ -42,6 +43,8 @@ pub(super) enum Op {
     MakeNewDisk(Token, Device),
     SetDevices(u64),
     CopyDisks(u64, MigrationId),
+    FetchFiles(MigrationId),
+    AskCommit(MigrationId, Token),
     Build(Token, Option<MigrationId>),
     Built,
     Confirm,
@@ -358,11 +361,17 @@ impl Flow {
                     Some(MigrationState::Active { reserved, .. }) => {
                         let along = self.state.migrations.get(&migration);
                         let mut ops = Vec::new();
-                        if along.is_some_and(|along| !along.disks.is_empty()) {
+                        if along.is_some_and(|it| !it.disks.is_empty() || it.is_import()) {
                             ops.push(Op::EnsureBroker);
                             ops.push(Op::MakeDisks(*reserved, Some(migration)));
                         }
-                        ops.extend([Op::Build(*reserved, Some(migration)), Op::Built]);
+                        ops.extend(match along.is_none_or(|it| it.is_live()) {
+                            true => [Op::Build(*reserved, Some(migration)), Op::Built],
+                            false => [
+                                Op::FetchFiles(migration),
+                                propose(RemoteCommand::Complete { migration }.into()),
+                            ],
+                        });
                         ops
                     }
                     _ => Vec::new(),
@@ -397,6 +406,11 @@ impl Flow {
             Act::RenewToken {
                 migration, burnt, ..
             } => vec![propose(Command::RenewMigrationToken { migration, burnt })],
+            Act::ProposeCutover {
+                migration, claimed, ..
+            } if self.state.remotes.imports.contains_key(&migration) => {
+                vec![Op::AskCommit(migration, claimed)]
+            }
             Act::ProposeCutover {
                 migration,
                 expects,

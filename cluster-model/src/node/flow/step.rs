@@ -147,6 +147,18 @@ pub enum Step {
         /// The migration.
         migration: MigrationId,
     },
+    /// Copies a stopped VM's files from another cluster, until they are on stable storage or the migration ends.
+    FetchFiles {
+        /// The migration.
+        migration: MigrationId,
+    },
+    /// Asks the source cluster to commit a move, and records its decision.
+    AskCommit {
+        /// The migration.
+        migration: MigrationId,
+        /// The token that the files were claimed with. [`Token::NONE`] asks for an abort instead.
+        token: Token,
+    },
     /// Begin to make a monitor; it is waited for later. Answer: [`Answer::Done`] at once.
     Build {
         /// Whose.

@@ -115,6 +115,8 @@ fn name(step: &Step) -> String {
         Step::MakeNewDisk { .. } => "make new disk".into(),
         Step::SetDevices { .. } => "set devices".into(),
         Step::CopyDisks { .. } => "copy disks".into(),
+        Step::FetchFiles { .. } => "fetch files".into(),
+        Step::AskCommit { .. } => "ask commit".into(),
         Step::EnsureBroker => "broker".into(),
         Step::MakeDisks { .. } => "make disks".into(),
         Step::Propose(command) => match &**command {

@@ -191,6 +191,7 @@ fn a_source_that_said_quiet_runs_only_under_a_token_from_after_the_abort() {
         let mut state = state(cause);
         let migration = Migration {
             id: MigrationId(20),
+            remote: None,
             vm: VM,
             from: ME,
             to: NodeId(4),

@@ -253,6 +253,7 @@ impl ClusterState {
                 && vm.disks.iter().all(|known| known.id != disk.id);
             if is_movable && !has_host(&[&vm.disks[..], std::slice::from_ref(disk)].concat()) {
                 disk.volume = volume.id;
+                disk.path = self.file_name(volume.id, std::mem::take(&mut disk.path));
             }
         }
     }

@@ -50,6 +50,7 @@ impl ClusterState {
         self.check_drain(node, reason)?;
         let name = self.node(node)?.name.clone();
         self.failbacks.remove(&node);
+        self.remotes.drains.remove(&node);
         let machines: BTreeSet<VmId> = self.owned_by(node).map(|vm| vm.id).collect();
         for &vm in &machines {
             let known = self.vm_mut(vm)?;
@@ -109,7 +110,9 @@ impl ClusterState {
         let level = self.level;
         self.running_drain(node)?;
         let label = self.vm_label(vm);
-        if self.vm(vm)?.ownership.owner != Some(node) {
+        let owner = self.vm(vm)?.ownership.owner;
+        let leaves_stopped = owner.is_none() && self.remotes.drains.contains_key(&node);
+        if owner != Some(node) && !leaves_stopped {
             return Err(Rejection::DrainState {
                 node,
                 is: text!(level, "no longer the owner of {label}", label),
@@ -229,6 +232,13 @@ impl ClusterState {
             match self.vms.get(vm) {
                 Some(vm) if vm.ownership.owner.is_some() => moved += 1,
                 Some(vm) if vm.desired == Desired::Running => waits += 1,
+                None if self
+                    .migrations
+                    .values()
+                    .any(|it| it.vm == *vm && it.is_export()) =>
+                {
+                    moved += 1
+                }
                 _ => stopped += 1,
             }
         }
@@ -262,6 +272,7 @@ impl ClusterState {
             known.liveness = Liveness::Lost;
         }
         let drain = self.drains.remove(&node);
+        self.remotes.drains.remove(&node);
         let with_storage = drain.is_some_and(|drain| drain.with_storage);
         // What the drain had queued stays; what is under way already goes on to its end.
         let queued: Vec<_> = self

@@ -12,6 +12,7 @@ use crate::ids::{DiskId, NodeId, Token, VolumeId};
 use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
+use crate::replicated::state::remotes::ExportState;
 use crate::replicated::state::{
     ClusterState, Disk, DiskSpec, Key, LEFTOVERS_MAX, Leftover, Liveness, NodeRole, Vm, Volume,
 };
@@ -135,6 +136,11 @@ impl ClusterState {
             });
         }
         let key = Leftover::key(volume, path);
+        if self.is_shared(volume) && !self.leftovers.contains_key(&key) {
+            return Err(Rejection::Remote {
+                problem: format!("{name} is shared, so {path} may belong to another cluster"),
+            });
+        }
         let goes = self.leftovers.get(&key).is_some_and(|known| !known.keep);
         if keep && goes {
             return Err(Rejection::BadSpec {
@@ -281,6 +287,15 @@ impl ClusterState {
             let mut migrations = self.migrations.values();
             let coming = migrations.find(|known| known.disks.iter().any(is_it));
             self.vms.get(&coming?.vm)
+        })
+        .or_else(|| {
+            let mut exports = self.remotes.exports.values();
+            exports.find_map(|export| match &export.state {
+                ExportState::Committed { vm, .. } => {
+                    export.files_left(vm).any(is_it).then_some(&**vm)
+                }
+                ExportState::Open | ExportState::Aborted => None,
+            })
         })
     }
 

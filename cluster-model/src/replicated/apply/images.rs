@@ -106,6 +106,7 @@ impl ClusterState {
             });
         }
         through.map(|node| self.node(node)).transpose()?;
+        self.check_not_borrowed(volume)?;
         let there = self.volumes.get(&volume);
         let there = there.ok_or_else(|| unknown("volume", volume))?;
         if there.is_device() {

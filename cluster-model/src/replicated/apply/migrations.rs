@@ -7,6 +7,7 @@ use crate::replicated::event::{Object, Severity, Why};
 use crate::replicated::level::TRANSPORTS;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
+use crate::replicated::state::remotes::ExportState;
 use crate::replicated::state::{
     ClusterState, ENDED_MIGRATIONS_MAX, Liveness, Migration, MigrationCause, MigrationOptions,
     MigrationState, NodeRole, OwnershipCause, Remainder,
@@ -97,6 +98,7 @@ impl ClusterState {
                 ended_at_ms: 0,
                 summary: None,
                 disks: Vec::new(),
+                remote: None,
             },
         );
         let detail = format!(
@@ -151,7 +153,7 @@ impl ClusterState {
         expects: Token,
         ticket: &str,
     ) -> Applied {
-        let migration = self.migration(id)?;
+        let migration = self.local_migration(id)?;
         let (vm, from, to) = (migration.vm, migration.from, migration.to);
         match &migration.state {
             MigrationState::Queued => {}
@@ -270,7 +272,7 @@ impl ClusterState {
         id: MigrationId,
         burnt: Token,
     ) -> Applied {
-        let migration = self.migration(id)?;
+        let migration = self.local_migration(id)?;
         let MigrationState::Active {
             reserved, renewals, ..
         } = &migration.state
@@ -330,7 +332,7 @@ impl ClusterState {
     ) -> Applied {
         let level = self.level;
         let compares = entry.safeguards.hold(Safeguard::CutoverCompares);
-        let migration = self.migration(id)?;
+        let migration = self.local_migration(id)?;
         let (vm, from, to) = (migration.vm, migration.from, migration.to);
         if migration.options.is_in_place() {
             return Err(wrong_state(
@@ -576,20 +578,23 @@ impl ClusterState {
         migration.ended_at_ms = at_ms;
         let (vm, from, to) = (migration.vm, migration.from, migration.to);
         let cause = migration.cause.clone();
-        let detail = format!(
-            "{} stays on {}: {reason}",
-            self.vm_label(vm),
-            self.node_label(from)
-        );
+        if let Some(export) = self.remotes.exports.get_mut(&id) {
+            export.state = ExportState::Aborted;
+        }
+        let name = self.vm_label(vm);
+        let detail = match from {
+            NodeId::REMOTE => format!("{} stopped receiving {name}: {reason}", self.node_label(to)),
+            from => format!("{name} stays on {}: {reason}", self.node_label(from)),
+        };
+        let nodes = [from, to]
+            .into_iter()
+            .filter(|node| *node != NodeId::REMOTE);
+        let mut objects = vec![Object::Migration(id), Object::Vm(vm)];
+        objects.extend(nodes.map(Object::Node));
         self.note(
             entry,
             Severity::Warn,
-            vec![
-                Object::Migration(id),
-                Object::Vm(vm),
-                Object::Node(from),
-                Object::Node(to),
-            ],
+            objects,
             "migration.aborted",
             detail,
             None,
@@ -604,7 +609,7 @@ impl ClusterState {
         let ended: Vec<MigrationId> = self
             .migrations
             .values()
-            .filter(|migration| !migration.is_open())
+            .filter(|migration| !migration.is_open() && !self.remotes.is_unfinished(migration.id))
             // Its end is still to be told of.
             .filter(|migration| {
                 let left = self
@@ -644,6 +649,18 @@ impl ClusterState {
             migration.summary = Some(summary.clone());
         }
         Ok(Outcome::Nothing)
+    }
+
+    /// A migration inside this cluster. Those between clusters have commands of their own.
+    fn local_migration(&self, id: MigrationId) -> Result<&Migration, Rejection> {
+        match self.migration(id)? {
+            migration if migration.remote.is_none() => Ok(migration),
+            migration => Err(wrong_state(
+                self.level,
+                migration,
+                "its source cluster decides it",
+            )),
+        }
     }
 
     pub(super) fn migration(&self, id: MigrationId) -> Result<&Migration, Rejection> {

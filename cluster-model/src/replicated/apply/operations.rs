@@ -209,7 +209,7 @@ impl ClusterState {
         let token = self.token_last.next().ok_or(Rejection::TokensUsedUp)?;
         let file = |volume: VolumeId, path: String, size_bytes: u64| TargetFile {
             volume,
-            path,
+            path: self.file_name(volume, path),
             size_bytes,
             token,
             checkpoint: 0,

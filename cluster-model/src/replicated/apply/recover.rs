@@ -33,6 +33,7 @@ impl ClusterState {
         let left_out = left_out.min((Token::LIMIT - last) / 2);
         self.tokens_left(left_out as usize + self.vms.len())?;
         self.token_last = Token(last + left_out);
+        self.distrust_ownership(entry);
         if self.level >= ASKS_FOR_DISKS {
             for vm in self.vms.values_mut() {
                 let has_unique_names = match self.level >= LOSSLESS_RECOVERY {
@@ -86,6 +87,7 @@ impl ClusterState {
             self.keep_every_file(entry);
             self.distrust_disk_sizes();
         }
+        self.hold_unconfirmed();
         self.alerts.clear();
         let id = NodeId(entry.index.0);
         let outcome = match heir {

@@ -33,7 +33,18 @@ impl ClusterState {
             } else if let Some(device) = volume.filter(|volume| volume.is_device()) {
                 self.check_device(device, disk, number)?;
             } else if disk.path.is_empty() {
-                disk.path = own_file(name, DiskId::of(index, number));
+                let path = own_file(name, DiskId::of(index, number));
+                disk.path = volume.map_or(path.clone(), |it| self.file_name(it.id, path));
+            } else if disk.source != DiskSource::Existing
+                && volume.is_some_and(|volume| self.is_shared(volume.id))
+            {
+                return bad(
+                    &format!("disks[{number}]"),
+                    format!(
+                        "{} is shared with another cluster, which may have a file {}; omit the file name",
+                        disk.volume, disk.path
+                    ),
+                );
             }
         }
         self.check_spec(vm, spec, &asked)?;
@@ -141,6 +152,38 @@ impl ClusterState {
             disk.slot = disk.slot.or(had.map(|(_, number)| number));
         }
         give_slots(seen.into_iter().map(|disk| &mut disk.slot));
+    }
+
+    /// Validates a VM from another cluster like a new one. Its hardware is fixed, so nothing is filled in.
+    pub(super) fn check_arriving(&self, vm: &Vm) -> Result<(), Rejection> {
+        let mut disks = Vec::new();
+        for disk in &vm.disks {
+            let volume = self.volumes.get(&disk.volume);
+            let Some(volume) = volume else {
+                return bad("disks", "a volume does not exist");
+            };
+            let needs_fence = vm
+                .specs()
+                .any(|it| it.on_isolation == OnIsolation::RunUntilFenced);
+            if needs_fence && volume.fence != FenceClass::GidToken {
+                let problem = format!(
+                    "run-until-fenced requires fencing, which {} lacks",
+                    volume.name
+                );
+                return bad("on_isolation", problem);
+            }
+            disks.push(DiskSpec {
+                volume: volume.name.clone(),
+                path: disk.path.clone(),
+                size_bytes: disk.grows_to.unwrap_or(disk.size_bytes),
+                source: DiskSource::Existing,
+                bus: disk.bus,
+                slot: disk.slot,
+            });
+        }
+        vm.specs()
+            .try_for_each(|spec| self.check_spec(vm.id, spec, &disks))?;
+        self.identify(vm.id, &mut vm.wanted(), &disks)
     }
 
     /// Whether a machine can be so: its measures, then what it names in this cluster.

@@ -156,7 +156,7 @@ impl ClusterState {
             ));
         }
         let (vm, to, token) = (migration.vm, migration.to, self.token_last);
-        let of = self.vm_label(vm);
+        let [of, ..] = self.migration_labels(migration);
         let disks = match self.migrations.get_mut(&id) {
             Some(migration) => std::mem::take(&mut migration.disks),
             None => Vec::new(),

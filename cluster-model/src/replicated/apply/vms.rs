@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::specs::check_policy;
 use super::{Applied, Entry, name_taken};
-use crate::ids::{Name, NodeId, Token, VmId};
+use crate::ids::{LogIndex, Name, NodeId, Token, VmId};
 use crate::replicated::command::ReleaseReason;
 use crate::replicated::event::{Object, Severity, Why, counted};
 use crate::replicated::level::IDENTITY;
@@ -21,7 +21,7 @@ use crate::scheduling::placement;
 use crate::scheduling::qemu;
 
 /// Machines in a cluster at most.
-const VMS_MAX: usize = 100_000;
+pub(super) const VMS_MAX: usize = 100_000;
 /// Crashes remembered of each machine.
 const CRASHES_KEPT: usize = 16;
 /// Crashes older than this do not count towards a hold, ms.
@@ -31,6 +31,61 @@ const CRASH_WINDOW_MS: u64 = 600_000;
 const RAISED_BY_MAX: u32 = 4 * crate::cluster::recovery::TOKENS_LEFT_OUT;
 
 impl Vm {
+    /// The record of a new VM, which is numbered by the entry that creates it.
+    pub(super) fn created(
+        id: VmId,
+        name: &Name,
+        definition: Definition,
+        desired: Desired,
+        token: Token,
+    ) -> Vm {
+        Vm {
+            id,
+            name: name.clone(),
+            spec: definition.spec,
+            disks: definition.disks,
+            desired,
+            ownership: Ownership {
+                owner: None,
+                token,
+                since: LogIndex(id.0),
+                cause: OwnershipCause::Created,
+                settle: false,
+                activated: false,
+                image: token,
+            },
+            crashes: Vec::new(),
+            held: None,
+            unfenced: None,
+            moved_at_ms: 0,
+            home: None,
+            failed_on: BTreeSet::new(),
+            stop_forced: false,
+            exported: false,
+            export: None,
+            generation: None,
+            hotplug: Default::default(),
+            reboots: 0,
+            leaves: false,
+            cpu: Default::default(),
+            unheard: None,
+            remainder: None,
+            left_behind: Vec::new(),
+            snapshots: Vec::new(),
+            reverts_to: None,
+            resumes_from: None,
+            retained_events: Vec::new(),
+            pending: None,
+            started: Default::default(),
+            defined: Default::default(),
+            wishes: Default::default(),
+            qemu_cpu: None,
+            qemu_cpu_extras: Default::default(),
+            stop_timeout_s: None,
+            shutdown_timed_out: false,
+        }
+    }
+
     /// Somebody wants it to run: what kept it from that is over.
     pub(super) fn is_wanted(&mut self, on: Option<NodeId>) {
         self.desired = Desired::Running;
@@ -68,55 +123,14 @@ impl ClusterState {
             disk.since = token;
         }
         let (count, settle) = (disks.len(), disks.iter().any(|disk| disk.made));
-        self.vms.insert(
-            id,
-            Vm {
-                id,
-                name: name.clone(),
-                spec: spec.clone(),
-                disks,
-                desired,
-                ownership: Ownership {
-                    owner: None,
-                    token,
-                    since: entry.index,
-                    cause: OwnershipCause::Created,
-                    // A kept file may hold what its last owner left unstable in the server.
-                    settle,
-                    activated: false,
-                    image: token,
-                },
-                crashes: Vec::new(),
-                held: None,
-                unfenced: None,
-                moved_at_ms: 0,
-                home: None,
-                failed_on: BTreeSet::new(),
-                stop_forced: false,
-                exported: false,
-                export: None,
-                generation: None,
-                hotplug: Default::default(),
-                reboots: 0,
-                leaves: false,
-                cpu: Default::default(),
-                unheard: None,
-                remainder: None,
-                left_behind: Vec::new(),
-                snapshots: Vec::new(),
-                reverts_to: None,
-                resumes_from: None,
-                retained_events: Vec::new(),
-                pending: None,
-                started: Default::default(),
-                defined: Default::default(),
-                wishes: Default::default(),
-                qemu_cpu: None,
-                qemu_cpu_extras: Default::default(),
-                stop_timeout_s: None,
-                shutdown_timed_out: false,
-            },
-        );
+        let definition = Definition {
+            spec: spec.clone(),
+            disks,
+        };
+        let mut vm = Vm::created(id, name, definition, desired, token);
+        // A kept file may hold what its last owner left unstable in the server.
+        vm.ownership.settle = settle;
+        self.vms.insert(id, vm);
         self.record_request(id, desired, true);
         self.note(
             entry,
@@ -204,11 +218,9 @@ impl ClusterState {
         let devices: String = devices
             .map(|device| format!("; the device {} keeps its content", device.name))
             .collect();
-        if let Some(gone) = self.vms.remove(&vm) {
+        if let Some(gone) = self.forget_vm(vm) {
             self.leave_disks(entry, &gone, keep_disks);
         }
-        self.rules.retain(|_, rule| rule.forget(vm));
-        self.scheduling.requested.remove(&vm);
         self.note(
             entry,
             Severity::Info,
@@ -226,6 +238,15 @@ impl ClusterState {
             None,
         );
         Ok(Outcome::Nothing)
+    }
+
+    /// Removes a VM's record and what refers to it. Its files are the caller's concern.
+    pub(super) fn forget_vm(&mut self, vm: VmId) -> Option<Vm> {
+        self.rules.retain(|_, rule| rule.forget(vm));
+        self.scheduling.requested.remove(&vm);
+        self.remotes.origins.remove(&vm);
+        self.remotes.unconfirmed.remove(&vm);
+        self.vms.remove(&vm)
     }
 
     pub(super) fn set_desired(
@@ -819,6 +840,11 @@ impl ClusterState {
             self.token_last = self.token_last.max(above);
         }
         self.tokens_left(2)?;
+        // Another cluster cannot be given a new reservation.
+        let open = self.open_migration(vm).filter(|it| it.is_export());
+        if let Some(export) = open.map(|migration| migration.id) {
+            self.end_migration_aborted(entry, export, "the source needed a new fencing token");
+        }
         let settle = settle || self.vm(vm)?.ownership.settle;
         let token = self.change_owner(entry, vm, Some(node), OwnershipCause::Rekey, settle)?;
         // A migration under way was promised a token below the one just taken: it gets a new one, so

@@ -206,7 +206,9 @@ impl ClusterState {
                 vms: users.join(", "),
             });
         }
+        self.check_not_lent(volume)?;
         self.volumes.remove(&volume);
+        self.remotes.shares.remove(&volume);
         let mut left = self.forget_files_on(volume).unwrap_or_default();
         if self.settings.backup_volume == name.as_str() {
             self.settings.backup_volume.clear();

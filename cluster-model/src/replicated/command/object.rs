@@ -1,6 +1,7 @@
 //! Names the object of a command, for audit records and authorization errors.
 
 use super::Command;
+use super::remote::RemoteCommand;
 use crate::ids::{MigrationId, NodeId, VmId, VolumeId};
 use crate::replicated::event::Object;
 use crate::replicated::state::ClusterState;
@@ -86,6 +87,19 @@ impl Command {
             Command::SetAlert { kind, .. } => named(state, kind.objects().first()),
             Command::Operation(command) => command.object(state),
             Command::Scheduling(command) => named(state, command.object().as_ref()),
+            Command::Remote(command) => match &**command {
+                RemoteCommand::Invite { name, .. }
+                | RemoteCommand::Accept { name, .. }
+                | RemoteCommand::Pair { name, .. }
+                | RemoteCommand::Allow { name, .. }
+                | RemoteCommand::Remove { name, .. } => format!("remote/{name}"),
+                RemoteCommand::Lend { volume, .. } => named_volume(state, *volume),
+                RemoteCommand::Borrow { volume, .. } => format!("volume/{}", volume.name),
+                RemoteCommand::Drain { node, .. } => named_node(state, *node),
+                RemoteCommand::Export { vm, .. } => named_vm(state, *vm),
+                RemoteCommand::Resolve { migration, .. } => named_migration(*migration),
+                _ => String::new(),
+            },
             Command::Note { objects, .. } => named(state, objects.first()),
         }
     }

@@ -29,6 +29,9 @@ pub const IDENTITY: u32 = 3;
 /// A recovery keeps every file, and adopts the real sizes of disks.
 pub const LOSSLESS_RECOVERY: u32 = 3;
 
+/// Clusters can be paired, share volumes, and [move VMs](crate::remote) to each other.
+pub const REMOTES: u32 = 3;
+
 /// A VM has one export at a time, which only its own client ends.
 pub const EXCLUSIVE_EXPORTS: u32 = 3;
 

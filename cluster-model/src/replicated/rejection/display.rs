@@ -93,6 +93,8 @@ impl Rejection {
             | Rejection::RenewalsUsedUp { .. }
             | Rejection::VolumeInUse { .. }
             | Rejection::TokensUsedUp
+            | Rejection::Remote { .. }
+            | Rejection::RemoteBusy { .. }
             | Rejection::TooNew { .. }
             | Rejection::Trust(_)
             | Rejection::RequestTaken { .. }

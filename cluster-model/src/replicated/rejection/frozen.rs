@@ -120,6 +120,7 @@ pub(super) fn message(rejection: &Rejection) -> String {
         Rejection::HasSnapshots { vm } => format!(
             "{vm} has snapshots, which do not go along with its disks; delete them first (clusterctl vm snapshot list), or move it without its disks"
         ),
+        Rejection::Remote { problem } | Rejection::RemoteBusy { problem } => problem.clone(),
         Rejection::TokensUsedUp => {
             "all 2^30 fencing tokens were granted; restore into a new cluster".to_owned()
         }

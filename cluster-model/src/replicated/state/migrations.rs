@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::ClusterState;
 use super::disks::Disk;
 use super::nodes::NodeFacts;
+use super::remotes::{MoveKey, RemoteEnd};
 use super::vm_spec::Vm;
 use crate::ids::{LogIndex, MigrationId, NodeId, Token, VmId};
 use crate::migration::networks::Networks;
@@ -92,6 +93,32 @@ impl MigrationOptions {
 }
 
 impl ClusterState {
+    /// The names of a migration's VM, source and destination. A node of another cluster is `CLUSTER/NODE`.
+    pub fn migration_labels(&self, migration: &Migration) -> [String; 3] {
+        let label = |node: NodeId| match &migration.remote {
+            Some(remote) if node == NodeId::REMOTE => {
+                let cluster = self.remotes.label(&remote.cluster);
+                let node = remote.node.as_ref();
+                node.map_or(cluster.clone(), |node| format!("{cluster}/{node}"))
+            }
+            _ => self.node_label(node),
+        };
+        let vm = migration
+            .remote
+            .as_ref()
+            .map(|remote| remote.vm.to_string());
+        let vm = vm.unwrap_or_else(|| self.vm_label(migration.vm));
+        [vm, label(migration.from), label(migration.to)]
+    }
+
+    /// The migration by which this cluster sends, or has sent, a VM to `cluster`.
+    pub fn migration_to(&self, cluster: &str, key: MoveKey) -> Option<&Migration> {
+        let migration = self.migrations.get(&key.migration)?;
+        let remote = migration.remote.as_ref()?;
+        (migration.is_export() && remote.cluster == cluster && remote.key == key)
+            .then_some(migration)
+    }
+
     /// The networks that memory moves over.
     pub fn migration_networks(&self) -> Networks {
         // What is no network was refused when it was set.
@@ -239,9 +266,27 @@ pub struct Migration {
     /// copies are given away to be deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<Disk>,
+    /// Its end in another cluster, if `from` or `to` is [`NodeId::REMOTE`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remote: Option<Box<RemoteEnd>>,
 }
 
 impl Migration {
+    /// Whether it sends a VM to another cluster.
+    pub fn is_export(&self) -> bool {
+        self.to == NodeId::REMOTE
+    }
+
+    /// Whether it receives a VM from another cluster.
+    pub fn is_import(&self) -> bool {
+        self.from == NodeId::REMOTE
+    }
+
+    /// Whether it moves a running VM. Only a move between clusters can be of a stopped one.
+    pub fn is_live(&self) -> bool {
+        self.remote.as_ref().is_none_or(|remote| remote.is_live)
+    }
+
     /// Queued or under way.
     pub fn is_open(&self) -> bool {
         matches!(

@@ -495,6 +495,12 @@ impl Vm {
 }
 
 impl Vm {
+    /// Its disks, then the files of all its snapshots.
+    pub fn files(&self) -> impl Iterator<Item = &Disk> {
+        let snapshots = self.snapshots.iter().flat_map(|known| &known.files);
+        self.disks.iter().chain(snapshots)
+    }
+
     /// Whether the file of each of its disks is there.
     pub fn disks_made(&self) -> bool {
         self.disks.iter().all(|disk| disk.made)

@@ -152,12 +152,9 @@ pub(super) fn view(state: &ClusterState, operation: &Operation) -> OperationView
 }
 
 fn migration_view(state: &ClusterState, migration: &Migration) -> OperationView {
-    let vm = state.vm_label(migration.vm);
-    let (from, to) = (
-        state.node_label(migration.from),
-        state.node_label(migration.to),
-    );
+    let [vm, from, to] = state.migration_labels(migration);
     let (word, error, error_code) = match &migration.state {
+        _ if state.remotes.imports.contains_key(&migration.id) => ("running", "", ""),
         MigrationState::Queued => ("queued", "", ""),
         MigrationState::Active { .. } => ("running", "", ""),
         MigrationState::CutOver { .. } => ("succeeded", "", ""),

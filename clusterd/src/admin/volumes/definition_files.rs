@@ -140,6 +140,7 @@ pub fn wanted(state: &ClusterState, volume: &Volume) -> Definitions {
             .any(|disk| disk.made && disk.volume == volume.id)
     };
     let vms = state.vms.values().filter(is_there);
+    let vms = vms.filter(|vm| state.remotes.import_of(vm.id).is_none());
     vms.map(|vm| (format!("{}.json", vm.uuid()), Stored::of(state, vm)))
         .collect()
 }

@@ -12,16 +12,11 @@ pub fn volume(
     volume: &cluster_model::Volume,
     relays: &Relays,
 ) -> wire::Volume {
+    let owner = state.volume_owner(volume.id);
     wire::Volume {
         url: volume.url.clone(),
-        cluster_id: state
-            .cluster
-            .as_ref()
-            .map_or_else(String::new, |cluster| cluster.id.clone()),
-        broker_uid: state
-            .cluster
-            .as_ref()
-            .map_or(0, |cluster| cluster.broker_uid),
+        cluster_id: owner.cluster,
+        broker_uid: owner.broker_uid,
         fence_class: volume.fence.as_str().to_owned(),
         tls_ca: volume.tls_ca.clone().unwrap_or_default(),
         relay: relays.to(volume.id),

@@ -214,7 +214,7 @@ impl CommandLine {
         }
         if let Some(vsock) = inherited.vsock {
             // The first three are the host's own (vsock(7)); no machine has so low a number.
-            let address = (file.vm_id.0 % u64::from(u32::MAX)).max(3);
+            let address = (file.guest_id().0 % u64::from(u32::MAX)).max(3);
             self.device(
                 &format!("vhost-vsock-pci,addr=0x7,guest-cid={address}"),
                 &format!(",vhostfd={vsock}"),

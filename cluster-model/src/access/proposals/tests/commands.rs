@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::access::{Authority, Issuing, Role, Root, TrustedCluster};
 use crate::ids::{Incarnation, MigrationId, Name, NodeId, SnapshotId, Token, VmId, VolumeId};
+use crate::remote::RemoteCommand;
 use crate::replicated::command::{Command, ReleaseReason, SchedulingCommand};
 use crate::replicated::event::AlertKind;
 use crate::replicated::event::{Severity, Why};
@@ -478,6 +479,21 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
         Command::Scheduling(SchedulingCommand::CloseFailover {
             index: Default::default(),
         }),
+        RemoteCommand::Complete { migration }.into(),
+        RemoteCommand::Forget { migration }.into(),
+        RemoteCommand::Export {
+            vm,
+            target: Default::default(),
+            options: MigrationOptions::default(),
+            cause: MigrationCause::Asked,
+        }
+        .into(),
+        RemoteCommand::Resolve {
+            migration,
+            keep: true,
+            force: false,
+        }
+        .into(),
         Command::RaiseLevel { to: 2 },
         Command::Recover {
             gone: BTreeSet::from([node]),

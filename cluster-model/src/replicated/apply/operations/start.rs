@@ -77,6 +77,11 @@ impl ClusterState {
                 max: LEFTOVERS_MAX as u64,
             });
         }
+        let existing = match task {
+            Task::Apply { existing, .. } => existing.map(|(vm, _)| vm),
+            task => task.vm(),
+        };
+        existing.map_or(Ok(()), |vm| self.check_unlocked(vm))?;
         let mut operation = self.new_operation(entry, task, client_key)?;
         let (id, mut is_done) = (operation.id, false);
         match task {
@@ -271,6 +276,7 @@ impl ClusterState {
 
     fn check_backup_writer(&self, vm: &Name, volume: VolumeId) -> Result<(), Rejection> {
         self.file_volume(volume)?;
+        self.check_not_borrowed(volume)?;
         let other = self.backup_writer(vm, volume);
         other.map_or(Ok(()), |other| busy(vm, other))
     }

@@ -1,0 +1,90 @@
+//! Describes a VM for another cluster, and lists what stays behind.
+
+use super::{MoveKey, Offer, OfferedVolume, Target};
+use crate::ids::{NodeId, VmId};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::settings::HotGuest;
+use crate::replicated::state::{ClusterState, Keeps, MigrationOptions, Node, Vm, VmSpec};
+
+impl ClusterState {
+    /// Describes a VM as it is now.
+    ///
+    /// # Errors
+    /// If it cannot leave the cluster at present.
+    pub fn offer(
+        &self,
+        vm: VmId,
+        key: MoveKey,
+        target: &Target,
+        options: &MigrationOptions,
+    ) -> Result<Offer, Rejection> {
+        let vm = self.vm(vm)?;
+        let node = self.node(self.may_export(vm, target)?)?;
+        let with_uuid = |spec: &VmSpec| VmSpec {
+            uuid: Some(vm.uuid()),
+            ..spec.clone()
+        };
+        let volumes = vm.files().filter_map(|file| self.volumes.get(&file.volume));
+        let volumes = volumes.map(|volume| {
+            let offered = OfferedVolume {
+                name: volume.name.clone(),
+                shared_uuid: self.is_shared(volume.id).then(|| volume.uuid.clone()),
+            };
+            (volume.id, offered)
+        });
+        let pcs = vm.specs().filter_map(|spec| spec.boot.pc());
+        let images = pcs.flat_map(|pc| pc.cdroms.iter().chain(&pc.firmware_image));
+        let images =
+            images.filter_map(|name| Some((name.clone(), self.images.get(name)?.content?)));
+        let snapshots = vm.snapshots.iter().filter(|it| it.keeps == Keeps::Contents);
+        Ok(Offer {
+            key,
+            level: self.level,
+            last_token: self.token_last,
+            token: vm.ownership.token,
+            target: target.clone(),
+            transport: options.in_force(vm, self).transport,
+            node: Node {
+                id: NodeId::REMOTE,
+                ..node.clone()
+            },
+            is_live: vm.ownership.owner.is_some(),
+            name: vm.name.clone(),
+            birth: self.birth_of(vm.id),
+            spec: with_uuid(&vm.spec),
+            pending: vm.pending.as_ref().map(|pending| with_uuid(&pending.spec)),
+            disks: vm.disks.clone(),
+            snapshots: snapshots.cloned().collect(),
+            volumes: volumes.collect(),
+            images: images.collect(),
+            cpu: vm.cpu.clone(),
+            qemu_cpu: vm.qemu_cpu.clone(),
+            qemu_cpu_extras: vm.qemu_cpu_extras.clone(),
+            generation: vm.generation,
+            reverts_to: vm.reverts_to,
+            resumes_from: vm.resumes_from,
+            paused: vm.wishes.paused,
+            balloon_mib: vm.wishes.balloon_mib,
+        })
+    }
+
+    /// What a VM loses when it leaves this cluster.
+    pub fn departure_warnings(&self, vm: &Vm, options: &MigrationOptions) -> Vec<String> {
+        let (rules, schedules) = self.policies_of(vm);
+        let rules = rules.iter().map(|name| format!("rule {name} stays behind"));
+        let schedules = schedules.iter();
+        let schedules = schedules.map(|name| format!("backup schedule {name} stays behind"));
+        let mut warnings: Vec<String> = rules.chain(schedules).collect();
+        if vm.snapshots.iter().any(|it| it.keeps == Keeps::Changes) {
+            warnings.push("its backups stay behind, and its next backup is a full one".into());
+        }
+        let is_live = vm.ownership.owner.is_some();
+        if is_live && options.in_force(vm, self).hot_guest == Some(HotGuest::PostCopy) {
+            warnings.push(
+                "post-copy is not available between clusters; a busy guest is throttled instead"
+                    .into(),
+            );
+        }
+        warnings
+    }
+}

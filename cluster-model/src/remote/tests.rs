@@ -1,0 +1,311 @@
+//! Tests the refusals and single steps of a move. `tests/sim` tests whole moves under faults.
+
+use super::protocol::{self, own_identity};
+use super::*;
+use crate::ids::{MigrationId, NodeId, Token, VmId};
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{Boot, MigrationCause, MigrationOptions, NicSpec};
+use crate::testing::{World, hash, name, spec};
+
+const MAC: &str = "52:54:00:00:00:01";
+
+/// Cluster `a`, which runs the VM `web`, and cluster `b`, which runs `db` on the volume that `a` shares.
+struct Scene {
+    a: World,
+    b: World,
+    web: VmId,
+}
+
+fn scene() -> Scene {
+    let [mut a, mut b] = ["a", "b"].map(|id| {
+        let mut world = World::new(2, 1_024);
+        world.state.cluster.as_mut().unwrap().id = id.into();
+        world
+    });
+    let allowance = Allowance {
+        volumes: [name("shared")].into(),
+        networks: ["br0".into()].into(),
+        directories: ["/boot/guests".into()].into(),
+        ..Allowance::default()
+    };
+    let (of_a, of_b) = (own_identity(&a.state), own_identity(&b.state));
+    for (world, identity) in [(&mut a, of_b.unwrap()), (&mut b, of_a.unwrap())] {
+        let (name, allowance) = (name(&identity.id), allowance.clone());
+        world.done(
+            RemoteCommand::Pair {
+                name,
+                identity,
+                allowance,
+            }
+            .into(),
+        );
+    }
+    let web = a.running("web", 64, NodeId(1));
+    let mut db = spec(64);
+    db.nics.push(nic("br0"));
+    b.running_with("db", db, NodeId(1));
+    // `b` has numbered its VM differently, as its random UUID would be.
+    a.state.vms.get_mut(&web).unwrap().spec.uuid = Some(crate::VmUuid(7));
+    a.state.vms.get_mut(&web).unwrap().disks[0].made = true;
+    a.state
+        .remotes
+        .shares
+        .insert(a.volume(), Share::Lent(["b".into()].into()));
+    b.state
+        .remotes
+        .shares
+        .insert(b.volume(), Share::Borrowed(VolumeOwner::default()));
+    Scene { a, b, web }
+}
+
+fn nic(bridge: &str) -> NicSpec {
+    NicSpec {
+        bridge: bridge.into(),
+        mac: MAC.into(),
+        ..NicSpec::default()
+    }
+}
+
+fn serve(world: &mut World, from: &str, request: &Request) -> Response {
+    match protocol::effect(&world.state, from, request, &"1".repeat(64)) {
+        Err(refusal) => return refusal,
+        Ok(None) => {}
+        Ok(Some(command)) => {
+            if let Err(rejection) = world.ask(command).into_result() {
+                return protocol::refusal(&world.state, &rejection);
+            }
+        }
+    }
+    protocol::answer(&world.state, from, request)
+}
+
+impl Scene {
+    fn export(&mut self) -> (MigrationId, Offer) {
+        let export = RemoteCommand::Export {
+            vm: self.web,
+            target: Target {
+                cluster: "b".into(),
+                ..Target::default()
+            },
+            options: MigrationOptions::default(),
+            cause: MigrationCause::Asked,
+        };
+        let Outcome::Migration(id) = self.a.done(export.into()) else {
+            panic!("no migration");
+        };
+        match protocol::requests(&self.a.state).pop().map(|it| it.request) {
+            Some(Request::Offer(offer)) => (id, *offer),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Delivers the source's due requests and their responses.
+    fn exchange(&mut self) {
+        for outgoing in protocol::requests(&self.a.state) {
+            let response = serve(&mut self.b, "a", &outgoing.request);
+            let command = protocol::outcome(&self.a.state, &outgoing, Ok(response));
+            self.a.done(command.unwrap());
+        }
+    }
+
+    fn reserved(&self) -> Token {
+        self.b
+            .state
+            .remotes
+            .imports
+            .values()
+            .next()
+            .unwrap()
+            .reserved
+    }
+}
+
+#[test]
+fn an_offer_is_refused_with_its_reason_and_changes_nothing() {
+    fn linux(kernel: &str) -> Boot {
+        Boot::Linux {
+            kernel: kernel.into(),
+            initrd: None,
+            cmdline: String::new(),
+        }
+    }
+    type Change = fn(&mut Offer);
+    let cases: [(Change, &str); 17] = [
+        (
+            |it| it.spec.boot = linux("/etc/shadow"),
+            "host file /etc/shadow",
+        ),
+        (
+            |it| it.spec.boot = linux("/boot/guests/../vmlinuz"),
+            "host file",
+        ),
+        (
+            |it| it.spec.witness = Some("/boot/guests-2/x".into()),
+            "host file",
+        ),
+        (|it| it.disks[0].path = "db.raw".into(), "already in use"),
+        (
+            |it| it.disks[0].path = "../db.raw".into(),
+            "outside its volume",
+        ),
+        (|it| it.disks.push(it.disks[0].clone()), "one file twice"),
+        (|it| it.name = name("db"), "--new-name"),
+        (|it| it.spec.nics.push(nic("br0")), "already used by db"),
+        (|it| it.spec.nics.push(nic("mgmt")), "--map-network mgmt="),
+        (
+            |it| {
+                it.spec.nics.push(NicSpec {
+                    vlan: Some(9),
+                    ..nic("br0")
+                })
+            },
+            "network br0:9",
+        ),
+        (
+            |it| it.node.facts.cpu_vendor = "Other".into(),
+            "between CPU vendors",
+        ),
+        (
+            |it| it.node.facts.version = "99.0.0".into(),
+            "older than the source's",
+        ),
+        (|it| it.level += 1, "format level"),
+        (|it| it.spec.memory_mib = 4_096, "insufficient memory"),
+        (
+            |it| it.qemu_cpu = Some("host,migratable=off".into()),
+            "invalid",
+        ),
+        (|it| it.last_token = Token(Token::LIMIT - 9), "use up"),
+        (
+            |it| it.volumes.values_mut().for_each(|it| it.shared_uuid = None),
+            "--with-storage",
+        ),
+    ];
+    let mut scene = scene();
+    let (_, offer) = scene.export();
+    let before = scene.b.state.clone();
+    for (change, words) in cases {
+        let mut offer = Box::new(offer.clone());
+        change(&mut offer);
+        match serve(&mut scene.b, "a", &Request::Offer(offer)) {
+            Response::Refused(why) => assert!(why.contains(words), "{why}"),
+            other => panic!("{words}: {other:?}"),
+        }
+    }
+    let stranger = serve(&mut scene.b, "c", &Request::Offer(Box::new(offer)));
+    assert!(matches!(stranger, Response::Refused(why) if why.contains("not paired")));
+    assert_eq!(scene.b.state, before);
+}
+
+#[test]
+fn the_first_of_commit_and_abort_wins_and_a_replayed_offer_is_refused() {
+    for commits_first in [true, false] {
+        let mut scene = scene();
+        let (id, offer) = scene.export();
+        scene.exchange();
+        let (key, token) = (offer.key, scene.reserved());
+        assert!(token > offer.last_token && scene.a.state.token_last >= token);
+        if !commits_first {
+            scene.a.abort(id);
+            assert!(scene.a.rekey(scene.web, false) > token);
+        }
+        let answer = serve(&mut scene.a, "b", &Request::Commit { key, token });
+        assert_eq!(
+            answer == Response::Decision(Decision::Committed(token)),
+            commits_first
+        );
+        let reason = String::new();
+        assert_eq!(
+            serve(&mut scene.a, "b", &Request::Abort { key, reason }),
+            answer
+        );
+        scene.exchange();
+        let has_it = [&scene.a, &scene.b].map(|it| it.state.vm_named(&name("web")).is_some());
+        assert_eq!(has_it, [!commits_first, commits_first]);
+        assert!(
+            scene.a.state.remotes.exports.is_empty() && scene.b.state.remotes.imports.is_empty()
+        );
+        assert!(scene.a.state.leftovers.is_empty() && scene.b.state.leftovers.is_empty());
+        let replayed = serve(&mut scene.b, "a", &Request::Offer(Box::new(offer)));
+        assert_eq!(
+            replayed,
+            Response::Refused("this move has already ended".into())
+        );
+    }
+}
+
+#[test]
+fn a_prepared_import_reserves_memory_and_never_starts_or_expires() {
+    let mut scene = scene();
+    scene.export();
+    let free_mib = |world: &World| protocol::own_load(&world.state).spare_memory_mib;
+    let before = free_mib(&scene.b);
+    scene.exchange();
+    assert!(free_mib(&scene.b) + 64 <= before);
+    let b = &mut scene.b;
+    let vm = b.state.vm_named(&name("web")).unwrap().id;
+    let mut supervisor = crate::migration::supervisor::Supervisor::default();
+    for now_ms in [0, u64::MAX / 2] {
+        assert_eq!(supervisor.aborts(&b.state, now_ms, now_ms), []);
+    }
+    b.lose(b.state.open_migration(vm).unwrap().to);
+    b.refused(crate::Command::DeleteVm {
+        vm,
+        keep_disks: false,
+    });
+    assert!(b.state.remotes.import_of(vm).is_some() && b.state.vms.unowned().all(|it| it.id != vm));
+}
+
+#[test]
+fn a_pairing_token_works_once_and_a_removed_node_loses_its_key() {
+    let Scene { mut a, b, .. } = scene();
+    let secret_hash = hash("secret");
+    a.done(
+        RemoteCommand::Invite {
+            name: name("c"),
+            secret_hash,
+            expires_at_ms: u64::MAX,
+            allowance: Allowance::default(),
+        }
+        .into(),
+    );
+    let identity = |id: &str| ClusterIdentity {
+        id: id.into(),
+        ..own_identity(&b.state).unwrap()
+    };
+    let accept = |secret_hash, id: &str| {
+        let (name, identity) = (name("c"), identity(id));
+        RemoteCommand::Accept {
+            name,
+            secret_hash,
+            identity,
+        }
+        .into()
+    };
+    a.refused(accept(hash("guess"), "c"));
+    a.refused(accept(secret_hash, "b"));
+    a.done(accept(secret_hash, "c"));
+    a.refused(accept(secret_hash, "d"));
+    let mut identity = identity("c");
+    let removed = identity.nodes.pop().unwrap().key.unwrap();
+    a.done(RemoteCommand::Update { identity }.into());
+    assert_eq!(a.state.remotes.peers[&name("c")].revoked_keys, [removed]);
+}
+
+#[test]
+fn clusters_never_generate_the_same_name_on_a_shared_volume() {
+    let Scene { a, b, .. } = scene();
+    let names =
+        |generated: &str| [&a, &b].map(|it| it.state.file_name(it.volume(), generated.into()));
+    for generated in [
+        "web-8-0.raw",
+        "b0000000_web-8-0.m9.raw",
+        "abcdefgh_b0000000_x.m9.raw",
+    ] {
+        let [of_a, of_b] = names(generated);
+        assert!(
+            of_b.starts_with("b0000000_") && !of_a.contains('_'),
+            "{of_a} {of_b}"
+        );
+    }
+}

@@ -1,0 +1,297 @@
+//! Turns an offered VM into a record of this cluster, within what its sender may use.
+
+mod files;
+mod spec;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::name_taken;
+use super::super::vms::VMS_MAX;
+use super::pairing::is_plain;
+use super::refuse;
+use crate::ids::{DiskId, LogIndex, NodeId, Token, VmId, VolumeId};
+use crate::replicated::command::remote::Offer;
+use crate::replicated::rejection::Rejection;
+use crate::replicated::state::remotes::Allowance;
+use crate::replicated::state::{
+    ClusterState, Definition, Desired, Key, Node, NodeRole, PowerRequests, Vm,
+};
+use crate::scheduling::placement;
+
+/// The refusals of this many nodes are reported.
+const REFUSALS_MAX: usize = 4;
+
+/// An offered VM as it will be here.
+pub(crate) struct Arrival {
+    pub(crate) node: NodeId,
+    /// Its record. Files that are copied are not made yet.
+    pub(crate) vm: Vm,
+    pub(crate) copied: BTreeSet<VolumeId>,
+    pub(crate) sources: BTreeMap<DiskId, DiskId>,
+    pub(crate) mappings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// The inputs of one import.
+#[derive(Clone, Copy)]
+struct Importer<'a> {
+    state: &'a ClusterState,
+    index: LogIndex,
+    offer: &'a Offer,
+    allowance: &'a Allowance,
+}
+
+impl ClusterState {
+    /// Plans the import that the entry `index` would prepare, on `node` or on the one with the most free memory.
+    pub(crate) fn plan_arrival(
+        &self,
+        index: LogIndex,
+        cluster: &str,
+        offer: &Offer,
+        node: Option<NodeId>,
+    ) -> Result<Arrival, Rejection> {
+        let peer = self.paired(cluster)?;
+        if peer.receipt(offer.key).is_some() {
+            return refuse("this move has already ended");
+        }
+        if peer.allowance.volumes.is_empty() {
+            let name = self.remotes.label(cluster);
+            return refuse(format!(
+                "it accepts no VMs from this cluster; to allow them, run there: clusterctl remote set {name} --volume VOLUME"
+            ));
+        }
+        if offer.level > self.level {
+            return refuse(format!(
+                "it is at format level {}, below the source's {}; upgrade it first",
+                self.level, offer.level
+            ));
+        }
+        if peer.must_ask {
+            return super::busy("it was recovered, and has yet to confirm its VMs with the source");
+        }
+        let importer = Importer {
+            state: self,
+            index,
+            offer,
+            allowance: &peer.allowance,
+        };
+        let (vm, mappings, warnings) = importer.record()?;
+        importer.check_quotas(cluster)?;
+        let mut nodes: Vec<&Node> = match (node, &offer.target.node) {
+            (Some(node), _) => vec![self.node(node)?],
+            (None, Some(name)) => match self.node_named(name) {
+                Some(node) => vec![node],
+                None => return refuse(format!("it has no node {name}")),
+            },
+            (None, None) => (self
+                .nodes
+                .values()
+                .filter(|it| it.role != NodeRole::Witness))
+            .collect(),
+        };
+        nodes.sort_by_cached_key(|node| {
+            let is_busy = self.migration_slot(node.id, false).is_err();
+            (is_busy, Reverse(self.memory_free_mib(node)), node.id)
+        });
+        let mut refusals: Vec<String> = Vec::new();
+        for node in nodes {
+            match importer.on_node(&vm, node) {
+                Ok(mut arrival) => {
+                    arrival.mappings.extend(mappings);
+                    arrival.warnings.extend(warnings);
+                    return Ok(arrival);
+                }
+                Err(rejection) => {
+                    let why = (rejection.in_words(self))
+                        .replace(&vm.id.to_string(), vm.name.as_str())
+                        .replace(&self.node_label(NodeId::REMOTE), "the source");
+                    if !refusals.contains(&why) && refusals.len() < REFUSALS_MAX {
+                        refusals.push(why);
+                    }
+                }
+            }
+        }
+        refuse(refusals.join("; "))
+    }
+}
+
+impl Importer<'_> {
+    /// The VM's record without its files, with the mappings and warnings that are the same on every node.
+    fn record(&self) -> Result<(Vm, Vec<String>, Vec<String>), Rejection> {
+        let (state, offer, id) = (self.state, self.offer, VmId(self.index.0));
+        let name = offer.target.name.as_ref().unwrap_or(&offer.name);
+        let Some(uuid) = offer.spec.uuid.filter(|_| self.is_well_formed()) else {
+            return refuse("the description of the VM is invalid");
+        };
+        if let Some(other) = state.vms.with(Key::uuid(uuid)).find(|vm| vm.uuid() == uuid) {
+            let problem = format!("its VM {} has the same UUID, {uuid}", other.name);
+            // An aborted attempt remains until its decision arrives.
+            return match state.remotes.import_of(other.id) {
+                Some(_) => super::busy(problem),
+                None => refuse(problem),
+            };
+        }
+        if state.vm_named(name).is_some() {
+            return refuse(format!("{} with --new-name", name_taken("VM", name)));
+        }
+        if state.vms.len() >= VMS_MAX {
+            return refuse("it has the maximum number of VMs");
+        }
+        let floor = state.token_last.max(offer.last_token).max(offer.token);
+        state.check_foreign_token(floor)?;
+        if floor.0 + 2 >= Token::LIMIT {
+            return Err(Rejection::TokensUsedUp);
+        }
+        let (mut mappings, mut warnings) = (Vec::new(), Vec::new());
+        let spec = self.map_spec(&offer.spec, &mut mappings, &mut warnings)?;
+        let pending = offer.pending.as_ref();
+        let pending = pending.map(|spec| self.map_spec(spec, &mut Vec::new(), &mut Vec::new()));
+        let pending = pending.transpose()?.map(|spec| Definition {
+            spec,
+            disks: Vec::new(),
+        });
+        let definition = Definition {
+            spec,
+            disks: Vec::new(),
+        };
+        let vm = Vm {
+            pending: pending.map(Box::new),
+            cpu: offer.cpu.clone(),
+            qemu_cpu: offer.qemu_cpu.clone(),
+            qemu_cpu_extras: offer.qemu_cpu_extras.clone(),
+            generation: offer.generation,
+            started: self.index,
+            wishes: PowerRequests {
+                since: self.index,
+                paused: offer.paused,
+                balloon_mib: offer.balloon_mib,
+                pressed: None,
+            },
+            ..Vm::created(id, name, definition, Desired::Stopped, Token(floor.0 + 1))
+        };
+        self.check_vsock(&vm)?;
+        let (rules, schedules) = state.policies_of(&vm);
+        let rules = rules.iter().map(|name| format!("rule {name}"));
+        let policies = rules.chain(
+            schedules
+                .iter()
+                .map(|name| format!("backup schedule {name}")),
+        );
+        mappings.extend(policies.map(|policy| format!("the destination's {policy} applies")));
+        Ok((vm, mappings, warnings))
+    }
+
+    /// Checks the fields that no other validation covers. The CPU description ends up on QEMU's command line.
+    fn is_well_formed(&self) -> bool {
+        let offer = self.offer;
+        let saved = offer.snapshots.iter().filter_map(|it| it.memory.as_ref());
+        let saved: Vec<_> = saved
+            .map(|it| (&it.qemu_cpu, &it.qemu_cpu_extras))
+            .collect();
+        let cpus = serde_json::to_value((&offer.qemu_cpu, &offer.qemu_cpu_extras, saved));
+        let pending = offer.pending.as_ref();
+        cpus.is_ok_and(|cpus| has_only_names(&cpus))
+            && is_plain(&offer.node.address)
+            && is_plain(&offer.birth.cluster)
+            && pending.is_none_or(|it| it.uuid == offer.spec.uuid && it.nics == offer.spec.nics)
+    }
+
+    /// A vsock address is the VM's number in the cluster that created it, and must be unique on a host.
+    fn check_vsock(&self, vm: &Vm) -> Result<(), Rejection> {
+        let has_vsock = |vm: &Vm| vm.pc().is_some_and(|pc| pc.vsock);
+        let (state, address) = (self.state, self.offer.birth.vm);
+        let mut others = state
+            .vms
+            .values()
+            .filter(|other| has_vsock(vm) && has_vsock(other));
+        match others.find(|other| state.birth_of(other.id).vm == address) {
+            Some(other) => refuse(format!("its VM {} has the same vsock address", other.name)),
+            None => Ok(()),
+        }
+    }
+
+    fn check_quotas(&self, cluster: &str) -> Result<(), Rejection> {
+        let (offer, allowance) = (self.offer, self.allowance);
+        let size = |specs: &mut dyn Iterator<Item = &crate::VmSpec>, disks: &[crate::Disk]| {
+            let (memory_mib, vcpus) = specs.fold((0, 0), |(memory_mib, vcpus), spec| {
+                (
+                    spec.memory_mib.max(memory_mib),
+                    u64::from(spec.vcpus).max(vcpus),
+                )
+            });
+            let sizes = disks
+                .iter()
+                .map(|disk| disk.grows_to.unwrap_or(0).max(disk.size_bytes));
+            [memory_mib, vcpus, sizes.fold(0, u64::saturating_add) >> 20]
+        };
+        let needed = size(
+            &mut std::iter::once(&offer.spec).chain(&offer.pending),
+            &offer.disks,
+        );
+        let present = self.state.received_from(cluster);
+        let present: Vec<_> = present.map(|vm| size(&mut vm.specs(), &vm.disks)).collect();
+        let quotas = [
+            ("MiB of memory", allowance.memory_mib),
+            ("vCPUs", allowance.vcpus),
+            (
+                "MiB of storage",
+                allowance.storage_bytes.map(|bytes| bytes >> 20),
+            ),
+        ];
+        for (at, (what, max)) in quotas.into_iter().enumerate() {
+            let (used, needed): (u64, u64) = (present.iter().map(|it| it[at]).sum(), needed[at]);
+            if let Some(max) = max.filter(|max| used.saturating_add(needed) > *max) {
+                return refuse(format!(
+                    "it allows this cluster's VMs {max} {what}; they have {used}, and this one needs {needed}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn on_node(&self, vm: &Vm, node: &Node) -> Result<Arrival, Rejection> {
+        let (state, source) = (self.state, &self.offer.node);
+        if release_of(source) > release_of(node) {
+            return refuse(format!(
+                "{} runs Baton {}, which is older than the source's {}; upgrade it first",
+                node.name,
+                node.facts.version,
+                super::printable(&source.facts.version)
+            ));
+        }
+        let arrival = self.with_files(vm.clone(), node)?;
+        state.check_arriving(&arrival.vm)?;
+        match placement::may_run(state, &arrival.vm, node) {
+            Err(Rejection::NoRoom { .. }) if !self.offer.is_live => {}
+            result => result?,
+        }
+        if self.offer.is_live {
+            placement::compatible(&arrival.vm, source, node)?;
+            placement::on_networks(state, &[node.id])?;
+        }
+        Ok(arrival)
+    }
+}
+
+/// Orders the releases that nodes run.
+fn release_of(node: &Node) -> (u32, Vec<u64>) {
+    let numbers = node.facts.version.split(['.', '-', '+', ' ']).take(3);
+    let numbers = numbers.map_while(|number| number.parse().ok());
+    (node.facts.levels.newest, numbers.collect())
+}
+
+fn has_only_names(value: &serde_json::Value) -> bool {
+    let is_name = |text: &str| {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        is_plain(text) && text.bytes().all(is_allowed)
+    };
+    match value {
+        serde_json::Value::String(text) => is_name(text),
+        serde_json::Value::Array(items) => items.iter().all(has_only_names),
+        serde_json::Value::Object(fields) => {
+            (fields.iter()).all(|(key, value)| is_name(key) && has_only_names(value))
+        }
+        _ => true,
+    }
+}

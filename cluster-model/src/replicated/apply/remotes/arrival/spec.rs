@@ -1,0 +1,111 @@
+//! Maps the networks, images and host files that an offered specification names.
+
+use super::super::{printable, refuse};
+use super::Importer;
+use crate::ids::Name;
+use crate::replicated::rejection::Rejection;
+use crate::replicated::state::{Boot, ImageKind, NicSpec, VmSpec};
+
+impl Importer<'_> {
+    pub(super) fn map_spec(
+        &self,
+        offered: &VmSpec,
+        mappings: &mut Vec<String>,
+        warnings: &mut Vec<String>,
+    ) -> Result<VmSpec, Rejection> {
+        let mut spec = offered.clone();
+        for nic in &mut spec.nics {
+            let mapping = self.map_nic(nic)?;
+            if !mappings.contains(&mapping) {
+                mappings.push(mapping);
+            }
+        }
+        spec.witness
+            .iter()
+            .try_for_each(|path| self.check_host_file(path))?;
+        match &mut spec.boot {
+            Boot::SelfCheck { .. } => {}
+            Boot::Linux { kernel, initrd, .. } => {
+                self.check_host_file(kernel)?;
+                initrd
+                    .iter()
+                    .try_for_each(|path| self.check_host_file(path))?;
+            }
+            Boot::Disk(pc) => {
+                let mut map = |name: &Name, kind| {
+                    let found = self.find_image(name, kind)?;
+                    mappings.push(format!("image {name} → {found}"));
+                    Some(found.clone())
+                };
+                if let Some(name) = &pc.firmware_image {
+                    let found = map(name, ImageKind::Firmware);
+                    pc.firmware_image = Some(found.map_or_else(|| lacks_image(name), Ok)?);
+                }
+                for name in std::mem::take(&mut pc.cdroms) {
+                    match map(&name, ImageKind::Iso) {
+                        Some(found) => pc.cdroms.push(found),
+                        None if self.offer.is_live => return lacks_image(&name),
+                        None => warnings.push(format!(
+                            "CD {name} is ejected, because the destination has no such image"
+                        )),
+                    }
+                }
+            }
+        }
+        Ok(spec)
+    }
+
+    fn map_nic(&self, nic: &mut NicSpec) -> Result<String, Rejection> {
+        let from = printable(&nic.bridge);
+        if let Some(to) = self.offer.target.networks.get(&nic.bridge) {
+            nic.bridge.clone_from(to);
+        }
+        let network = self.state.network_named(&nic.bridge);
+        if network.is_some_and(|network| network.vlan.is_some()) {
+            nic.vlan = None;
+        }
+        let to = printable(&match nic.vlan {
+            Some(vlan) => format!("{}:{vlan}", nic.bridge),
+            None => nic.bridge.clone(),
+        });
+        if !self.allowance.networks.contains(&to) {
+            let allowed: Vec<&str> = self.allowance.networks.iter().map(String::as_str).collect();
+            return refuse(match allowed.is_empty() {
+                true => format!("it allows this cluster no network, and the VM uses {to}"),
+                false => format!(
+                    "it does not allow network {to}, only {}; choose one with --map-network {from}=NAME",
+                    allowed.join(", ")
+                ),
+            });
+        }
+        Ok(format!("network {from} → {to}"))
+    }
+
+    /// An image with the same contents, preferably of the same name.
+    fn find_image(&self, name: &Name, kind: ImageKind) -> Option<&Name> {
+        let content = Some(*self.offer.images.get(name)?);
+        let images = self.state.images.iter();
+        let same = images.filter(|(_, image)| image.content == content && image.kind == kind);
+        same.map(|(own, _)| own).min_by_key(|own| *own != name)
+    }
+
+    fn check_host_file(&self, path: &str) -> Result<(), Rejection> {
+        let is_below = |directory: &String| {
+            let rest = path.strip_prefix(directory.trim_end_matches('/'));
+            rest.is_some_and(|rest| rest.starts_with('/') && rest.split('/').all(|it| it != ".."))
+        };
+        match self.allowance.directories.iter().any(is_below) {
+            true => Ok(()),
+            false => refuse(format!(
+                "the VM names the host file {}, which is outside the directories that this cluster may use there",
+                printable(path)
+            )),
+        }
+    }
+}
+
+fn lacks_image<T>(name: &Name) -> Result<T, Rejection> {
+    refuse(format!(
+        "it has no image with the contents of {name}; import it there, or remove it from the VM"
+    ))
+}

@@ -1,0 +1,435 @@
+//! Applies the source's part of a move between clusters.
+
+use super::super::migrations::{is_ticket, wrong_state};
+use super::super::{Applied, Entry, name_taken};
+use super::pairing::is_plain;
+use super::{busy, refuse};
+use crate::ids::{MigrationId, NodeId, Token, VmId};
+use crate::replicated::command::remote::Prepared;
+use crate::replicated::event::Severity;
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::settings::HotGuest;
+use crate::replicated::state::remotes::{
+    Export, ExportState, MoveKey, RemoteDrain, RemoteEnd, Target,
+};
+use crate::replicated::state::{
+    ClusterState, Desired, Keeps, Key, Leftover, Liveness, Migration, MigrationCause,
+    MigrationOptions, MigrationState, NodeRole, OwnershipCause, Vm,
+};
+
+/// Moves that are queued, active or unacknowledged. A committed one holds its VM's record.
+const EXPORTS_MAX: usize = 4_096;
+/// The volume and network mappings of one move.
+const MAPPINGS_MAX: usize = 256;
+
+impl ClusterState {
+    /// Checks that a VM can leave the cluster now, and returns the node that sends it.
+    ///
+    /// # Errors
+    /// [`Rejection::RemoteBusy`] for an obstacle that passes by itself, and other rejections otherwise.
+    pub fn may_export(&self, vm: &Vm, target: &Target) -> Result<NodeId, Rejection> {
+        let name = &vm.name;
+        if self.paired(&target.cluster)?.must_ask || self.remotes.unconfirmed.contains_key(&vm.id) {
+            return refuse(
+                "the cluster was recovered, and not every remote has answered yet; see: clusterctl remote list",
+            );
+        }
+        if self.remotes.import_of(vm.id).is_some() {
+            return busy(format!("{name} is still arriving"));
+        }
+        if target.volumes.len().max(target.networks.len()) > MAPPINGS_MAX
+            || !(target.networks.iter()).all(|(from, to)| is_plain(from) && is_plain(to))
+        {
+            return refuse("a move can have 256 mappings of each kind, of 256 bytes each");
+        }
+        if vm.exported {
+            return Err(Rejection::Exported { vm: vm.id });
+        }
+        if vm.unfenced.is_some() || vm.unheard.is_some() {
+            return refuse(format!(
+                "another host may have written the disks of {name}; start it once first"
+            ));
+        }
+        let is_device = |volume| self.volumes.get(&volume).is_some_and(|it| it.is_device());
+        if let Some(disk) = vm.disks.iter().find(|disk| is_device(disk.volume)) {
+            let device = self.volume_label(disk.volume);
+            return refuse(format!(
+                "{name} uses the block device {device}, which cannot leave the cluster"
+            ));
+        }
+        if vm.disks.iter().any(|disk| disk.image.is_some()) {
+            return refuse(format!(
+                "a disk of {name} has not been created from its image yet; start it once first"
+            ));
+        }
+        let wanted = vm.wanted();
+        if wanted.disks != vm.disks || wanted.spec.nics != vm.spec.nics {
+            return refuse(format!(
+                "{name} has pending changes of disks or NICs; wait until they are hot-plugged, or restart it"
+            ));
+        }
+        self.check_sizes(vm)?;
+        self.check_at_rest(vm)?;
+        let reaches = |node: NodeId| {
+            let mut volumes = vm.files().map(|file| self.volumes.get(&file.volume));
+            volumes.all(|volume| volume.is_some_and(|volume| volume.reaches(node)))
+        };
+        let mut readers = self.nodes.values().filter(|node| {
+            node.liveness == Liveness::Up && node.role != NodeRole::Witness && reaches(node.id)
+        });
+        match vm.ownership.owner.or(readers.next().map(|node| node.id)) {
+            Some(node) => Ok(node),
+            None => refuse(format!("no online node can reach all disks of {name}")),
+        }
+    }
+
+    /// Checks that nothing is changing the VM's record, which the destination copies once.
+    fn check_at_rest(&self, vm: &Vm) -> Result<(), Rejection> {
+        let is_running = vm.ownership.owner.is_some();
+        let mut snapshots = vm.snapshots.iter().filter(|it| it.keeps == Keeps::Contents);
+        let doing = if !is_running && vm.desired == Desired::Running {
+            return refuse(format!("{} is waiting to start; stop it first", vm.name));
+        } else if is_running && (vm.desired == Desired::Stopped || vm.leaves) {
+            "stopping"
+        } else if is_running && !vm.ownership.activated {
+            "starting"
+        } else if vm.remainder.is_some() {
+            "finishing a post-copy migration"
+        } else if vm.hotplug.attaching.is_some() || (is_running && vm.growth().is_some()) {
+            "changing its devices"
+        } else if snapshots.any(|it| it.deleted || !it.taken || (is_running && !it.is_made())) {
+            "taking or deleting a snapshot"
+        } else if self.open_operations().any(|it| it.task.vm() == Some(vm.id)) {
+            "in use by an operation"
+        } else {
+            return Ok(());
+        };
+        busy(format!("{} is {doing}; try again afterwards", vm.name))
+    }
+
+    pub(super) fn open_export(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: VmId,
+        target: &Target,
+        options: &MigrationOptions,
+        cause: &MigrationCause,
+    ) -> Applied {
+        let vm = self.vm(id)?;
+        if let Some(open) = self.open_migration(id) {
+            return Err(Rejection::AlreadyMigrating {
+                vm: id,
+                migration: open.id,
+            });
+        }
+        let from = self.may_export(vm, target)?;
+        if self.remotes.exports.len() >= EXPORTS_MAX {
+            return Err(Rejection::TooLarge {
+                what: "unfinished moves to other clusters".into(),
+                max: EXPORTS_MAX as u64,
+            });
+        }
+        // Post-copy would leave the source with memory of a VM that its log no longer knows.
+        let in_force = options.in_force(vm, self);
+        let options = MigrationOptions {
+            hot_guest: in_force
+                .hot_guest
+                .filter(|it| *it != HotGuest::PostCopy)
+                .or(Some(HotGuest::Slow)),
+            transport: in_force.transport,
+            storage: None,
+            ..options.clone()
+        };
+        let key = MoveKey {
+            epoch: self.remotes.epoch,
+            migration: MigrationId(entry.index.0),
+        };
+        let detail = format!(
+            "{} {} → {}",
+            vm.name,
+            self.node_label(from),
+            self.remotes.label(&target.cluster)
+        );
+        let migration = Migration {
+            id: key.migration,
+            vm: id,
+            from,
+            to: NodeId::REMOTE,
+            state: MigrationState::Queued,
+            options,
+            cause: cause.clone(),
+            actor: entry.actor.to_owned(),
+            queued_at_ms: entry.at_ms,
+            started_at_ms: 0,
+            ended_at_ms: 0,
+            summary: None,
+            disks: Vec::new(),
+            remote: Some(Box::new(RemoteEnd {
+                cluster: target.cluster.clone(),
+                key,
+                node: None,
+                address: String::new(),
+                vm: vm.name.clone(),
+                is_live: vm.ownership.owner.is_some(),
+                is_same_host: false,
+            })),
+        };
+        let export = Export {
+            key,
+            target: target.clone(),
+            state: ExportState::Open,
+            copied: Default::default(),
+            copied_bytes: 0,
+            obstacle: None,
+        };
+        self.migrations.insert(key.migration, migration);
+        self.remotes.exports.insert(key.migration, export);
+        self.note_move(
+            entry,
+            key.migration,
+            Severity::Info,
+            "migration.queued",
+            detail,
+        );
+        Ok(Outcome::Migration(key.migration))
+    }
+
+    pub(super) fn reserve_export(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: MigrationId,
+        prepared: &Prepared,
+    ) -> Applied {
+        let migration = self.migration(id)?;
+        let export = self.remotes.exports.get(&id);
+        let Some(export) = export.filter(|_| migration.state == MigrationState::Queued) else {
+            return Err(wrong_state(self.level, migration, "it cannot start"));
+        };
+        self.migration_slot(migration.from, true)?;
+        if let Err(rejection) = self.check_prepared(migration, export, prepared) {
+            let reason = rejection.in_words(self);
+            self.end_migration_aborted(entry, id, &reason);
+            return Ok(Outcome::Nothing);
+        }
+        // From here on, every token of this cluster fences the destination out.
+        self.token_last = self.token_last.max(prepared.reserved);
+        if let Some(export) = self.remotes.exports.get_mut(&id) {
+            export.copied = prepared.copied.clone();
+        }
+        if let Some(migration) = self.migrations.get_mut(&id) {
+            migration.started_at_ms = entry.at_ms;
+            migration.state = MigrationState::Active {
+                expects: prepared.expects,
+                reserved: prepared.reserved,
+                reserved_at: entry.index,
+                renewals: 0,
+                ticket: prepared.ticket.clone(),
+            };
+            if let Some(remote) = &mut migration.remote {
+                remote.node = Some(prepared.node.clone());
+                remote.address = prepared.address.clone();
+            }
+        }
+        let [vm, from, to] = self.migration_labels(self.migration(id)?);
+        let detail = format!(
+            "{vm} {from} ({}) → {to} ({})",
+            prepared.expects, prepared.reserved
+        );
+        self.note_move(entry, id, Severity::Info, "migration.started", detail);
+        Ok(Outcome::Token(prepared.reserved))
+    }
+
+    fn check_prepared(
+        &self,
+        migration: &Migration,
+        export: &Export,
+        prepared: &Prepared,
+    ) -> Result<(), Rejection> {
+        let vm = self.vm(migration.vm)?;
+        self.may_export(vm, &export.target)?;
+        if vm.ownership.token != prepared.expects {
+            return refuse("the VM's fencing token changed while the move was being prepared");
+        }
+        self.check_foreign_token(prepared.reserved)?;
+        let stays = |volume| !prepared.copied.contains(&volume);
+        let is_valid = prepared.reserved > prepared.expects
+            && is_ticket(&prepared.ticket)
+            && is_plain(&prepared.address)
+            && prepared
+                .copied
+                .iter()
+                .all(|id| vm.files().any(|file| file.volume == *id))
+            && vm
+                .files()
+                .all(|file| !stays(file.volume) || self.is_shared(file.volume));
+        match is_valid {
+            true => Ok(()),
+            false => refuse("the destination's answer is invalid"),
+        }
+    }
+
+    /// The cutover. A request that comes too late changes nothing, and its sender then learns the decision.
+    pub(super) fn commit_export(
+        &mut self,
+        entry: &mut Entry<'_>,
+        cluster: &str,
+        key: MoveKey,
+        token: Token,
+    ) -> Applied {
+        let id = key.migration;
+        let Some(migration) = self.migration_to(cluster, key) else {
+            return Ok(Outcome::Nothing);
+        };
+        let MigrationState::Active {
+            expects, reserved, ..
+        } = migration.state
+        else {
+            return Ok(Outcome::Nothing);
+        };
+        let (vm, [name, from, to]) = (migration.vm, self.migration_labels(migration));
+        if reserved != token || self.vm(vm)?.ownership.token != expects {
+            self.end_migration_aborted(entry, id, "the fencing tokens do not match");
+            return Ok(Outcome::Nothing);
+        }
+        self.change_owner(entry, vm, None, OwnershipCause::Release, true)?;
+        let origin = self.remotes.origins.get(&vm).cloned();
+        let Some(vm) = self.forget_vm(vm).map(Box::new) else {
+            return Ok(Outcome::Nothing);
+        };
+        if let Some(peer) = self.peer_mut(cluster) {
+            for receipt in &mut peer.receipts {
+                receipt.returned |= receipt.arrived.is_some_and(|(uuid, _)| uuid == vm.uuid());
+            }
+        }
+        if let Some(export) = self.remotes.exports.get_mut(&id) {
+            export.state = ExportState::Committed { token, vm, origin };
+        }
+        if let Some(migration) = self.migrations.get_mut(&id) {
+            let at = entry.index;
+            migration.state = MigrationState::CutOver { at, expects, token };
+            migration.ended_at_ms = entry.at_ms;
+        }
+        let detail =
+            format!("{name} and all its leases moved from {from} ({expects}) to {to} ({token})");
+        self.note_move(entry, id, Severity::Info, "migration.cut-over", detail);
+        Ok(Outcome::Token(token))
+    }
+
+    /// Ends a decided export. The files that the destination did not take over are deleted, or kept for an administrator.
+    pub(super) fn forget_export(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: MigrationId,
+        keep_files: bool,
+    ) -> Applied {
+        let exports = &mut self.remotes.exports;
+        if exports
+            .get(&id)
+            .is_some_and(|it| it.state != ExportState::Open)
+            && let Some(export) = exports.remove(&id)
+            && let ExportState::Committed { vm, .. } = &export.state
+        {
+            for file in export.files_left(vm) {
+                let leftover = Leftover {
+                    volume: file.volume,
+                    path: file.path.clone(),
+                    size_bytes: file.size_bytes,
+                    of: vm.name.to_string(),
+                    since: file.since,
+                    token: vm.ownership.token,
+                    at_ms: entry.at_ms,
+                    keep: keep_files && file.made && vm.disks.contains(file),
+                };
+                if self.volumes.contains_key(&file.volume) {
+                    self.leftovers
+                        .insert(Leftover::key(file.volume, &file.path), leftover);
+                }
+            }
+        }
+        self.forget_old_migrations();
+        Ok(Outcome::Nothing)
+    }
+
+    /// Reverses a commit that the destination will never act on. The VM restarts from its disks.
+    pub(super) fn take_back(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: MigrationId,
+        reason: &str,
+    ) -> Applied {
+        let state = self.remotes.exports.get(&id).map(|it| it.state.clone());
+        let Some(ExportState::Committed { vm, origin, .. }) = state else {
+            return Ok(Outcome::Nothing);
+        };
+        if self.vm_named(&vm.name).is_some() {
+            return Err(name_taken("VM", &vm.name));
+        }
+        let uuid = vm.uuid();
+        if let Some(other) = self.vms.with(Key::uuid(uuid)).find(|it| it.uuid() == uuid) {
+            return refuse(format!(
+                "the VM has already returned, as {}; use --discard",
+                other.name
+            ));
+        }
+        if vm
+            .files()
+            .any(|file| !self.volumes.contains_key(&file.volume))
+        {
+            return refuse(format!("a volume of {} has been removed", vm.name));
+        }
+        self.tokens_left(1)?;
+        let (vm_id, detail) = (
+            vm.id,
+            format!("{} is back in this cluster: {reason}", vm.name),
+        );
+        self.remotes.exports.remove(&id);
+        self.remotes
+            .origins
+            .extend(origin.map(|origin| (vm_id, origin)));
+        self.vms.insert(vm_id, *vm);
+        self.change_owner(entry, vm_id, None, OwnershipCause::Release, true)?;
+        if let Some(migration) = self.migrations.get_mut(&id) {
+            let (at, reason) = (entry.index, reason.to_owned());
+            migration.state = MigrationState::Aborted { at, reason };
+        }
+        self.note_move(entry, id, Severity::Warn, "migration.reversed", detail);
+        Ok(Outcome::Vm(vm_id))
+    }
+
+    pub(super) fn start_remote_drain(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        reason: &str,
+        target: &Target,
+    ) -> Applied {
+        self.paired(&target.cluster)?;
+        self.start_drain(entry, node, reason, target.with_storage)?;
+        let vms = self.leaving_with(node).map(|vm| vm.id).collect();
+        if let Some(drain) = self.drains.get_mut(&node) {
+            drain.machines = vms;
+        }
+        let target = target.clone();
+        self.remotes.drains.insert(node, RemoteDrain { target });
+        Ok(Outcome::Nothing)
+    }
+
+    /// The VMs that a drain to another cluster moves: those of the node, and stopped ones that no other node could start.
+    pub fn leaving_with(&self, node: NodeId) -> impl Iterator<Item = &Vm> + '_ {
+        let can_start = move |vm: &Vm, other: &crate::Node| {
+            let mut volumes = vm
+                .disks
+                .iter()
+                .filter_map(|disk| self.volumes.get(&disk.volume));
+            other.role != NodeRole::Witness && volumes.all(|volume| volume.reaches(other.id))
+        };
+        let stopped = self.vms.values().filter(move |vm| {
+            let hosts = self.nodes.values().filter(|other| can_start(vm, other));
+            vm.ownership.owner.is_none()
+                && self.remotes.import_of(vm.id).is_none()
+                && hosts.map(|host| host.id).eq([node])
+        });
+        self.owned_by(node).chain(stopped)
+    }
+}

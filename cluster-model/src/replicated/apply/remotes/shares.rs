@@ -1,0 +1,109 @@
+//! Shares volumes between clusters.
+
+use std::collections::BTreeSet;
+
+use super::super::{Applied, Entry};
+use super::refuse;
+use crate::ids::VolumeId;
+use crate::replicated::event::{Object, Severity};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::remotes::{Share, VolumeOwner};
+use crate::replicated::state::{ClusterState, FenceClass, Volume};
+
+impl ClusterState {
+    pub(super) fn lend(
+        &mut self,
+        entry: &mut Entry<'_>,
+        id: VolumeId,
+        cluster: &str,
+        is_lent: bool,
+    ) -> Applied {
+        let volume = self.volumes.get(&id).ok_or_else(|| Rejection::Unknown {
+            kind: "volume".into(),
+            what: id.to_string(),
+        })?;
+        let (name, peer) = (&volume.name, self.remotes.label(cluster));
+        let mut borrowers = match self.remotes.shares.get(&id) {
+            None => BTreeSet::new(),
+            Some(Share::Lent(borrowers)) => borrowers.clone(),
+            Some(Share::Borrowed(owner)) => {
+                let owner = self.remotes.label(&owner.cluster);
+                return refuse(format!(
+                    "{name} belongs to {owner}; change its sharing there"
+                ));
+            }
+        };
+        let detail = if is_lent {
+            self.paired(cluster)?;
+            if volume.fence != FenceClass::GidToken {
+                return refuse(format!(
+                    "{name} has fence class {}; only an NFS volume of class gid-token can be shared",
+                    volume.fence.as_str()
+                ));
+            }
+            borrowers.insert(cluster.to_owned());
+            format!("{name} is shared with {peer}")
+        } else if borrowers.remove(cluster) {
+            format!("{name} is no longer shared with {peer}")
+        } else {
+            return refuse(format!("{name} is not shared with {peer}"));
+        };
+        match borrowers.is_empty() {
+            true => self.remotes.shares.remove(&id),
+            false => self.remotes.shares.insert(id, Share::Lent(borrowers)),
+        };
+        let objects = vec![Object::Volume(id)];
+        self.note(
+            entry,
+            Severity::Info,
+            objects,
+            "volume.shared",
+            detail,
+            None,
+        );
+        Ok(Outcome::Volume(id))
+    }
+
+    pub(super) fn borrow_volume(
+        &mut self,
+        entry: &mut Entry<'_>,
+        volume: &Volume,
+        owner: &VolumeOwner,
+    ) -> Applied {
+        self.paired(&owner.cluster)?;
+        let volume = Volume {
+            id: VolumeId(entry.index.0),
+            ..volume.clone()
+        };
+        let outcome = self.add_volume(entry, volume)?;
+        if let Outcome::Volume(id) = outcome {
+            self.remotes
+                .shares
+                .insert(id, Share::Borrowed(owner.clone()));
+        }
+        Ok(outcome)
+    }
+
+    /// Refuses images and backups on a borrowed volume, because their file names are not unique among clusters.
+    pub(in super::super) fn check_not_borrowed(&self, volume: VolumeId) -> Result<(), Rejection> {
+        match self.is_borrowed(volume) {
+            true => refuse(format!(
+                "{} belongs to another cluster and can hold only disks; choose another volume",
+                self.volume_label(volume)
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// Refuses to forget that a volume is lent, because the borrowers' files would then look like orphans.
+    pub(in super::super) fn check_not_lent(&self, volume: VolumeId) -> Result<(), Rejection> {
+        match self.is_shared(volume) && !self.is_borrowed(volume) {
+            true => refuse(format!(
+                "{} is shared with another cluster; end that first: clusterctl volume unshare",
+                self.volume_label(volume)
+            )),
+            false => Ok(()),
+        }
+    }
+}

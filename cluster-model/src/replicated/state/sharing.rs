@@ -1,0 +1,115 @@
+//! Answers what differs for volumes that are shared with other clusters, and for VMs that came from one.
+
+use super::remotes::{Birth, Share, VolumeOwner};
+use super::{ClusterState, Vm};
+use crate::ids::{Name, VmId, VolumeId};
+
+/// The digits of a cluster's ID that its file names begin with on a borrowed volume.
+const PREFIX_DIGITS: usize = 8;
+
+impl ClusterState {
+    /// Whether other clusters use this volume, so that an unknown file may be theirs.
+    pub fn is_shared(&self, volume: VolumeId) -> bool {
+        self.remotes.shares.contains_key(&volume)
+    }
+
+    /// Whether this volume belongs to another cluster.
+    pub fn is_borrowed(&self, volume: VolumeId) -> bool {
+        matches!(self.remotes.shares.get(&volume), Some(Share::Borrowed(_)))
+    }
+
+    /// The identity under which this cluster accesses a volume.
+    pub fn volume_owner(&self, volume: VolumeId) -> VolumeOwner {
+        match (self.remotes.shares.get(&volume), &self.cluster) {
+            (Some(Share::Borrowed(owner)), _) => owner.clone(),
+            (_, Some(cluster)) => VolumeOwner {
+                cluster: cluster.id.clone(),
+                broker_uid: cluster.broker_uid,
+            },
+            (_, None) => VolumeOwner::default(),
+        }
+    }
+
+    /// Makes a generated file name unique among the clusters that use a volume.
+    ///
+    /// Generated names contain log indices, which every cluster has. A borrower therefore adds a prefix, which no VM name can have.
+    pub(crate) fn file_name(&self, volume: VolumeId, generated: String) -> String {
+        if !self.is_shared(volume) {
+            return generated;
+        }
+        // The name of a moved disk begins with its former name, which may have any cluster's prefix.
+        let name = generated.rsplit('_').next().unwrap_or_default();
+        let name = name.trim_start_matches('.');
+        match self.cluster.as_ref().filter(|_| self.is_borrowed(volume)) {
+            Some(cluster) => format!("{:0<PREFIX_DIGITS$.PREFIX_DIGITS$}_{name}", cluster.id),
+            None => name.to_owned(),
+        }
+    }
+
+    /// Where a VM was created.
+    pub fn birth_of(&self, vm: VmId) -> Birth {
+        match self.remotes.origins.get(&vm) {
+            Some(origin) => origin.birth.clone(),
+            None => Birth {
+                cluster: self.cluster_id().to_owned(),
+                vm,
+            },
+        }
+    }
+
+    /// The VMs that count against a peer's allowance.
+    pub(crate) fn received_from<'s>(&'s self, cluster: &'s str) -> impl Iterator<Item = &'s Vm> {
+        let origins = self.remotes.origins.iter();
+        let theirs = origins.filter(move |(_, origin)| origin.cluster == cluster);
+        theirs.filter_map(|(vm, _)| self.vms.get(vm))
+    }
+
+    /// Why a VM cannot be changed at present on account of another cluster.
+    pub fn locked_by_remote(&self, vm: VmId) -> Option<String> {
+        let remotes = &self.remotes;
+        if let Some(import) = remotes.import_of(vm) {
+            let cluster = remotes.label(&import.cluster);
+            return Some(format!(
+                "it is arriving from {cluster}; see: clusterctl migration show m-{}",
+                vm.0
+            ));
+        }
+        if remotes.unconfirmed.contains_key(&vm) {
+            let asked = remotes.peers.iter().filter(|(_, peer)| peer.must_ask);
+            let names: Vec<&str> = asked.map(|(name, _)| name.as_str()).collect();
+            return Some(format!(
+                "the cluster was recovered, and {} has yet to confirm that the VM has not moved there; see: clusterctl remote list",
+                names.join(", ")
+            ));
+        }
+        if remotes.exports.is_empty() {
+            return None;
+        }
+        let migration = self.open_migration(vm)?;
+        let cluster = remotes.label(&migration.remote.as_ref()?.cluster);
+        Some(format!(
+            "it is moving to {cluster}; wait, or: clusterctl migration cancel {}",
+            migration.id
+        ))
+    }
+
+    /// The names of the rules and of the backup schedules that apply to a VM.
+    pub(crate) fn policies_of(&self, vm: &Vm) -> (Vec<&Name>, Vec<&Name>) {
+        let (id, tags) = (vm.id, &vm.spec.tags);
+        let rules = self
+            .rules
+            .iter()
+            .filter(|(_, it)| it.terms().covers(id, tags));
+        let schedules = self.operations.schedules.iter();
+        let schedules = schedules
+            .filter(|(_, it)| it.spec.vms.contains(&id) || !it.spec.tags.is_disjoint(tags));
+        (
+            rules.map(|(name, _)| name).collect(),
+            schedules.map(|(name, _)| name).collect(),
+        )
+    }
+
+    pub(crate) fn cluster_id(&self) -> &str {
+        self.cluster.as_ref().map_or("", |cluster| &cluster.id)
+    }
+}

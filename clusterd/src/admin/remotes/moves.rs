@@ -1,0 +1,332 @@
+//! API calls that move VMs to other clusters.
+
+use std::collections::BTreeSet;
+
+use cluster_model::remote::balance::{Balancer, used_permille};
+use cluster_model::remote::{MoveKey, RemoteCommand, Request, Response, Target, protocol};
+use cluster_model::{
+    ClusterState, MigrationCause, MigrationId, MigrationOptions, Name, Outcome, Vm,
+};
+use futures::StreamExt;
+use proto::admin::{
+    BalanceRemoteRequest, ClusterShare, MigrationResolveRequest, MigrationView,
+    NodeDrainRemoteRequest, RemoteMapping, RemoteMove, RemotePlan, VmMigrateRemoteReply,
+    VmMigrateRemoteRequest,
+};
+use tonic::Status;
+
+use super::super::error::{invalid, not_found};
+use super::super::service::{asked, migration_named, name, node_named, vm_named, volume_named};
+use super::super::{Principal, spec};
+use super::{RemotesService, peer_named, refused};
+use crate::remote::client;
+
+/// The VMs of a drain that are checked at a time.
+const CHECKS_MAX: usize = 8;
+/// The moves that one balancing run considers. Each costs a request to its destination.
+const PROPOSALS_MAX: usize = 128;
+
+fn optional_name(text: &str) -> Result<Option<Name>, Status> {
+    (!text.is_empty()).then(|| name(text)).transpose()
+}
+
+fn target(
+    state: &ClusterState,
+    remote: &str,
+    mapping: Option<RemoteMapping>,
+) -> Result<Target, Status> {
+    let mapping = mapping.unwrap_or_default();
+    let volumes = mapping.volumes.iter();
+    let volumes =
+        volumes.map(|(from, to)| Ok((volume_named(state, from)?.name.clone(), name(to)?)));
+    Ok(Target {
+        cluster: peer_named(state, remote)?.identity.id.clone(),
+        with_storage: mapping.with_storage,
+        volumes: volumes.collect::<Result<_, Status>>()?,
+        networks: mapping.networks,
+        ..Target::default()
+    })
+}
+
+impl RemotesService {
+    /// Checks a move on both sides.
+    async fn plan(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        target: &Target,
+        options: &MigrationOptions,
+    ) -> RemoteMove {
+        let mut plan = RemoteMove {
+            vm: vm.name.to_string(),
+            remote: state.remotes.label(&target.cluster),
+            stopped: vm.ownership.owner.is_none(),
+            memory_mib: vm.spec.memory_mib,
+            warnings: state.departure_warnings(vm, options),
+            ..RemoteMove::default()
+        };
+        if let Err(problem) = self.check(state, vm, (target, options), &mut plan).await {
+            plan.problem = problem;
+        }
+        plan
+    }
+
+    async fn check(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        (target, options): (&Target, &MigrationOptions),
+        plan: &mut RemoteMove,
+    ) -> Result<(), String> {
+        if let Some(open) = state.open_migration(vm.id) {
+            return Err(format!("{} is already migrating ({})", vm.name, open.id));
+        }
+        let key = MoveKey {
+            epoch: state.remotes.epoch,
+            migration: MigrationId(state.applied.0 + 1),
+        };
+        let offer = state.offer(vm.id, key, target, options);
+        let offer = offer.map_err(|rejection| rejection.in_words(state))?;
+        if let Some(owner) = vm.ownership.owner
+            && let Some(Err(blocked)) = self
+                .admin
+                .sends(vm, (owner, cluster_model::NodeId::REMOTE))
+                .await
+        {
+            return Err(blocked.in_words(state));
+        }
+        let request = Request::Check(Box::new(offer));
+        let response = client::exchange(self.node.dialer(), state, &target.cluster, &request).await;
+        match response.map_err(|error| error.to_string())? {
+            Response::Placement(placement) => {
+                plan.node = placement.node.to_string();
+                plan.copied_bytes = placement.copied_bytes;
+                plan.mappings = placement.mappings;
+                plan.warnings.extend(placement.warnings);
+                Ok(())
+            }
+            Response::Refused(why) => Err(format!("{} refused {}: {why}", plan.remote, vm.name)),
+            Response::Busy(why) => Err(format!(
+                "{} cannot accept {} yet: {why}",
+                plan.remote, vm.name
+            )),
+            _ => Err(format!("{} sent an unexpected response", plan.remote)),
+        }
+    }
+
+    pub(super) async fn vm_migrate_remote(
+        &self,
+        principal: &Principal,
+        request: VmMigrateRemoteRequest,
+    ) -> Result<VmMigrateRemoteReply, Status> {
+        let asked_for = request.migration.unwrap_or_default();
+        let change = asked(principal, asked_for.change)?;
+        let mut reply = VmMigrateRemoteReply::default();
+        if let Some((_, Outcome::Migration(id))) = self.admin.answered(&change)? {
+            reply.migration = self.admin.migration_view(id).await;
+            return Ok(reply);
+        }
+        let state = self.admin.cluster_state()?;
+        let vm = vm_named(principal, &state, &asked_for.name)?;
+        let mut target = target(&state, &request.remote, request.mapping)?;
+        target.node = optional_name(&asked_for.to)?;
+        target.name = optional_name(&request.new_name)?;
+        target.default_volume = optional_name(&asked_for.to_volume)?;
+        target.with_storage |= asked_for.with_storage;
+        let is_used = |network: &&String| vm.spec.nics.iter().any(|nic| nic.bridge == **network);
+        if let Some(unused) = target.networks.keys().find(|network| !is_used(network)) {
+            return Err(invalid(format!("{} has no NIC on {unused:?}", vm.name)));
+        }
+        let options = MigrationOptions {
+            channels: asked_for.channels.min(16),
+            bandwidth_max_bytes_s: asked_for.bandwidth_max_bytes_s,
+            downtime_max_ms: asked_for.downtime_max_ms.min(60_000),
+            hot_guest: spec::hot_guest(asked_for.hot_guest),
+            transport: spec::transport(asked_for.transport),
+            storage: None,
+        };
+        let plan = reply
+            .plan
+            .insert(self.plan(&state, vm, &target, &options).await);
+        if asked_for.dry_run {
+            return Ok(reply);
+        }
+        if !plan.problem.is_empty() {
+            return Err(refused(&plan.problem));
+        }
+        let export = RemoteCommand::Export {
+            vm: vm.id,
+            target,
+            options,
+            cause: MigrationCause::Asked,
+        };
+        if let (_, Outcome::Migration(id)) = self.admin.propose(&change, export.into()).await? {
+            plan.migration = id.to_string();
+            reply.migration = self.admin.migration_view(id).await;
+        }
+        Ok(reply)
+    }
+
+    pub(super) async fn node_drain_remote(
+        &self,
+        principal: &Principal,
+        request: NodeDrainRemoteRequest,
+    ) -> Result<RemotePlan, Status> {
+        let change = asked(principal, request.change)?;
+        let state = self.admin.cluster_state()?;
+        let node = node_named(&state, &request.node)?.id;
+        let target = target(&state, &request.remote, request.mapping)?;
+        self.status_of(&state, &target.cluster)
+            .await
+            .map_err(refused)?;
+        let options = MigrationOptions::default();
+        let checks: Vec<_> = state
+            .leaving_with(node)
+            .map(|vm| self.plan(&state, vm, &target, &options))
+            .collect();
+        let moves = futures::stream::iter(checks)
+            .buffered(CHECKS_MAX)
+            .collect()
+            .await;
+        if !request.dry_run {
+            let reason = change.reason.clone();
+            let drain = RemoteCommand::Drain {
+                node,
+                reason,
+                target,
+            };
+            self.admin.propose(&change, drain.into()).await?;
+        }
+        Ok(RemotePlan {
+            moves,
+            clusters: Vec::new(),
+        })
+    }
+
+    pub(super) async fn balance_remote(
+        &self,
+        principal: &Principal,
+        request: BalanceRemoteRequest,
+    ) -> Result<RemotePlan, Status> {
+        let change = asked(principal, request.change)?;
+        let state = self.admin.cluster_state()?;
+        let own = state
+            .cluster
+            .as_ref()
+            .ok_or(super::super::BackendError::NoCluster)?;
+        let (mut targets, mut loads, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+        for text in &request.clusters {
+            match target(&state, text, request.mapping.clone()) {
+                Err(_)
+                    if *text == own.id
+                        || (*text == own.name.as_str() && peer_named(&state, text).is_err()) => {}
+                Err(error) => return Err(error),
+                Ok(target) if seen.insert(target.cluster.clone()) => {
+                    loads.push(
+                        self.status_of(&state, &target.cluster)
+                            .await
+                            .map_err(refused)?
+                            .load,
+                    );
+                    let keeps_reserve = true;
+                    targets.push(Target {
+                        keeps_reserve,
+                        ..target
+                    });
+                }
+                Ok(_) => {}
+            }
+        }
+        if targets.is_empty() {
+            return Err(invalid(
+                "name at least one remote; see: clusterctl remote list",
+            ));
+        }
+        let mut balancer = Balancer::new(&state, protocol::own_load(&state), loads);
+        let shares = |it: &Balancer| -> Vec<u64> {
+            [it.own]
+                .iter()
+                .chain(&it.peers)
+                .map(used_permille)
+                .collect()
+        };
+        let (before, options, mut moves) =
+            (shares(&balancer), MigrationOptions::default(), Vec::new());
+        for _ in 0..PROPOSALS_MAX {
+            let Some(candidate) = balancer.propose() else {
+                break;
+            };
+            let (vm, target) = (&state.vms[&candidate.vm], &targets[candidate.peer]);
+            let mut plan = self.plan(&state, vm, target, &options).await;
+            if plan.problem.is_empty() {
+                balancer.accept(candidate);
+                let export = RemoteCommand::Export {
+                    vm: vm.id,
+                    target: target.clone(),
+                    options: options.clone(),
+                    cause: MigrationCause::Balance,
+                };
+                if !request.dry_run {
+                    match self
+                        .admin
+                        .propose_part(&change, &vm.id.to_string(), export.into())
+                        .await
+                    {
+                        Ok((index, _)) => plan.migration = MigrationId(index.0).to_string(),
+                        Err(refusal) => plan.problem = refusal.message().to_owned(),
+                    }
+                }
+            }
+            moves.push(plan);
+        }
+        let names = targets
+            .iter()
+            .map(|it| (state.remotes.label(&it.cluster), it.cluster.clone()));
+        let names = [(own.name.to_string(), own.id.clone())]
+            .into_iter()
+            .chain(names);
+        let clusters = names.zip(before.into_iter().zip(shares(&balancer)));
+        let clusters =
+            clusters.map(
+                |((name, cluster_id), (before_permille, after_permille))| ClusterShare {
+                    name,
+                    cluster_id,
+                    before_permille,
+                    after_permille,
+                },
+            );
+        Ok(RemotePlan {
+            moves,
+            clusters: clusters.collect(),
+        })
+    }
+
+    pub(super) async fn migration_resolve(
+        &self,
+        principal: &Principal,
+        request: MigrationResolveRequest,
+    ) -> Result<MigrationView, Status> {
+        let change = asked(principal, request.change)?;
+        let state = self.admin.cluster_state()?;
+        let known = migration_named(principal, &state, &request.migration)?;
+        let migration = known.id;
+        if let Some(remote) = &known.remote
+            && state.remotes.imports.contains_key(&migration)
+            && state.remotes.obstacle(migration).is_none()
+            && self.status_of(&state, &remote.cluster).await.is_ok()
+        {
+            return Err(refused(format!(
+                "{} is reachable and decides this move; to abort it: clusterctl migration cancel {migration}",
+                state.remotes.label(&remote.cluster)
+            )));
+        }
+        let resolve = RemoteCommand::Resolve {
+            migration,
+            keep: request.keep,
+            force: request.force,
+        };
+        self.admin.propose(&change, resolve.into()).await?;
+        let view = self.admin.migration_view(migration).await;
+        view.ok_or_else(|| not_found(&self.admin.state(), "migration", &request.migration))
+    }
+}

@@ -1,0 +1,145 @@
+//! API calls that share volumes between clusters.
+
+use cluster_model::remote::{RemoteCommand, VolumeOwner};
+use cluster_model::{Outcome, Volume, VolumeId};
+use proto::admin::{Done, VolumeAddSharedRequest, VolumeShareRequest, VolumeView};
+use proto::broker::ProbeVolumeRequest;
+use tonic::Status;
+
+use super::super::error::invalid;
+use super::super::service::{asked, name, node_named, volume_named};
+use super::super::volume_security::Security;
+use super::super::volumes::{broker_failed, check_probe};
+use super::super::{Principal, views};
+use super::{RemotesService, peer_named, refused};
+
+impl RemotesService {
+    pub(super) async fn volume_share(
+        &self,
+        principal: &Principal,
+        request: VolumeShareRequest,
+    ) -> Result<Done, Status> {
+        let change = asked(principal, request.change)?;
+        let state = self.admin.cluster_state()?;
+        let volume = volume_named(&state, &request.volume)?;
+        let cluster = match peer_named(&state, &request.remote) {
+            Ok(peer) => peer.identity.id.clone(),
+            Err(_) if request.unshare && request.force => request.remote.clone(),
+            Err(unknown) => return Err(unknown),
+        };
+        if request.unshare && !request.force {
+            let status = self.status_of(&state, &cluster).await;
+            let status = status
+                .map_err(|why| refused(format!("{why}; if it is permanently gone, add --force")))?;
+            if status.borrowed.contains(&volume.uuid) {
+                return Err(refused(format!(
+                    "{} still uses {}; remove it there first: clusterctl volume remove",
+                    request.remote, volume.name
+                )));
+            }
+        }
+        let command = RemoteCommand::Lend {
+            volume: volume.id,
+            cluster,
+            is_lent: !request.unshare,
+        };
+        let (index, _) = self.admin.propose(&change, command.into()).await?;
+        Ok(Done { log_index: index.0 })
+    }
+
+    pub(super) async fn volume_add_shared(
+        &self,
+        principal: &Principal,
+        request: VolumeAddSharedRequest,
+    ) -> Result<VolumeView, Status> {
+        let (remote, request) = (request.remote, request.volume.unwrap_or_default());
+        let change = asked(principal, request.change)?;
+        let state = self.admin.cluster_state()?;
+        let cluster = peer_named(&state, &remote)?.identity.id.clone();
+        let nodes = request
+            .nodes
+            .iter()
+            .map(|node| Ok(node_named(&state, node)?.id));
+        let nodes = nodes.collect::<Result<_, Status>>()?;
+        let lent = self
+            .status_of(&state, &cluster)
+            .await
+            .map_err(refused)?
+            .lent;
+        let settle = |authority: &str| Security::settle(request.url.clone(), authority);
+        // The owner's CA is the default. A URL with `tls=off` contradicts it, and is used as it is.
+        let without_options = |url: &str| url.split('?').next().unwrap_or(url).to_owned();
+        let inherited = lent
+            .iter()
+            .filter(|it| {
+                request.tls_ca.is_empty()
+                    && without_options(&it.url) == without_options(&request.url)
+            })
+            .find_map(|it| settle(it.tls_ca.as_deref()?).ok());
+        let security = inherited.map_or_else(|| settle(&request.tls_ca), Ok);
+        let security = security.map_err(|error| invalid(error.to_string()))?;
+        let not_shared = || {
+            refused(format!(
+                "{remote} does not share {} with this cluster; run there: clusterctl volume share VOLUME --with NAME",
+                security.url
+            ))
+        };
+        let broker_uid = lent.first().ok_or_else(not_shared)?.broker_uid;
+        let probe = ProbeVolumeRequest {
+            url: security.url.clone(),
+            cluster_id: cluster.clone(),
+            broker_uid,
+            tls_ca: security.authority.clone().unwrap_or_default(),
+            ask_tls: false,
+            root_in_clear: request.mount_in_clear,
+        };
+        let probe = self.admin.backend.broker()?.probe_volume(probe).await;
+        let probe = probe.map_err(|error| broker_failed(&error))?;
+        let shared = lent.iter().find(|it| it.uuid == probe.volume_uuid);
+        // A remote must not be able to claim a volume of this cluster, or of a third one.
+        let shared =
+            shared.filter(|_| probe.owner_cluster_id == cluster && probe.owner_uid == broker_uid);
+        if probe.reachable && shared.is_none() {
+            return Err(not_shared());
+        }
+        check_probe(&security.url, &cluster, broker_uid, &probe)?;
+        let shared = shared.ok_or_else(not_shared)?;
+        if shared.tls_ca.is_some() && security.asks() && !security.is_off() {
+            return Err(refused(format!(
+                "{remote} uses TLS for this volume; add --tls-ca FILE, or append ?tls=off to the URL"
+            )));
+        }
+        let mut volume = Volume {
+            id: VolumeId::default(),
+            name: name(&request.name)?,
+            url: if request.mount_in_clear {
+                probe.url
+            } else {
+                security.url
+            },
+            uuid: shared.uuid.clone(),
+            fence: shared.fence,
+            settle_ms: shared.settle_ms,
+            nodes,
+            size_bytes: probe.size_bytes,
+            tls_ca: security.authority,
+            redirected: Default::default(),
+        };
+        if !request.dry_run {
+            let command = RemoteCommand::Borrow {
+                volume: volume.clone(),
+                owner: VolumeOwner {
+                    cluster,
+                    broker_uid,
+                },
+            };
+            if let (_, Outcome::Volume(id)) = self.admin.propose(&change, command.into()).await? {
+                volume.id = id;
+            }
+        }
+        Ok(VolumeView {
+            free_bytes: probe.free_bytes,
+            ..views::volume(&self.admin.state(), &volume)
+        })
+    }
+}

@@ -1,0 +1,104 @@
+//! Sends the leader's requests to paired clusters, and records the responses.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cluster_model::MigrationId;
+use cluster_model::remote::Request;
+use cluster_model::remote::protocol::{self, Outgoing};
+use proto::failpoint;
+use tokio::task::JoinSet;
+
+use super::client::exchange;
+use crate::node::{Member, NodeHandle};
+
+/// The pause before a request is repeated, and between checks of this node's role.
+const RETRY: Duration = Duration::from_millis(400);
+/// How often a peer is asked for its certificates and nodes.
+const STATUS_INTERVAL: Duration = Duration::from_secs(10);
+/// Requests in flight.
+const IN_FLIGHT_MAX: usize = 512;
+
+/// Identifies a request, so that it is not sent twice at a time.
+type Slot = (String, Option<MigrationId>, &'static str);
+
+fn slot(outgoing: &Outgoing) -> Slot {
+    let kind = match outgoing.request {
+        Request::Status => "status",
+        Request::Offer(_) => "offer",
+        _ => "decision",
+    };
+    (outgoing.cluster.clone(), outgoing.migration, kind)
+}
+
+/// Runs for the daemon's lifetime. It keeps nothing that another leader would need.
+pub(crate) async fn run(node: NodeHandle) {
+    let member = loop {
+        match node.member() {
+            Some(member) => break member,
+            None => tokio::time::sleep(RETRY).await,
+        }
+    };
+    let mut states = member.log.raft.state();
+    let (mut tasks, mut in_flight) = (JoinSet::new(), BTreeSet::new());
+    let mut status_due = Instant::now();
+    loop {
+        let state = states.borrow_and_update().clone();
+        if !state.remotes.peers.is_empty() && member.log.raft.leadership().borrow().is_me {
+            let mut due = protocol::requests(&state);
+            if status_due <= Instant::now() {
+                status_due = Instant::now() + STATUS_INTERVAL;
+                due.extend(state.remotes.peers.values().map(|peer| Outgoing {
+                    cluster: peer.identity.id.clone(),
+                    migration: None,
+                    request: Request::Status,
+                }));
+            }
+            for outgoing in due {
+                if in_flight.len() < IN_FLIGHT_MAX && in_flight.insert(slot(&outgoing)) {
+                    tasks.spawn(send(member.clone(), outgoing));
+                }
+            }
+        }
+        drop(state);
+        tokio::select! {
+            changed = states.changed() => if changed.is_err() { return },
+            Some(Ok(slot)) = tasks.join_next() => drop(in_flight.remove(&slot)),
+            () = tokio::time::sleep(RETRY) => {}
+        }
+    }
+}
+
+async fn send(member: Arc<Member>, outgoing: Outgoing) -> Slot {
+    if let Err(error) = send_once(&member, &outgoing).await {
+        tracing::debug!(cluster = outgoing.cluster, %error, "a request to a paired cluster had no effect");
+    }
+    tokio::time::sleep(RETRY).await;
+    slot(&outgoing)
+}
+
+async fn send_once(
+    member: &Member,
+    outgoing: &Outgoing,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    let is_decision = matches!(outgoing.request, Request::Decided { .. });
+    if is_decision {
+        failpoint::reach("remote.before_tell").await?;
+    }
+    let response = exchange(
+        &member.dialer,
+        &member.state(),
+        &outgoing.cluster,
+        &outgoing.request,
+    )
+    .await;
+    if is_decision && response.is_ok() {
+        failpoint::reach("remote.before_forget").await?;
+    }
+    let response = response.map_err(|error| error.to_string());
+    if let Some(command) = protocol::outcome(&member.state(), outgoing, response) {
+        member.log.propose_own(command).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,239 @@
+//! Copies a stopped VM's files between clusters. The destination node reads them from the source node.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use cluster_model::remote::{MoveKey, RemoteEnd, Request};
+use cluster_model::{ClusterState, Disk, DiskId, Migration, MigrationId, NodeId, Token};
+use proto::failpoint;
+use proto::peer::{FilePiece, ReadFileReply, ReadFileRequest};
+use tokio::sync::mpsc;
+use tonic::{Code, Status};
+
+use super::client::{self, Unreachable};
+use super::keys;
+use crate::host::Host;
+use crate::log::Log;
+use crate::net::Dialer;
+use crate::volume_files::{self, VolumeFiles};
+
+/// Pieces that wait for slow storage.
+const QUEUED_MAX: usize = 8;
+/// How long the source may be unreachable, as for the channels of a live migration.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY: Duration = Duration::from_millis(100);
+/// The timeout for 8 MiB, on a slow link.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often the source's log is told the progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Why a copy failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FetchError {
+    #[error("cannot write the copy: {0}")]
+    Storage(#[from] io::Error),
+    #[error(transparent)]
+    Source(#[from] Unreachable),
+    #[error("the source sent data outside the file")]
+    Range,
+    #[error("the migration has ended")]
+    Ended,
+    #[error(transparent)]
+    Tripped(#[from] failpoint::Tripped),
+}
+
+fn files_of(host: &Host, state: &ClusterState, file: &Disk) -> io::Result<VolumeFiles> {
+    let volume = state.volumes.get(&file.volume);
+    let volume = volume.ok_or_else(|| io::Error::other("the volume was removed"))?;
+    Ok(VolumeFiles::new(&host.broker, state, volume))
+}
+
+fn uid_of(state: &ClusterState, node: NodeId) -> u32 {
+    state.nodes.get(&node).map_or(0, |node| node.uid)
+}
+
+/// Reads part of a file that an active export copies.
+pub(super) async fn read(
+    log: &Log,
+    host: &Host,
+    cluster: &str,
+    (key, id): (MoveKey, DiskId),
+    offset: u64,
+) -> Result<ReadFileReply, Status> {
+    let state = log.state();
+    let migration = state.migration_to(cluster, key).filter(|it| !it.is_live());
+    let Some(migration) = migration.filter(|it| it.is_active()) else {
+        return Err(
+            match state.applied.0 < key.migration.0 || migration.is_some_and(Migration::is_open) {
+                true => Status::unavailable("the move has not started yet"),
+                false => Status::failed_precondition("the move has ended"),
+            },
+        );
+    };
+    let copied = state.remotes.export(cluster, key).map(|it| &it.copied);
+    let mut files = state
+        .vms
+        .get(&migration.vm)
+        .into_iter()
+        .flat_map(|vm| vm.files());
+    let file = files.find(|it| it.id == id && copied.is_some_and(|all| all.contains(&it.volume)));
+    let file = file.ok_or_else(|| Status::failed_precondition("the move copies no such file"))?;
+    let failed = |error: io::Error| match volume_files::is_transient(&error) {
+        true => Status::unavailable(error.to_string()),
+        false => Status::failed_precondition(error.to_string()),
+    };
+    let (volume, uid) = (
+        files_of(host, &state, file).map_err(failed)?,
+        uid_of(&state, migration.from),
+    );
+    let reply = volume.read_disk((&file.path, file.size_bytes), uid, offset);
+    let reply = reply.await.map_err(failed)?;
+    let pieces = reply
+        .pieces
+        .into_iter()
+        .filter(|piece| !piece.data.is_empty());
+    Ok(ReadFileReply {
+        pieces: pieces
+            .map(|it| FilePiece {
+                offset: it.offset,
+                data: it.data,
+            })
+            .collect(),
+        next: reply.next,
+    })
+}
+
+/// The copy of one import's files.
+pub(crate) struct Fetch<'a> {
+    pub(crate) log: &'a Log,
+    pub(crate) host: &'a Host,
+    pub(crate) dialer: &'a Dialer,
+    pub(crate) migration: MigrationId,
+}
+
+/// The bytes copied so far, and when the source was last told.
+struct Progress {
+    finished_bytes: u64,
+    told_at: Instant,
+}
+
+impl Fetch<'_> {
+    /// Fills the files that are copied, and checks that the shared ones exist.
+    pub(crate) async fn run(&self) -> Result<(), FetchError> {
+        let state = self.log.state();
+        let migration = state
+            .migrations
+            .get(&self.migration)
+            .ok_or(FetchError::Ended)?;
+        let import = state
+            .remotes
+            .imports
+            .get(&self.migration)
+            .ok_or(FetchError::Ended)?;
+        let (vm, remote) = (state
+            .vms
+            .get(&migration.vm)
+            .zip(migration.remote.as_deref()))
+        .ok_or(FetchError::Ended)?;
+        let mut progress = Progress {
+            finished_bytes: 0,
+            told_at: Instant::now(),
+        };
+        for file in vm.files() {
+            let volume = files_of(self.host, &state, file)?;
+            if let Some(source) = import.sources.get(&file.id) {
+                let (send, chunks) = mpsc::channel(QUEUED_MAX);
+                let target: (&str, Token) = (&file.path, import.reserved);
+                let write = volume.write_disk(target, uid_of(&state, migration.to), chunks);
+                let feed = self.feed(remote, (*source, file.size_bytes), send, &mut progress);
+                // Both run to their end, so no write is in flight when this returns.
+                let (fed, written) = tokio::join!(feed, write);
+                written?;
+                fed?;
+                progress.finished_bytes += file.size_bytes;
+                failpoint::reach("remote.after_file").await?;
+            } else if file.made {
+                volume.disk_bytes(&file.path).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn feed(
+        &self,
+        remote: &RemoteEnd,
+        (source, size_bytes): (DiskId, u64),
+        chunks: mpsc::Sender<(u64, Bytes)>,
+        progress: &mut Progress,
+    ) -> Result<(), FetchError> {
+        let mut next = Some(0);
+        while let Some(offset) = next {
+            let reply = self.read_part(remote, source, offset).await?;
+            next = reply.next;
+            if next.is_some_and(|next| next <= offset || next > size_bytes) {
+                return Err(FetchError::Range);
+            }
+            for FilePiece { offset, data } in reply.pieces {
+                if offset.saturating_add(data.len() as u64) > size_bytes {
+                    return Err(FetchError::Range);
+                }
+                chunks
+                    .send((offset, data.into()))
+                    .await
+                    .map_err(|_| FetchError::Ended)?;
+            }
+            if progress.told_at.elapsed() >= PROGRESS_INTERVAL {
+                let request = Request::Copied {
+                    key: remote.key,
+                    bytes: progress.finished_bytes + next.unwrap_or(size_bytes),
+                };
+                // A lost report is made up for by the next one.
+                let _ = client::exchange(self.dialer, &self.log.state(), &remote.cluster, &request)
+                    .await;
+                progress.told_at = Instant::now();
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_part(
+        &self,
+        remote: &RemoteEnd,
+        file: DiskId,
+        offset: u64,
+    ) -> Result<ReadFileReply, FetchError> {
+        let (began, cluster) = (Instant::now(), &remote.cluster);
+        loop {
+            let state = self.log.state();
+            if !state
+                .migrations
+                .get(&self.migration)
+                .is_some_and(Migration::is_active)
+            {
+                return Err(FetchError::Ended);
+            }
+            let unreachable = |why| Unreachable::new(state.remotes.label(cluster), why);
+            let request = ReadFileRequest {
+                key: Some(keys::to_wire(remote.key)),
+                file_id: file.0,
+                offset,
+            };
+            let mut client =
+                client::node_client(self.dialer, cluster, &remote.address).map_err(unreachable)?;
+            let (why, is_final) =
+                match tokio::time::timeout(READ_TIMEOUT, client.read_file(request)).await {
+                    Ok(Ok(reply)) => return Ok(reply.into_inner()),
+                    Ok(Err(status)) => (
+                        client::describe(&status),
+                        status.code() == Code::FailedPrecondition,
+                    ),
+                    Err(_) => ("a read timed out".to_owned(), false),
+                };
+            if is_final || began.elapsed() > RECONNECT_TIMEOUT {
+                return Err(unreachable(why).into());
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+}
