@@ -7,9 +7,10 @@ use anyhow::ensure;
 use clusterctl::local::{LocalCluster, Plan};
 use proto::admin::MigrationState;
 use tests::chaos::network::{self, Namespace};
-use tests::cluster::{Machine, TestCluster};
+use tests::cluster::{Machine, Setup, TestCluster};
 use tests::lab::{self, EchoPeer, RarpEar, SWITCH};
 use tests::linux::{LinuxGuest, Terminal};
+use tests::pair::Pair;
 
 /// How many migrations one connection has to live through: in a landing, and in the long tier.
 const MIGRATIONS: [usize; 2] = [5, 100];
@@ -242,6 +243,62 @@ async fn a_silent_guest_is_found_by_its_announcement(cluster: &TestCluster) -> a
                 Ok(one.then_some(()))
             })
             .await?;
+    }
+    Ok(())
+}
+
+/// The round trips between two clusters that one connection has to live through: in a landing, and in the long tier.
+const ROUND_TRIPS: [usize; 2] = [1, 100];
+
+#[test]
+fn a_tcp_connection_lives_through_round_trips_between_clusters() -> anyhow::Result<()> {
+    let test = "a_tcp_connection_lives_through_round_trips_between_clusters";
+    if !tests::all_or_skip(test) || !tests::kvm_or_skip(test) {
+        return Ok(());
+    }
+    let guest = LinuxGuest::find()?;
+    lab::enter()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
+    runtime.block_on(async {
+        let setup = Setup {
+            nodes: 1,
+            fast: false,
+            relay: false,
+            bridge: Some(SWITCH.into()),
+            ..Setup::default()
+        };
+        let east = lab::cluster_with_guest(&guest, VM).await?;
+        let pair = Pair([east, TestCluster::start(setup).await?]);
+        let outcome = round_trips(&pair).await;
+        pair.finish(outcome)
+    })
+}
+
+async fn round_trips(pair: &Pair) -> anyhow::Result<()> {
+    pair.connect(&format!("--network {SWITCH} --directory /"))
+        .await?;
+    let mut peer = EchoPeer::connect(lab::ECHO).await?;
+    let mut status = tests::linux::Status::default();
+    for (options, files) in [("--with-storage", [[0, 1], [1, 0]]), ("", [[1, 0]; 2])] {
+        if options.is_empty() {
+            pair.share().await?;
+        }
+        for trip in 0..2 * proto::testing::by_tier(ROUND_TRIPS[0], ROUND_TRIPS[1]) {
+            let (from, began) = (trip % 2, Instant::now());
+            let end = pair.send(from, VM, options).await?;
+            peer.wait_answers(20).await?;
+            let pause = peer.longest_pause(began);
+            ensure!(
+                pause < Duration::from_micros(end.blackout_us) + PAUSE_ALLOWANCE,
+                "{pause:?} in {end:?}"
+            );
+            let mut terminal = Terminal::open(&pair.0[1 - from], VM).await?;
+            status = terminal.wait_progress(status).await?;
+            pair.has_files(files[from]).await?;
+        }
     }
     Ok(())
 }

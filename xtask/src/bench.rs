@@ -45,6 +45,8 @@ enum Bench {
     Guest,
     /// Backup and restore beside `qemu-img convert`, their memory use, and the cost of snapshots for writes.
     Backup,
+    /// Moves between clusters beside moves inside one, and the recovery from a partition.
+    Remote,
     /// The scheduler's plans beside those of other planners, and its speed at 1,000 nodes.
     Plan,
 }
@@ -57,6 +59,7 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<()> {
         Bench::Network => "bench-network",
         Bench::Guest => "bench-guest",
         Bench::Backup => "bench-backup",
+        Bench::Remote => "bench-remote",
         Bench::Flood => "bench-flood",
         Bench::Raft => return without_machines("bench-raft", &args.args),
         Bench::Tls => return without_machines("bench-tls", &args.args),

@@ -61,6 +61,7 @@ const EDGES: &[&str] = &[
     "clusterd/raft/src/",
     "clusterd/src/recover.rs",        // a client of its own daemon
     "clusterd/src/recover/quorum.rs", // asks the other survivors
+    "clusterd/src/remote/",
     "clusterd/src/trust/exchange.rs",
     "clusterd/src/trust/renewal.rs", // asks those that sign
     "monitor-core/src/control.rs",

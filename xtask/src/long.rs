@@ -48,8 +48,10 @@ const fn lifecycle(name: &'static str, chores: &'static [&'static str]) -> Suite
 const SUITES: &[Suite] = &[
     Suite {
         name: "tests",
-        tries: "every suite in full but the next two: 2,000 histories beside openraft, 20 migrations of one TCP connection",
-        chores: &["test --all -E !(binary(cutover_failures)|test(has_settled))"],
+        tries: "every suite in full except `cutover`, `takeovers` and `remote-trips`",
+        chores: &[
+            "test --all -E !(binary(cutover_failures)|test(has_settled)|test(round_trips_between_clusters))",
+        ],
         figures: " run: ",
     },
     Suite {
@@ -267,6 +269,18 @@ const SUITES: &[Suite] = &[
         figures: " run: ",
     },
     Suite {
+        name: "remote-failures",
+        tries: "every row of the failure table for moves between clusters, on a shared volume and with copied disks",
+        chores: &["test --all --run-ignored only -E test(the_remote_failure_table)"],
+        figures: " run: ",
+    },
+    Suite {
+        name: "remote-trips",
+        tries: "100 round trips between two clusters with an open TCP connection, on shared and on local storage",
+        chores: &["test --all -E test(round_trips_between_clusters)"],
+        figures: " run: ",
+    },
+    Suite {
         name: "knfsd",
         tries: "Debian's kernel NFS server: a default export on a storage network, slow disks, size and connection limits",
         chores: &[
@@ -388,6 +402,12 @@ const SUITES: &[Suite] = &[
         tries: "backup and restore beside `qemu-img convert`, their memory use, and the cost of snapshots for writes",
         chores: &["bench backup"],
         figures: "_over_",
+    },
+    Suite {
+        name: "bench-remote",
+        tries: "moves between clusters beside moves inside one",
+        chores: &["bench remote"],
+        figures: "remote_",
     },
     Suite {
         name: "bench-nbd",

@@ -58,7 +58,7 @@ enum Chore {
     /// Check what ARCHITECTURE.md says of the sources: which crate depends on which, where prost types are named and
     /// where connections are made, how tests say that they were skipped, and which suites may be tried again.
     Layers,
-    /// Measure: `migrate`, `raft`, `failover`, `network`, `flood`, `tls`, `nfs-tls`, `nbd`, `guest`, `backup`.
+    /// Measure: `migrate`, `raft`, `failover`, `network`, `flood`, `tls`, `nfs-tls`, `nbd`, `guest`, `backup`, `remote`.
     Bench(bench::BenchArgs),
     /// Simulate clusters from seeds: `--seeds 10000`, `--seed 7` replays one, `--mutants` breaks things on purpose;
     /// `--first commit` begins at a seed that is this commit's own.

@@ -36,6 +36,7 @@ mod rules;
 mod setup;
 mod snapshots;
 mod storage;
+pub mod two_logs;
 mod world;
 
 pub use drills::Drill;

@@ -26,6 +26,7 @@ mod operations;
 mod post_copy;
 mod qemu;
 mod recovery;
+mod remotes;
 mod scheduling;
 mod snapshot_merges;
 mod snapshots;

@@ -6,6 +6,7 @@ mod hardware;
 mod hosts;
 mod hotplug;
 mod migration;
+mod remotes;
 mod timeouts;
 mod troubles;
 

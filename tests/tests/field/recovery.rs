@@ -111,7 +111,7 @@ async fn one_of_three_goes_on_when_the_others_never_come_back() -> anyhow::Resul
 }
 
 /// Every node dies with its folder, and the first is made a cluster again from that backup.
-async fn restore(cluster: &mut TestCluster, backup: &str) -> anyhow::Result<Said> {
+pub(super) async fn restore(cluster: &mut TestCluster, backup: &str) -> anyhow::Result<Said> {
     for at in 0..cluster.local.nodes.len() {
         cluster.local.kill_node(at);
         std::fs::remove_dir_all(&cluster.local.nodes[at].folder)?;

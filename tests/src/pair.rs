@@ -1,0 +1,168 @@
+//! Two paired clusters of real processes. Each calls the other by its entry in [`NAMES`].
+
+pub mod failures;
+
+use std::net::IpAddr;
+
+use anyhow::{Context, ensure};
+use proto::admin::{MigrationView, VmState};
+
+use crate::cluster::{Setup, TestCluster};
+
+/// The names of the first and the second cluster.
+pub const NAMES: [&str; 2] = ["east", "west"];
+/// The second cluster's name for the first one's volume, after [`Pair::share`].
+pub const SHARED: &str = "shared";
+
+/// The two clusters.
+pub struct Pair(pub [TestCluster; 2]);
+
+impl Pair {
+    /// Starts and pairs them. Each accepts any amount on its volume, and the options in `allowance`.
+    ///
+    /// # Errors
+    /// If a cluster does not start.
+    pub async fn start(setup: Setup, allowance: &str) -> anyhow::Result<Pair> {
+        let (east, west) =
+            tokio::try_join!(TestCluster::start(setup.clone()), TestCluster::start(setup))?;
+        let pair = Pair([east, west]);
+        pair.connect(allowance).await?;
+        Ok(pair)
+    }
+
+    /// Pairs the clusters as an administrator does: by pasting the line that one of them prints.
+    ///
+    /// # Errors
+    /// If either refuses.
+    pub async fn connect(&self, allowance: &str) -> anyhow::Result<()> {
+        // The test guest records its flushes in a temporary directory.
+        let options = format!(
+            "--volume vol-a --directory {} {allowance}",
+            std::env::temp_dir().display()
+        );
+        let options = options.trim_end();
+        let printed = self.0[1]
+            .does(&format!("remote add east {options}"))
+            .await?;
+        let token = printed
+            .split_whitespace()
+            .find(|word| word.starts_with("BP1."));
+        let token = token.context("no pairing token")?;
+        self.0[0]
+            .does(&format!("remote add west {token} {options}"))
+            .await?;
+        for (cluster, other) in self.0.iter().zip(["west", "east"]) {
+            let is_online = async || {
+                let shown = cluster.does(&format!("remote show {other}")).await?;
+                Ok(shown.contains("online").then_some(()))
+            };
+            cluster.wait("the pairing", is_online).await?;
+        }
+        Ok(())
+    }
+
+    /// Shares the first cluster's volume with the second.
+    ///
+    /// # Errors
+    /// If either refuses.
+    pub async fn share(&self) -> anyhow::Result<()> {
+        let [east, west] = &self.0;
+        east.does("volume share vol-a --with west").await?;
+        let url = east.local.volume_url();
+        west.does(&format!("volume add {SHARED} {url} --shared-by east"))
+            .await?;
+        west.does(&format!("remote set east --volume {SHARED},vol-a"))
+            .await?;
+        Ok(())
+    }
+
+    /// Moves a VM from the cluster with this index to the other one.
+    ///
+    /// # Errors
+    /// Unless the move succeeds.
+    pub async fn send(
+        &self,
+        from: usize,
+        vm: &str,
+        options: &str,
+    ) -> anyhow::Result<MigrationView> {
+        let line = format!(
+            "-o json migrate {vm} --to-cluster {} {options}",
+            NAMES[1 - from]
+        );
+        Ok(serde_json::from_str(
+            &self.0[from].does(line.trim_end()).await?,
+        )?)
+    }
+
+    /// The address pairs of the links between the two clusters' nodes.
+    pub fn links(&self) -> impl Iterator<Item = (IpAddr, IpAddr)> {
+        let addresses = |at: usize| self.0[at].local.nodes.iter().map(|node| node.address.ip());
+        addresses(0).flat_map(move |east| addresses(1).map(move |west| (east, west)))
+    }
+
+    /// Cuts every link between the nodes of the two clusters.
+    pub fn cut(&self) {
+        for (east, west) in self.links() {
+            self.0.iter().for_each(|it| it.relay.cut(east, west));
+        }
+    }
+
+    /// Restores every link.
+    pub fn heal(&self) {
+        self.0.iter().for_each(|cluster| cluster.relay.heal_all());
+    }
+
+    /// Waits until no move is unfinished, and returns the index of the only cluster that has the VM.
+    ///
+    /// # Errors
+    /// If both or neither have it, or if it is not in that state.
+    pub async fn owner(&self, vm: &str, state: VmState) -> anyhow::Result<usize> {
+        let look = async || {
+            let mut owners = Vec::new();
+            for (at, cluster) in self.0.iter().enumerate() {
+                let open = cluster.does("-o json migration list").await?;
+                ensure!(
+                    open.trim() == "[]",
+                    "{} has unfinished moves: {open}",
+                    NAMES[at]
+                );
+                owners.extend(cluster.vm(vm).await.ok().map(|view| (at, view.state())));
+            }
+            ensure!(
+                matches!(owners[..], [(_, found)] if found == state),
+                "the VM is {owners:?}"
+            );
+            Ok(Some(owners[0].0))
+        };
+        self.0[0].wait("one owner", look).await
+    }
+
+    /// Waits until each cluster's NFS server has this many disk and snapshot files.
+    ///
+    /// # Errors
+    /// If a file is left behind or missing.
+    pub async fn has_files(&self, counts: [usize; 2]) -> anyhow::Result<()> {
+        let look = async || {
+            for (cluster, count) in self.0.iter().zip(counts) {
+                let entries = std::fs::read_dir(cluster.local.nfs_root())?.flatten();
+                let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+                let names: Vec<String> = names
+                    .filter(|name| name.ends_with(".raw") || name.ends_with(".snap"))
+                    .collect();
+                ensure!(names.len() == count, "expected {count} files: {names:?}");
+            }
+            Ok(Some(()))
+        };
+        self.0[0].wait("the files", look).await
+    }
+
+    /// Keeps both clusters' logs if a test has failed.
+    ///
+    /// # Errors
+    /// The test's error, with the logs' directories.
+    pub fn finish(mut self, outcome: anyhow::Result<()>) -> anyhow::Result<()> {
+        outcome
+            .with_context(|| format!("logs: {:?}", self.0.each_mut().map(TestCluster::keep_logs)))
+    }
+}
