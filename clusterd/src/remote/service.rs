@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cluster_model::remote::{self, ClusterIdentity, RemoteCommand, protocol};
-use cluster_model::{Command, DiskId, Name, RequestId, Sha256};
+use cluster_model::{Command, DiskId, MigrationState, Name, RequestId, Sha256};
 use proto::failpoint;
 use proto::peer::remote_server::{Remote, RemoteServer};
 use proto::peer::{
@@ -187,6 +187,15 @@ impl Remote for RemoteService {
                 ..PrepareIncomingReply::default()
             }));
         };
+        // The source may abort on this answer before it hears the cause in another way.
+        if let Some(MigrationState::Aborted { reason, .. }) =
+            state.migrations.get(&migration).map(|it| &it.state)
+        {
+            return Ok(Response::new(PrepareIncomingReply {
+                refused: reason.clone(),
+                ..PrepareIncomingReply::default()
+            }));
+        }
         let request = PrepareIncomingRequest {
             migration_id: migration.0,
             from_node: cluster_model::NodeId::REMOTE.0,
