@@ -6,6 +6,7 @@
 //!  disarm       lets the VMs run without renewals while failover is disarmed
 //!  leader       the leader grants leases, and declares silent nodes lost
 //!  node_lease   the lease that this node holds
+//!  removal      a node without a lease asks the voters whether it was removed
 //!  report       the status that a node sends with each heartbeat
 //!  report_store the reports that the leader keeps
 //! ```
@@ -16,6 +17,7 @@ pub mod heartbeat;
 pub mod leader;
 mod node_lease;
 mod qemu_detection;
+pub(crate) mod removal;
 pub mod report;
 mod report_store;
 

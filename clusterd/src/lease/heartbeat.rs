@@ -228,7 +228,7 @@ pub async fn renew(renewal: Renewal, mut report: impl FnMut() -> Vec<u8>) {
     }
 }
 
-fn say_removed(me: &Identity, removed: &CancellationToken) {
+pub(super) fn say_removed(me: &Identity, removed: &CancellationToken) {
     if !removed.is_cancelled() {
         tracing::error!(
             node = %me.config.name,

@@ -239,6 +239,14 @@ impl NodeHandle {
             },
         ));
         self.spawn(heartbeat::register(me.clone(), log.clone(), lease.clone()));
+        self.spawn(crate::lease::removal::watch(
+            me.clone(),
+            log.clone(),
+            lease.clone(),
+            clock.clone(),
+            dialer.clone(),
+            self.shared.removed.clone(),
+        ));
         let renewal = heartbeat::Renewal {
             me: me.clone(),
             log: log.clone(),
