@@ -345,9 +345,8 @@ async fn a_restarted_destination_aborts_a_slow_move_at_once() -> anyhow::Result<
     let outcome = async {
         let [east, west] = &mut pair.0;
         east.create(&tiny("web")).await?;
-        let line =
-            "-o json --no-wait migrate web --to-cluster west --with-storage --bandwidth 100KiB";
-        let id = serde_json::from_str::<proto::admin::MigrationView>(&east.does(line).await?)?.id;
+        let line = "--no-wait migrate web --to-cluster west --with-storage --bandwidth 100KiB";
+        east.does(line).await?;
         let arriving = async || Ok(west.vm("web").await?.migration);
         let arriving = west.wait("the import", arriving).await?.id;
         west.refuses(
@@ -358,12 +357,12 @@ async fn a_restarted_destination_aborts_a_slow_move_at_once() -> anyhow::Result<
         west.local.kill_clusterd(0);
         west.local.start_node(0)?;
         let has_ended = async || {
-            let shown = east.does(&format!("migration show {id}")).await?;
+            let shown = west.does(&format!("migration show {arriving}")).await?;
             Ok(shown
                 .contains("the destination's daemon restarted")
                 .then_some(()))
         };
-        east.wait("the abort", has_ended).await?;
+        west.wait("the abort", has_ended).await?;
         ensure!(pair.owner("web", VmState::Running).await? == 0);
         pair.has_files([1, 0]).await
     };
