@@ -249,6 +249,8 @@ async fn a_silent_guest_is_found_by_its_announcement(cluster: &TestCluster) -> a
 
 /// The round trips between two clusters that one connection has to live through: in a landing, and in the long tier.
 const ROUND_TRIPS: [usize; 2] = [1, 100];
+/// The moves between two readings of the guest's own checks. It checks continuously, but takes seconds to report progress.
+const CHECK_EVERY: usize = 50;
 
 #[test]
 fn a_tcp_connection_lives_through_round_trips_between_clusters() -> anyhow::Result<()> {
@@ -286,7 +288,8 @@ async fn round_trips(pair: &Pair) -> anyhow::Result<()> {
         if options.is_empty() {
             pair.share().await?;
         }
-        for trip in 0..2 * proto::testing::by_tier(ROUND_TRIPS[0], ROUND_TRIPS[1]) {
+        let moves = 2 * proto::testing::by_tier(ROUND_TRIPS[0], ROUND_TRIPS[1]);
+        for trip in 0..moves {
             let (from, began) = (trip % 2, Instant::now());
             let end = pair.send(from, VM, options).await?;
             peer.wait_answers(20).await?;
@@ -295,8 +298,10 @@ async fn round_trips(pair: &Pair) -> anyhow::Result<()> {
                 pause < Duration::from_micros(end.blackout_us) + PAUSE_ALLOWANCE,
                 "{pause:?} in {end:?}"
             );
-            let mut terminal = Terminal::open(&pair.0[1 - from], VM).await?;
-            status = terminal.wait_progress(status).await?;
+            if (trip + 1) % CHECK_EVERY == 0 || trip + 1 == moves {
+                let mut terminal = Terminal::open(&pair.0[1 - from], VM).await?;
+                status = terminal.wait_progress(status).await?;
+            }
             pair.has_files(files[from]).await?;
         }
     }

@@ -218,10 +218,15 @@ fn a_narrowed_token_touches_its_own_machines_and_only_looks_at_the_rest() {
                 && (call.as_str().starts_with("Vm")
                     || call.as_str().starts_with("Operation")
                     || [Call::MigrationCancel, Call::MigrationLimit].contains(&call))
-                && ![Call::VmBackupVerify, Call::VmBackupPrune].contains(&call);
+                && ![
+                    Call::VmBackupVerify,
+                    Call::VmBackupPrune,
+                    Call::VmMigrateRemote,
+                ]
+                .contains(&call);
             // These name the VMs of the whole cluster.
             let names_all = [Call::HaStatus, Call::HaSimulate, Call::PlanExport].contains(&call);
-            let looks = VIEWER.contains(&call.as_str()) && !names_all;
+            let looks = VIEWER.contains(&call.as_str()) && !names_all && call != Call::RemoteList;
             let may = |who: &Who, on| authorise(who, call, on).is_ok();
             let touches = role_will_do && (of_machine || looks);
             assert_eq!(may(&mine, Some(vm)), touches, "{call} on its own");
