@@ -57,7 +57,8 @@ fn disk(folder: &Path) -> anyhow::Result<PathBuf> {
 pub async fn start(cluster: &TestCluster, name: &str, node: &str) -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let image = disk(folder.path())?.display().to_string();
-    cluster.ctl(&["image", "import", &image]).await?.ended(0)?;
+    let import = ["image", "import", &image, "--volume", "vol-a"];
+    cluster.ctl(&import).await?.ended(0)?;
     cluster.does(&format!("vm create {name} --firmware bios --tpm --memory 64 --disk vol-a:1MiB:counter --no-start")).await?;
     cluster
         .does(&format!("vm start {name} --on {node}"))
