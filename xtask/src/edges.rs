@@ -50,6 +50,7 @@ const EDGES: &[&str] = &[
     "clusterd/src/join.rs",
     "clusterd/src/lease/heartbeat.rs",
     "clusterd/src/lease/leader.rs", // a heartbeat becomes the model's, its grant the reply
+    "clusterd/src/lease/removal.rs", // calls the voters
     "clusterd/src/lease/report_store.rs", // keeps the monitors' statuses
     "clusterd/src/node/handle.rs",  // asks the leader for what nodes report
     "clusterd/src/node/predecessor.rs", // asks the broker whose a volume was
