@@ -9,7 +9,13 @@ use cluster_model::Call;
 fn every_method_of_the_admin_service_is_in_the_table_of_calls() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/proto");
     let read = |file| fs::read_to_string(directory.join(file)).expect("the admin API's contract");
-    let services = read("admin.proto") + &read("operations.proto") + &read("remotes.proto");
+    let files = [
+        "admin.proto",
+        "operations.proto",
+        "remotes.proto",
+        "web.proto",
+    ];
+    let services = files.map(read).concat();
     let methods: Vec<&str> = services
         .lines()
         .filter_map(|line| line.trim_start().strip_prefix("rpc "))

@@ -49,6 +49,7 @@ pub mod plans;
 pub mod testing;
 pub mod tls;
 pub mod token;
+pub mod typeahead;
 pub mod unix;
 pub mod words;
 

@@ -242,6 +242,19 @@ impl AccessToken {
     }
 }
 
+/// Converts an `authorization` header with a printed token (`Bearer BT1.…`) to the form of [`AccessToken::bearer`],
+/// which nodes of every release accept. The scheme is case-insensitive (RFC 9110, section 11.1).
+pub fn normalize_bearer(header: &str) -> String {
+    match header.trim().split_once(' ') {
+        Some((scheme, value)) if scheme.eq_ignore_ascii_case("bearer") => AccessToken::parse(value)
+            .map_or_else(
+                |_| format!("Bearer {}", value.trim()),
+                |token| token.bearer(),
+            ),
+        _ => header.to_owned(),
+    }
+}
+
 /// Reads what [`AccessToken::bearer`] wrote.
 pub fn parse_bearer(header: &str) -> Option<(&str, Secret)> {
     let (id, secret) = header.strip_prefix("Bearer ")?.split_once('.')?;

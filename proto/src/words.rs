@@ -10,7 +10,15 @@ use crate::admin::{
 
 /// Writes an enum's words, and the module by which messages carry them in JSON.
 macro_rules! words {
-    ($($module:ident: $kind:ident { $($value:ident = $word:literal,)* })*) => {$(
+    ($($module:ident: $kind:ident { $($value:ident = $word:literal,)* })*) => {
+        /// The word for value `number` of the enum with this protobuf name, such as `VmState`.
+        pub fn of_number(enumeration: &str, number: i32) -> Option<&'static str> {
+            match enumeration {
+                $(stringify!($kind) => $kind::try_from(number).ok().map($kind::word),)*
+                _ => None,
+            }
+        }
+        $(
         impl $kind {
             /// Its word.
             pub const fn word(self) -> &'static str {

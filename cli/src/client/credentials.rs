@@ -75,10 +75,13 @@ impl Interceptor for Bearer {
                 .metadata_mut()
                 .insert("authorization", value.clone());
         }
-        if super::quorum::asked() {
-            let asks = MetadataValue::from_static("1");
-            request.metadata_mut().insert(proto::confirm::ASKS, asks);
-        }
+        let consistency = match super::quorum::asked() {
+            true => proto::confirm::ASKS,
+            false => proto::confirm::STALE_OK,
+        };
+        request
+            .metadata_mut()
+            .insert(consistency, MetadataValue::from_static("1"));
         Ok(request)
     }
 }

@@ -167,6 +167,10 @@ calls! {
     PlanExport:      Viewer,   Cluster, Reads;
     NodeLabel:       Operator, Cluster, Changes;
 
+    SessionGet:       Viewer,  Look,    Reads;
+    SignInLinkCreate: Viewer,  Look,    Reads;
+    VmLoad:           Viewer,  Look,    Reads;
+
     RuleSet:         Operator, Cluster, Changes;
     RuleList:        Viewer,   Look,    Reads;
 

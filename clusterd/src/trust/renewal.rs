@@ -239,6 +239,7 @@ async fn renew(context: &RenewalContext) -> Result<Certified, String> {
     let request = RenewRequest {
         node_id: context.node.0,
         public_key: key.bytes().to_vec(),
+        names: Vec::new(),
     };
     let own = super::exchange::answer_renew(
         &context.keeper,

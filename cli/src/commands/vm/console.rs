@@ -1,18 +1,16 @@
 //! `clusterctl vm console`: connects this terminal to a VM's serial console, and follows the VM between nodes.
 
-mod typeahead;
-
 use std::io::{IsTerminal, Read, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use proto::admin::{VmConsoleInput, VmConsoleOutput, VmListRequest, VmView};
+use proto::typeahead::{Typeahead, fresh};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use self::typeahead::Typeahead;
 use crate::Context;
 use crate::client::{CliError, Connection};
 
@@ -193,7 +191,7 @@ impl Session {
     async fn attend(&mut self, typing: &mut Typing) -> Result<End, CliError> {
         let mut next = None;
         loop {
-            next = next.or_else(|| typing.ahead.next());
+            next = next.or_else(|| typing.ahead.take_next());
             tokio::select! {
                 message = self.from.message() => match message {
                     Ok(Some(output)) => {
@@ -217,18 +215,6 @@ impl Session {
             }
         }
     }
-}
-
-/// What of it was not shown yet, of a monitor of which so many bytes were.
-fn fresh<'o>(shown: &mut u64, output: &'o VmConsoleOutput) -> &'o [u8] {
-    // A monitor that does not count has no positions either.
-    if output.taken.is_none() {
-        return &output.data;
-    }
-    let seen = shown.saturating_sub(output.position);
-    let seen = usize::try_from(seen).unwrap_or(usize::MAX);
-    *shown = (*shown).max(output.position.saturating_add(output.data.len() as u64));
-    output.data.get(seen..).unwrap_or_default()
 }
 
 async fn look(connection: &mut Connection, name: &str) -> Result<VmView, CliError> {
@@ -316,33 +302,5 @@ impl Drop for RawTerminal {
                 before,
             );
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_a_monitor_says_again_is_shown_once() {
-        let output = |position, data: &str, taken| VmConsoleOutput {
-            data: data.into(),
-            taken,
-            position,
-        };
-        let mut shown = 0;
-        assert_eq!(
-            fresh(&mut shown, &output(0, "login: ", Some(0))),
-            b"login: "
-        );
-        // A new call begins with all that is kept.
-        assert_eq!(
-            fresh(&mut shown, &output(0, "login: root", Some(0))),
-            b"root"
-        );
-        assert_eq!(fresh(&mut shown, &output(0, "login", Some(0))), b"");
-        assert_eq!(fresh(&mut shown, &output(11, "\n", Some(0))), b"\n");
-        // One that does not count says everything.
-        assert_eq!(fresh(&mut shown, &output(0, "login: ", None)), b"login: ");
     }
 }

@@ -26,6 +26,9 @@ fn tagged(tags: &[&str]) -> (World, VmId) {
 
 /// What each role may do that the one below may not, in the API's own words.
 const VIEWER: &[&str] = &[
+    "SessionGet",
+    "SignInLinkCreate",
+    "VmLoad",
     "RemoteList",
     "VmBackupList",
     "ScheduleList",

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use proto::admin::VmConsoleOutput;
+use crate::admin::VmConsoleOutput;
 
 /// Bytes that are on their way to the guest at most: what its monitor keeps for it.
 const UNDER_WAY_MAX: usize = 4096;
@@ -11,7 +11,7 @@ const WAITING_MAX: usize = 1 << 20;
 
 /// The typed bytes of one who looks at a console.
 #[derive(Debug, Default)]
-pub(super) struct Typeahead {
+pub struct Typeahead {
     /// Those under way first, then those that wait.
     bytes: VecDeque<u8>,
     under_way: usize,
@@ -23,24 +23,24 @@ pub(super) struct Typeahead {
 
 impl Typeahead {
     /// Takes what was typed; answers how much of it is lost, since the guest has not read for so long.
-    pub(super) fn push(&mut self, data: &[u8]) -> usize {
+    pub fn push(&mut self, data: &[u8]) -> usize {
         let fits = data.len().min(WAITING_MAX - self.bytes.len());
         self.bytes.extend(&data[..fits]);
         data.len() - fits
     }
 
     /// Whether more would be lost.
-    pub(super) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.bytes.len() > WAITING_MAX / 2
     }
 
     /// Whether the guest has all that was typed.
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
     /// What can be sent now; it is under way then.
-    pub(super) fn next(&mut self) -> Option<Vec<u8>> {
+    pub fn take_next(&mut self) -> Option<Vec<u8>> {
         let room = UNDER_WAY_MAX - self.under_way;
         let next: Vec<u8> = self
             .bytes
@@ -55,7 +55,7 @@ impl Typeahead {
     }
 
     /// Hears what the monitor says of the guest's port.
-    pub(super) fn hear(&mut self, output: &VmConsoleOutput) {
+    pub fn hear(&mut self, output: &VmConsoleOutput) {
         match output.taken {
             Some(taken) => {
                 let more = taken.saturating_sub(self.taken);
@@ -79,7 +79,7 @@ impl Typeahead {
 
     /// Begins with another monitor. Where the guest went on, it gets what had not reached it; one that booted anew did not
     /// ask for that: answers how many bytes it does not get.
-    pub(super) fn anew(&mut self, went_on: bool) -> usize {
+    pub fn anew(&mut self, went_on: bool) -> usize {
         let (bytes, lost) = match went_on {
             true => (std::mem::take(&mut self.bytes), 0),
             false => (VecDeque::new(), self.bytes.len()),
@@ -90,6 +90,18 @@ impl Typeahead {
         };
         lost
     }
+}
+
+/// The part of `output` that was not shown yet. `shown` counts the bytes shown from this monitor.
+pub fn fresh<'o>(shown: &mut u64, output: &'o VmConsoleOutput) -> &'o [u8] {
+    // A monitor that does not count has no positions either.
+    if output.taken.is_none() {
+        return &output.data;
+    }
+    let seen = shown.saturating_sub(output.position);
+    let seen = usize::try_from(seen).unwrap_or(usize::MAX);
+    *shown = (*shown).max(output.position.saturating_add(output.data.len() as u64));
+    output.data.get(seen..).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -108,44 +120,44 @@ mod tests {
         let mut ahead = Typeahead::default();
         let text: Vec<u8> = (0..10_000_u32).map(|number| number as u8).collect();
         assert_eq!(ahead.push(&text), 0);
-        let first = ahead.next().expect("the beginning");
+        let first = ahead.take_next().expect("the beginning");
         assert_eq!(first, text[..UNDER_WAY_MAX]);
-        assert_eq!(ahead.next(), None, "the monitor keeps no more");
+        assert_eq!(ahead.take_next(), None, "the monitor keeps no more");
         ahead.hear(&says(Some(0)));
         ahead.hear(&says(Some(100)));
         assert_eq!(
-            ahead.next().expect("as much again"),
+            ahead.take_next().expect("as much again"),
             text[UNDER_WAY_MAX..][..100]
         );
         assert_eq!(ahead.anew(true), 0);
         assert_eq!(
-            ahead.next().expect("all but those"),
+            ahead.take_next().expect("all but those"),
             text[100..][..UNDER_WAY_MAX]
         );
         // The new monitor counts from nothing.
         ahead.hear(&says(Some(1)));
-        assert_eq!(ahead.next().map(|next| next.len()), Some(1));
+        assert_eq!(ahead.take_next().map(|next| next.len()), Some(1));
     }
 
     #[test]
     fn a_guest_that_booted_anew_gets_nothing_that_was_typed_for_the_old_one() {
         let mut ahead = Typeahead::default();
         ahead.push(b"rm -r old\n");
-        ahead.next();
+        ahead.take_next();
         ahead.hear(&says(Some(4)));
         assert_eq!(ahead.anew(false), 6);
-        assert!(ahead.next().is_none() && ahead.is_empty());
+        assert!(ahead.take_next().is_none() && ahead.is_empty());
     }
 
     #[test]
     fn a_monitor_that_does_not_count_gets_everything_at_once() {
         let mut ahead = Typeahead::default();
         ahead.push(&vec![b'x'; 3 * UNDER_WAY_MAX]);
-        assert!(ahead.next().is_some());
+        assert!(ahead.take_next().is_some());
         ahead.hear(&says(None));
-        assert!(ahead.next().is_some() && ahead.next().is_some());
+        assert!(ahead.take_next().is_some() && ahead.take_next().is_some());
         assert_eq!(ahead.anew(true), 0);
-        assert_eq!(ahead.next(), None, "none of it twice");
+        assert_eq!(ahead.take_next(), None, "none of it twice");
     }
 
     #[test]
@@ -153,5 +165,28 @@ mod tests {
         let mut ahead = Typeahead::default();
         assert_eq!(ahead.push(&vec![b'x'; WAITING_MAX + 7]), 7);
         assert_eq!(ahead.push(b"more"), 4);
+    }
+
+    #[test]
+    fn what_a_monitor_says_again_is_shown_once() {
+        let output = |position, data: &str, taken| VmConsoleOutput {
+            data: data.into(),
+            taken,
+            position,
+        };
+        let mut shown = 0;
+        assert_eq!(
+            fresh(&mut shown, &output(0, "login: ", Some(0))),
+            b"login: "
+        );
+        // A new call begins with all that is kept.
+        assert_eq!(
+            fresh(&mut shown, &output(0, "login: root", Some(0))),
+            b"root"
+        );
+        assert_eq!(fresh(&mut shown, &output(0, "login", Some(0))), b"");
+        assert_eq!(fresh(&mut shown, &output(11, "\n", Some(0))), b"\n");
+        // One that does not count says everything.
+        assert_eq!(fresh(&mut shown, &output(0, "login: ", None)), b"login: ");
     }
 }

@@ -1,0 +1,59 @@
+//! Builds the HTTP client for the OIDC provider and the alert webhook.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The longest that one request may take.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why an HTTP client cannot be built.
+#[derive(Debug, thiserror::Error)]
+pub enum HttpClientError {
+    /// The CA file is unreadable or holds no certificate.
+    #[error("cannot use the CA file {}: {why}", path.display())]
+    CaFile {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        why: String,
+    },
+    /// TLS cannot be set up.
+    #[error("cannot create an HTTP client: {0}")]
+    Build(#[from] reqwest::Error),
+}
+
+/// A client that trusts the certificates in `ca_file`, or else the host's. It follows no redirects, because they could
+/// send a secret to another server.
+///
+/// # Errors
+/// See [`HttpClientError`].
+pub fn build(ca_file: Option<&Path>) -> Result<reqwest::Client, HttpClientError> {
+    let mut builder = reqwest::Client::builder()
+        .redirect(reqwest::redirect::Policy::none())
+        .user_agent(concat!("clusterd/", env!("CARGO_PKG_VERSION")))
+        .timeout(TIMEOUT);
+    if let Some(path) = ca_file {
+        let unusable = |why: String| HttpClientError::CaFile {
+            path: path.to_owned(),
+            why,
+        };
+        let pem = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
+        let roots = reqwest::Certificate::from_pem_bundle(&pem)
+            .map_err(|error| unusable(error.to_string()))?;
+        if roots.is_empty() {
+            return Err(unusable("it contains no PEM certificate".into()));
+        }
+        builder = roots.into_iter().fold(
+            builder.tls_built_in_root_certs(false),
+            reqwest::ClientBuilder::add_root_certificate,
+        );
+    }
+    Ok(builder.build()?)
+}
+
+/// An error with its causes. A request error alone says only that the request failed.
+pub fn describe(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    let texts: Vec<String> = causes.map(ToString::to_string).collect();
+    texts.join(": ")
+}
