@@ -1,0 +1,1 @@
+"""Shared code of the API tests: local clusters, a REST client and waiting."""
