@@ -1,0 +1,24 @@
+// Generates the API's types and its table of operations from the OpenAPI document.
+// Usage: npm run generate [-- OPENAPI_JSON]
+import { readFileSync, writeFileSync } from "node:fs";
+import { argv } from "node:process";
+import openapiTS, { astToString } from "openapi-typescript";
+
+const HEADER = "// Generated from docs/openapi.json by `npm run generate`. Do not edit.\n";
+const document = JSON.parse(readFileSync(argv[2] ?? "../../docs/openapi.json", "utf8"));
+
+const rows = Object.entries(document.paths).flatMap(([path, methods]) =>
+  Object.entries(methods)
+    .filter(([, operation]) => operation["x-role"])
+    .map(([method, operation]) => {
+      const row = [method.toUpperCase(), path, operation["x-role"]];
+      return `  ${operation.operationId}: ${JSON.stringify(row)},\n`;
+    }),
+);
+writeFileSync(
+  "src/api/routes.gen.ts",
+  `${HEADER}\n/** The method, path and least role of each operation. */\nexport const ROUTES = {\n${rows.join("")}} as const;\n`,
+);
+
+const types = await openapiTS(document, { defaultNonNullable: false });
+writeFileSync("src/api/schema.gen.ts", HEADER + astToString(types));

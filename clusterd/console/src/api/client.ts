@@ -1,0 +1,125 @@
+// Sends typed requests to the REST API.
+import { toast } from "../ui/toast";
+import { ROUTES } from "./routes.gen";
+import { quorumLost, reachable, session, sessionEnded } from "./state";
+import type { Operation, Reply, RequestArgument } from "./types";
+
+/** A change whose connection fails is sent this often. Its idempotency key makes that safe. */
+const CHANGE_ATTEMPTS = 3;
+const RETRY_DELAY_MS = 500;
+
+/** A refusal by the server or, with status 0, a connection failure. */
+export class ApiError extends Error {
+  constructor(
+    readonly status: number,
+    readonly code: string,
+    message: string,
+  ) {
+    super(message);
+  }
+}
+
+type Scalar = string | number | boolean | null | undefined;
+
+interface AnyRequest {
+  path?: Record<string, string | number>;
+  query?: Record<string, Scalar | Scalar[]>;
+  body?: unknown;
+  ifMatch?: number;
+  signal?: AbortSignal;
+}
+
+/** Dispatches `change` after each successful change, so that visible data can be reloaded. */
+export const changes = new EventTarget();
+
+/** Calls an operation. Shows the server's warning, if any, and throws an `ApiError` on failure. */
+export async function call<Op extends Operation>(operation: Op, ...[typed]: RequestArgument<Op>): Promise<Reply<Op>> {
+  const request = (typed ?? {}) as AnyRequest;
+  const method = ROUTES[operation][0];
+  if (method === "GET") return (await read(operation, request)) as Reply<Op>;
+
+  const headers = new Headers({ "Idempotency-Key": crypto.randomUUID() });
+  if (request.ifMatch !== undefined) headers.set("If-Match", `"${request.ifMatch}"`);
+  if (method !== "DELETE") headers.set("Content-Type", "application/json");
+  const body = method === "DELETE" ? undefined : JSON.stringify(request.body ?? {});
+  for (let attempt = 1; ; attempt++) {
+    try {
+      const reply = await send(address(operation, request), { method, headers, body, signal: request.signal });
+      if (!(request.body as { dry_run?: boolean } | undefined)?.dry_run) changes.dispatchEvent(new Event("change"));
+      return reply as Reply<Op>;
+    } catch (error) {
+      if (!(error instanceof ApiError) || error.status !== 0 || attempt === CHANGE_ATTEMPTS) throw error;
+      await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
+    }
+  }
+}
+
+/** Without a quorum, reads return the node's last known state. The shell then shows a banner that says so. */
+function read(operation: Operation, request: AnyRequest) {
+  // The cluster status must ask for a quorum, or the console would never learn that it is back.
+  const stale = quorumLost.peek() && operation !== "ClusterStatus";
+  const query = stale ? { ...request.query, stale_ok: true } : request.query;
+  return send(address(operation, { ...request, query }), { signal: request.signal });
+}
+
+/** Returns an operation's URL, for event streams, WebSockets and uploads. */
+export function url<Op extends Operation>(operation: Op, ...[request]: RequestArgument<Op>): string {
+  return address(operation, (request ?? {}) as AnyRequest);
+}
+
+function address(operation: Operation, { path = {}, query = {} }: AnyRequest): string {
+  const search = new URLSearchParams();
+  for (const [name, values] of Object.entries(query)) {
+    for (const value of [values].flat()) {
+      if (value !== undefined && value !== null && value !== "") search.append(name, String(value));
+    }
+  }
+  const filled = ROUTES[operation][1].replace(/\{(\w+)\}/g, (_, name: string) => encodeURIComponent(path[name] ?? ""));
+  return search.size > 0 ? `${filled}?${search.toString()}` : filled;
+}
+
+/** Sends a request to any path, and returns its JSON. */
+export async function send(path: string, init?: RequestInit): Promise<unknown> {
+  let response: Response;
+  let text: string;
+  try {
+    response = await fetch(path, init);
+    text = await response.text();
+  } catch (error) {
+    if (error instanceof DOMException && error.name === "AbortError") throw error;
+    reachable.value = false;
+    throw new ApiError(0, "", "The node that serves this console does not respond.");
+  }
+  reachable.value = true;
+  if (response.status === 401 && session.peek()) {
+    sessionEnded.value = true;
+    session.value = null;
+  }
+  if (!response.ok) throw parseError(response.status, text);
+  const warning = response.headers.get("Baton-Warning");
+  if (warning) toast(warning, "warn");
+  return text ? JSON.parse(text) : undefined;
+}
+
+/** Converts the body of an error response. */
+export function parseError(status: number, text: string): ApiError {
+  try {
+    const { error } = JSON.parse(text) as { error: { code: string; message: string } };
+    return new ApiError(status, error.code, error.message);
+  } catch {
+    // A proxy in front of the node answers in its own format.
+    return new ApiError(status, "", `The server answered with HTTP status ${status}.`);
+  }
+}
+
+/** Collects all pages of a list. `page` receives the page token and returns the items and `next_page`. */
+export async function allPages<Item>(page: (token: string) => Promise<[Item[], string]>): Promise<Item[]> {
+  const all: Item[] = [];
+  let token = "";
+  do {
+    const [items, next] = await page(token);
+    all.push(...items);
+    token = next;
+  } while (token);
+  return all;
+}

@@ -1,0 +1,6 @@
+// The networks section.
+import { Page } from "../ui/layout";
+
+export default function Networks() {
+  return <Page title="Networks" />;
+}

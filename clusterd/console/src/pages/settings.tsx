@@ -1,0 +1,6 @@
+// The settings section.
+import { Page } from "../ui/layout";
+
+export default function Settings() {
+  return <Page title="Settings" />;
+}

@@ -1,0 +1,217 @@
+// Labeled form fields. The browser validates them before a form is submitted.
+import type { ComponentChildren } from "preact";
+import { useEffect, useId, useRef, useState } from "preact/hooks";
+import { parseDuration, parsePairs, parseSize } from "../lib/parse";
+
+interface Binding<Value> {
+  value: Value;
+  onChange: (value: Value) => void;
+}
+
+/** Holds a form's values. `<TextField label="Name" {...field("name")} />` connects a field to one of them. */
+export function useForm<Values extends object>(initial: Values) {
+  const [values, setValues] = useState(initial);
+  const update = (changed: Partial<Values>) => setValues((old) => ({ ...old, ...changed }));
+  const field = <Key extends keyof Values>(key: Key): Binding<Values[Key]> => ({
+    value: values[key],
+    onChange: (value) => setValues((old) => ({ ...old, [key]: value })),
+  });
+  return { values, field, update };
+}
+
+interface FieldProps {
+  label: string;
+  hint?: ComponentChildren;
+  required?: boolean;
+  disabled?: boolean;
+}
+
+/** Labels any control. */
+export function Field(
+  props: FieldProps & { children: (control: { id: string; "aria-describedby"?: string }) => ComponentChildren },
+) {
+  const id = useId();
+  const hintId = props.hint ? `${id}-hint` : undefined;
+  return (
+    <div class="field">
+      <label for={id}>{props.label}</label>
+      {props.children({ id, "aria-describedby": hintId })}
+      {props.hint && <small id={hintId}>{props.hint}</small>}
+    </div>
+  );
+}
+
+interface TextProps extends FieldProps, Binding<string> {
+  placeholder?: string;
+  secret?: boolean;
+  /** Makes it a text area of this height. */
+  rows?: number;
+  suggestions?: readonly string[];
+  /** Why the value is invalid, if it is. */
+  problem?: string | false;
+}
+
+export function TextField({ label, hint, onChange, secret, rows, suggestions, problem, ...rest }: TextProps) {
+  const control = useRef<HTMLInputElement & HTMLTextAreaElement>(null);
+  const listId = useId();
+  useEffect(() => control.current?.setCustomValidity(problem || ""), [problem]);
+  const shared = {
+    ...rest,
+    ref: control,
+    spellcheck: false,
+    autocomplete: "off",
+    onInput: () => onChange(control.current?.value ?? ""),
+  };
+  return (
+    <Field label={label} hint={hint}>
+      {(ids) => (
+        <>
+          {rows && <textarea {...ids} {...shared} rows={rows} />}
+          {!rows && secret && <input {...ids} {...shared} type="password" />}
+          {!rows && !secret && <input {...ids} {...shared} type="text" list={suggestions && listId} />}
+          {suggestions && (
+            <datalist id={listId}>
+              {suggestions.map((value) => (
+                <option key={value} value={value} />
+              ))}
+            </datalist>
+          )}
+        </>
+      )}
+    </Field>
+  );
+}
+
+function parsedField(parse: (text: string) => unknown, problem: string) {
+  return (props: TextProps) => (
+    <TextField problem={props.value !== "" && parse(props.value) === undefined && problem} {...props} />
+  );
+}
+
+/** These hold text. Convert it with the functions of lib/parse.ts. */
+export const SizeField = parsedField(parseSize, "Enter a size with a unit, such as 512M or 20G.");
+export const DurationField = parsedField(parseDuration, "Enter a duration, such as 90s, 10m, 2h or 30d.");
+export const PairsField = parsedField(parsePairs, "Enter KEY=VALUE pairs, separated by commas.");
+
+/** A whole number, held as text so that it can be empty. */
+export function NumberField(
+  props: FieldProps & Binding<string> & { min?: number; max?: number; placeholder?: string },
+) {
+  const { label, hint, onChange, ...rest } = props;
+  return (
+    <Field label={label} hint={hint}>
+      {(ids) => <input {...ids} min={0} {...rest} type="number" onInput={(e) => onChange(e.currentTarget.value)} />}
+    </Field>
+  );
+}
+
+/** A value, or a value and its text. */
+export type Option<Value extends string> = Value | readonly [Value, string];
+
+const optionParts = <Value extends string>(option: Option<Value>): readonly [Value, string] =>
+  typeof option === "string" ? [option, option] : option;
+
+export function SelectField<Value extends string>(
+  props: FieldProps & Binding<Value> & { options: readonly Option<NoInfer<Value>>[] },
+) {
+  const { label, hint, onChange, options, ...rest } = props;
+  return (
+    <Field label={label} hint={hint}>
+      {(ids) => (
+        <select {...ids} {...rest} onChange={(event) => onChange(event.currentTarget.value as Value)}>
+          {options.map(optionParts).map(([value, text]) => (
+            <option key={value} value={value}>
+              {text}
+            </option>
+          ))}
+        </select>
+      )}
+    </Field>
+  );
+}
+
+export function CheckField({ label, hint, value, onChange, ...rest }: FieldProps & Binding<boolean>) {
+  const id = useId();
+  return (
+    <div class="check">
+      <input
+        {...rest}
+        id={id}
+        type="checkbox"
+        checked={value}
+        aria-describedby={hint ? `${id}-hint` : undefined}
+        onChange={(event) => onChange(event.currentTarget.checked)}
+      />
+      <label for={id}>{label}</label>
+      {hint && <small id={`${id}-hint`}>{hint}</small>}
+    </div>
+  );
+}
+
+/** Selects any number of a few options. */
+export function ChoicesField(props: FieldProps & Binding<string[]> & { options: readonly string[] }) {
+  const { label, hint, value, onChange, options } = props;
+  const toggle = (option: string) =>
+    onChange(value.includes(option) ? value.filter((other) => other !== option) : [...value, option]);
+  return (
+    <fieldset class="field" disabled={props.disabled}>
+      <legend>{label}</legend>
+      <div class="choices">
+        {[...new Set([...options, ...value])].map((option) => (
+          <label key={option}>
+            <input type="checkbox" checked={value.includes(option)} onChange={() => toggle(option)} />
+            {option}
+          </label>
+        ))}
+        {options.length + value.length === 0 && <span class="muted">None available</span>}
+      </div>
+      {hint && <small>{hint}</small>}
+    </fieldset>
+  );
+}
+
+/** Places fields side by side, if there is room. */
+export function FieldRow({ children }: { children: ComponentChildren }) {
+  return <div class="field-row">{children}</div>;
+}
+
+/** Hides rarely needed fields until the user asks for them. */
+export function Advanced({ title = "Advanced", children }: { title?: string; children: ComponentChildren }) {
+  return (
+    <details class="advanced">
+      <summary>{title}</summary>
+      <div class="stack">{children}</div>
+    </details>
+  );
+}
+
+/** A filter above a table. */
+export function FilterInput({ label, value, onChange }: { label: string } & Binding<string>) {
+  return (
+    <input
+      type="search"
+      class="filter"
+      aria-label={label}
+      placeholder={label}
+      value={value}
+      onInput={(event) => onChange(event.currentTarget.value)}
+    />
+  );
+}
+
+/** A choice above a table. */
+export function FilterSelect(props: { label: string; options: readonly Option<string>[] } & Binding<string>) {
+  return (
+    <select
+      aria-label={props.label}
+      value={props.value}
+      onChange={(event) => props.onChange(event.currentTarget.value)}
+    >
+      {props.options.map(optionParts).map(([value, text]) => (
+        <option key={value} value={value}>
+          {text}
+        </option>
+      ))}
+    </select>
+  );
+}
