@@ -64,7 +64,7 @@ function read(operation: Operation, request: AnyRequest) {
 
 /** Returns an operation's URL, for event streams, WebSockets and uploads. */
 export function url<Op extends Operation>(operation: Op, ...[request]: RequestArgument<Op>): string {
-  return address(operation, (request ?? {}) as AnyRequest);
+  return address(operation, request ?? {});
 }
 
 function address(operation: Operation, { path = {}, query = {} }: AnyRequest): string {

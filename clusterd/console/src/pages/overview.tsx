@@ -1,6 +1,121 @@
-// The overview section.
-import { Page } from "../ui/layout";
+// The first page: the cluster's health and capacity, a map of its nodes and VMs, and recent events.
+import { cluster } from "../api/state";
+import type { Schema } from "../api/types";
+import { capitalize, count, mebibytes, number } from "../lib/format";
+import { href } from "../lib/router";
+import { Meter, Time } from "../ui/badge";
+import { Card, Page, Stat } from "../ui/layout";
+import { Loading, Notice } from "../ui/states";
+import { EventFeed } from "./events/feed";
+import { ClusterMap } from "./overview/map";
+import "./overview/overview.css";
+
+/** Further alerts are folded, so that the map stays in view. */
+const ALERTS_SHOWN = 3;
+
+type Status = Schema<"ClusterStatusReply">;
 
 export default function Overview() {
-  return <Page title="Overview" />;
+  const status = cluster.value;
+  return (
+    <Page title="Overview">
+      {status ? (
+        <>
+          <Figures status={status} />
+          <Alerts alerts={status.alerts} />
+          <div class="overview">
+            <ClusterMap />
+            <Card flush title="Recent events" actions={<a href={href("events")}>All events</a>}>
+              <EventFeed limit={8} />
+            </Card>
+          </div>
+        </>
+      ) : (
+        <Loading />
+      )}
+    </Page>
+  );
+}
+
+function Figures({ status }: { status: Status }) {
+  const { quorum, tolerates_one_loss, memory_committed_mib, memory_mib, vcpus_committed, cpus } = status;
+  const tolerates = quorum && tolerates_one_loss;
+  return (
+    <div class="stats">
+      <Stat label="Quorum" value={quorum ? "Established" : "Lost"} tone={quorum ? "ok" : "bad"}>
+        {quorum
+          ? `${status.nodes_up} of ${count(status.nodes_all, "node")} up, leader ${status.leader}`
+          : `Needs ${Math.floor(status.voters.length / 2) + 1} of ${count(status.voters.length, "voter")}`}
+      </Stat>
+      <Stat label="Failure tolerance" value={tolerates ? "Protected" : "At risk"} tone={tolerates ? "ok" : "warn"}>
+        {tolerates ? (
+          "Any one node can fail"
+        ) : (
+          <a href={href("ha")} title={status.tolerates_why_not}>
+            See what a node loss would do
+          </a>
+        )}
+      </Stat>
+      <Stat
+        label="Virtual machines"
+        value={
+          <>
+            {number(status.vms_running)} <small>of {number(status.vms_all)} running</small>
+          </>
+        }
+      >
+        {status.migrations_active} migrating, {status.migrations_queued} queued
+      </Stat>
+      <Stat
+        label="Memory assigned"
+        value={
+          <>
+            {mebibytes(memory_committed_mib)} <small>of {mebibytes(memory_mib)}</small>
+          </>
+        }
+      >
+        <Meter label="Memory assigned" value={memory_committed_mib} max={memory_mib} />
+      </Stat>
+      <Stat
+        label="vCPUs assigned"
+        value={
+          <>
+            {number(vcpus_committed)} <small>on {count(cpus, "CPU")}</small>
+          </>
+        }
+      >
+        {(vcpus_committed / (cpus || 1)).toFixed(1)} vCPUs per CPU
+      </Stat>
+    </div>
+  );
+}
+
+function Alerts({ alerts }: { alerts: Status["alerts"] }) {
+  if (alerts.length === 0) return null;
+  const notices = alerts.map(({ kind, text, since_at }) => (
+    <Notice
+      key={kind + text}
+      tone="warn"
+      action={
+        since_at && (
+          <small class="alert-time">
+            <Time at={since_at} />
+          </small>
+        )
+      }
+    >
+      {capitalize(text)} <code>{kind}</code>
+    </Notice>
+  ));
+  return (
+    <section class="alerts" aria-label="Alerts">
+      {notices.slice(0, ALERTS_SHOWN)}
+      {alerts.length > ALERTS_SHOWN && (
+        <details class="advanced">
+          <summary>{count(alerts.length - ALERTS_SHOWN, "more alert")}</summary>
+          <div class="alerts">{notices.slice(ALERTS_SHOWN)}</div>
+        </details>
+      )}
+    </section>
+  );
 }

@@ -3,7 +3,7 @@ import type { ComponentChildren } from "preact";
 import { useEffect, useId, useRef, useState } from "preact/hooks";
 import { parseDuration, parsePairs, parseSize } from "../lib/parse";
 
-interface Binding<Value> {
+export interface Binding<Value> {
   value: Value;
   onChange: (value: Value) => void;
 }

@@ -1,0 +1,169 @@
+// The actions on a node, and their dialogs. drain-plan.tsx has the dialog of a drain.
+import { LogOut, PowerOff, Tag, Trash2, Undo2 } from "lucide-preact";
+import { call } from "../../api/client";
+import type { Schema } from "../../api/types";
+import { clusterctl } from "../../lib/command";
+import { count, pairs } from "../../lib/format";
+import { parsePairs } from "../../lib/parse";
+import { href, navigate } from "../../lib/router";
+import { Button } from "../../ui/button";
+import { FormDialog, openDialog } from "../../ui/dialog";
+import { CheckField, PairsField, useForm } from "../../ui/form";
+import { Menu, MenuItem } from "../../ui/menu";
+import { Notice } from "../../ui/states";
+import { toast } from "../../ui/toast";
+import { DrainDialog } from "./drain-plan";
+
+export type Node = Schema<"NodeView">;
+
+const CORDONED: readonly Node["state"][] = ["draining", "drained", "leaving", "quarantined"];
+
+export function NodeActions({ node, small }: { node: Node; small?: boolean }) {
+  const { name, state } = node;
+  const drain = () => openDialog(<DrainDialog node={name} />);
+  const cordoned = CORDONED.includes(state);
+  return (
+    <>
+      {cordoned ? (
+        <Button
+          small={small}
+          icon={Undo2}
+          operation="NodeUncordon"
+          onClick={() => openDialog(<UncordonDialog node={node} />)}
+        >
+          Uncordon
+        </Button>
+      ) : (
+        <Button
+          small={small}
+          icon={LogOut}
+          operation="NodeDrain"
+          disabled={node.role === "witness" && "A witness runs no VMs"}
+          onClick={drain}
+        >
+          Drain
+        </Button>
+      )}
+      <Menu small={small} label={`More actions for ${name}`}>
+        {state === "draining" && (
+          <MenuItem icon={LogOut} operation="NodeDrain" onClick={drain}>
+            Plan the drain again
+          </MenuItem>
+        )}
+        {state === "lost" && (
+          <MenuItem icon={Undo2} operation="NodeUncordon" onClick={() => openDialog(<UncordonDialog node={node} />)}>
+            Uncordon
+          </MenuItem>
+        )}
+        <MenuItem icon={Tag} operation="NodeLabel" onClick={() => openDialog(<LabelsDialog node={node} />)}>
+          Edit labels
+        </MenuItem>
+        <MenuItem
+          icon={PowerOff}
+          operation="NodeConfirmOff"
+          disabled={state !== "lost" && "Only for a lost node"}
+          onClick={() => openDialog(<ConfirmOffDialog name={name} />)}
+        >
+          Confirm power-off
+        </MenuItem>
+        <MenuItem danger icon={Trash2} operation="NodeRemove" onClick={() => openDialog(<RemoveDialog name={name} />)}>
+          Remove
+        </MenuItem>
+      </Menu>
+    </>
+  );
+}
+
+function UncordonDialog({ node: { name, state } }: { node: Node }) {
+  const { values, field } = useForm({ failback: false });
+  const submit = async () => {
+    const { failback } = await call("NodeUncordon", { path: { node: name }, body: values });
+    const staying = failback.filter(({ how }) => how === "none");
+    const returning = failback.length - staying.length;
+    toast(`${name} accepts VMs again${returning > 0 ? `, and ${count(returning, "VM")} will return` : ""}`);
+    if (staying[0]) toast(`${count(staying.length, "VM")} cannot return. ${staying[0].vm}: ${staying[0].why}`, "warn");
+  };
+  return (
+    <FormDialog
+      title={`Uncordon ${name}`}
+      action="Uncordon"
+      operation="NodeUncordon"
+      command={clusterctl("uncordon", [name], values)}
+      onSubmit={submit}
+    >
+      <p>
+        {name} will accept VMs again.{state === "draining" && " Its drain is cancelled."}
+        {state === "leaving" && " Its removal is cancelled."}
+      </p>
+      <CheckField
+        label="Fail back"
+        hint="Migrate back the VMs that its last drain moved away."
+        {...field("failback")}
+      />
+    </FormDialog>
+  );
+}
+
+function LabelsDialog({ node: { name, labels } }: { node: Node }) {
+  const { values, field } = useForm({ labels: pairs(labels).join(", ") });
+  const set = parsePairs(values.labels) ?? labels;
+  const remove = Object.keys(labels).filter((key) => !Object.hasOwn(set, key));
+  return (
+    <FormDialog
+      title={`Labels of ${name}`}
+      action="Save"
+      operation="NodeLabel"
+      command={clusterctl("node label", [name, ...pairs(set)], { remove: remove.join() })}
+      onSubmit={() => call("NodeLabel", { path: { node: name }, body: { set, remove } })}
+    >
+      <PairsField
+        label="Labels"
+        placeholder="fault-domain=rack-1, gpu=yes"
+        hint="Placement rules can select labels. The label fault-domain names the node's rack or room."
+        {...field("labels")}
+      />
+    </FormDialog>
+  );
+}
+
+function ConfirmOffDialog({ name }: { name: string }) {
+  const { field } = useForm({ checked: false });
+  return (
+    <FormDialog
+      title={`Confirm that ${name} is off`}
+      action="Confirm power-off"
+      danger
+      operation="NodeConfirmOff"
+      command={clusterctl("node confirm-off", [name])}
+      onSubmit={() => call("NodeConfirmOff", { path: { node: name } })}
+    >
+      <Notice tone="warn">
+        Its VMs on unfenced storage will restart on other nodes. If the host still runs, two hosts write to the same
+        disks and corrupt them.
+      </Notice>
+      <CheckField label={`I have checked that ${name} is powered off`} required {...field("checked")} />
+    </FormDialog>
+  );
+}
+
+function RemoveDialog({ name }: { name: string }) {
+  const { values, field } = useForm({ force: false });
+  const submit = async () => {
+    await call("NodeRemove", { path: { node: name }, query: values });
+    toast(`Removing ${name}`);
+    navigate(href("nodes"));
+  };
+  return (
+    <FormDialog
+      title={`Remove ${name}`}
+      action="Remove node"
+      danger
+      operation="NodeRemove"
+      command={clusterctl("node remove", [name], values)}
+      onSubmit={submit}
+    >
+      <p>The node must be empty, so drain it first. To return, it needs a new join token.</p>
+      <CheckField label="Remove it even if stopped VMs have disks that only this node can access" {...field("force")} />
+    </FormDialog>
+  );
+}

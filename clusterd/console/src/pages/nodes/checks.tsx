@@ -1,0 +1,84 @@
+// The health checks of a node's host, and the sandbox of each VM on it.
+import { RefreshCw } from "lucide-preact";
+import { useState } from "preact/hooks";
+import { call } from "../../api/client";
+import { ONCE, useLoad } from "../../api/query";
+import type { Schema } from "../../api/types";
+import { capitalize } from "../../lib/format";
+import { Badge, ObjectLink, StateBadge, toneOf } from "../../ui/badge";
+import { Button } from "../../ui/button";
+import { Card } from "../../ui/layout";
+import { Loaded } from "../../ui/states";
+import { type Column, Table } from "../../ui/table";
+
+const CHECK_COLUMNS: Column<Schema<"Finding">>[] = [
+  { title: "Check", value: ({ name }) => name },
+  {
+    title: "Result",
+    value: ({ state }) => state,
+    cell: ({ state }) => <StateBadge state={state === "ok" ? "passed" : state} tone={toneOf(state)} />,
+  },
+  {
+    title: "Detail",
+    kind: "text",
+    cell: (finding) => (
+      <>
+        {finding.detail}
+        {finding.try && <p class="muted">To fix it: {finding.try}</p>}
+      </>
+    ),
+  },
+];
+
+const SANDBOX_COLUMNS: Column<Schema<"MonitorCheck">>[] = [
+  { title: "VM", value: ({ vm }) => vm, cell: ({ vm }) => <ObjectLink kind="vm" name={vm} /> },
+  { title: "Process", kind: "number", value: ({ pid }) => pid },
+  {
+    title: "Measures",
+    kind: "text",
+    cell: ({ measures }) => (
+      <span class="tags">
+        {measures.map(({ name, applied, detail }) => (
+          <span key={name} title={capitalize(detail)}>
+            <Badge tone={applied ? "ok" : "warn"}>{applied ? name : `no ${name}`}</Badge>
+          </span>
+        ))}
+      </span>
+    ),
+  },
+];
+
+export function Checks({ node }: { node: string }) {
+  const [run, setRun] = useState(0);
+  const query = useLoad(`${node} ${run}`, (signal) => call("NodeCheck", { path: { node }, signal }), ONCE);
+  const monitors = query.data?.monitors ?? [];
+  return (
+    <>
+      <Card
+        flush
+        title="Host checks"
+        actions={
+          <Button small icon={RefreshCw} onClick={() => setRun(run + 1)}>
+            Run again
+          </Button>
+        }
+      >
+        <Loaded query={query}>
+          {({ checks }) => (
+            <Table
+              label="Host checks"
+              rows={checks}
+              columns={CHECK_COLUMNS}
+              rowKey={({ name, detail }) => name + detail}
+            />
+          )}
+        </Loaded>
+      </Card>
+      {monitors.length > 0 && (
+        <Card flush title="VM sandboxes">
+          <Table label="VM sandboxes" rows={monitors} columns={SANDBOX_COLUMNS} rowKey={({ pid }) => pid} />
+        </Card>
+      )}
+    </>
+  );
+}

@@ -1,0 +1,138 @@
+// One node: its load, drain, VMs and events.
+import { Monitor } from "lucide-preact";
+import { useMemo } from "preact/hooks";
+import { useQuery } from "../../api/query";
+import { useVms, type VmSummary } from "../../api/vms";
+import { capitalize, count, duration, list, mebibytes, NONE, pairs, percent } from "../../lib/format";
+import { href } from "../../lib/router";
+import { Meter, ObjectLink, StateBadge, Tags } from "../../ui/badge";
+import { Card, Page, Properties, Stat, Tabs } from "../../ui/layout";
+import { Empty, Loaded, Notice } from "../../ui/states";
+import { type Column, Table } from "../../ui/table";
+import { EventFeed } from "../events/feed";
+import { type Node, NodeActions } from "./actions";
+import { Checks } from "./checks";
+import { DrainStatus } from "./drain-status";
+
+export function NodePage({ name, tab }: { name: string; tab: string | undefined }) {
+  const query = useQuery("NodeGet", { path: { node: name } });
+  const node = query.data;
+  const [summary, checks] = [href("nodes", name), href("nodes", name, "checks")];
+  return (
+    <Page
+      title={name}
+      parent={["Nodes", href("nodes")]}
+      badge={node && <StateBadge state={node.state} />}
+      actions={node && <NodeActions node={node} />}
+    >
+      <Loaded query={query}>
+        {(node) => (
+          <>
+            <Tabs
+              tabs={[
+                ["Summary", summary],
+                ["Checks", checks],
+              ]}
+              current={tab === "checks" ? checks : summary}
+            />
+            {tab === "checks" ? <Checks node={name} /> : <Summary node={node} />}
+          </>
+        )}
+      </Loaded>
+    </Page>
+  );
+}
+
+function Summary({ node }: { node: Node }) {
+  const { name, note, serves, memory_committed_mib, memory_mib } = node;
+  return (
+    <>
+      {note && <Notice tone={node.state === "lost" ? "bad" : "info"}>{capitalize(note)}</Notice>}
+      {serves.length > 0 && (
+        <Notice tone="warn">
+          These VMs still fetch memory from {name}, and fail if it does: {list(serves)}
+        </Notice>
+      )}
+      <DrainStatus node={node} />
+      <div class="stats">
+        <Stat label="Virtual machines" value={node.vms}>
+          {node.migrations_in} arriving, {node.migrations_out} leaving
+        </Stat>
+        <Stat label="CPU load" value={percent(node.cpu_load)}>
+          <Meter label="CPU load" value={node.cpu_load} max={1} text="" />
+        </Stat>
+        <Stat
+          label="Memory assigned"
+          value={
+            <>
+              {mebibytes(memory_committed_mib)} <small>of {mebibytes(memory_mib)}</small>
+            </>
+          }
+        >
+          <Meter label="Memory assigned" value={memory_committed_mib} max={memory_mib} />
+        </Stat>
+        <Stat label="vCPUs assigned" value={node.vcpus_committed}>
+          on {count(node.cpus, "CPU")}
+        </Stat>
+      </div>
+      <div class="columns">
+        <div class="stack">
+          <NodeVms node={name} />
+          <Card title="Details">
+            <Properties
+              items={{
+                Address: node.address,
+                Role: node.leader ? `${node.role}, leader` : node.role,
+                Labels: <Tags tags={pairs(node.labels)} />,
+                CPU: node.cpu_model,
+                Version: node.version,
+                QEMU: node.qemu || "Not available",
+                "Lease margin": node.lease_slack_ms < 0 ? NONE : duration(node.lease_slack_ms),
+              }}
+            />
+          </Card>
+        </div>
+        <Card
+          flush
+          title="Recent events"
+          actions={<a href={`${href("events")}?object=node/${encodeURIComponent(name)}`}>All events</a>}
+        >
+          <EventFeed object={`node/${name}`} />
+        </Card>
+      </div>
+    </>
+  );
+}
+
+const VM_COLUMNS: Column<VmSummary>[] = [
+  { title: "Name", value: ({ name }) => name, cell: ({ name }) => <ObjectLink kind="vm" name={name} /> },
+  { title: "State", value: ({ state }) => state, cell: ({ state }) => <StateBadge state={state} /> },
+  { title: "vCPUs", kind: "number", value: ({ vcpus }) => vcpus },
+  {
+    title: "Memory",
+    kind: "number",
+    value: ({ memory_mib }) => memory_mib,
+    cell: ({ memory_mib }) => mebibytes(memory_mib),
+  },
+];
+
+function NodeVms({ node }: { node: string }) {
+  const query = useVms();
+  const rows = useMemo(() => (query.data ?? []).filter((vm) => vm.node === node), [query.data, node]);
+  return (
+    <Card flush title="Virtual machines">
+      <Loaded query={query}>
+        {() => (
+          <Table
+            label={`VMs on ${node}`}
+            rows={rows}
+            columns={VM_COLUMNS}
+            rowKey={({ name }) => name}
+            sortBy="Name"
+            empty={<Empty icon={Monitor} title="No VMs on this node" />}
+          />
+        )}
+      </Loaded>
+    </Card>
+  );
+}

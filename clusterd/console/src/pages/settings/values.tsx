@@ -1,0 +1,122 @@
+// Shows the cluster settings by group, and edits one group at a time.
+import { Pencil } from "lucide-preact";
+import { call } from "../../api/client";
+import { useQuery } from "../../api/query";
+import type { Schema } from "../../api/types";
+import { clusterctl } from "../../lib/command";
+import { number } from "../../lib/format";
+import { Button } from "../../ui/button";
+import { FormDialog, openDialog } from "../../ui/dialog";
+import { type Binding, NumberField, SelectField, TextField, useForm } from "../../ui/form";
+import { Card } from "../../ui/layout";
+import { Loaded } from "../../ui/states";
+import { toast } from "../../ui/toast";
+import { GROUPS, type Name, type Setting, SETTINGS } from "./catalog";
+import "./values.css";
+
+type Settings = Schema<"Settings">;
+type Value = Settings[Name];
+
+const namesIn = (group: string) => (Object.keys(SETTINGS) as Name[]).filter((name) => SETTINGS[name].group === group);
+
+function show(value: Value, { unit = "", zero }: Setting): string {
+  if (typeof value === "boolean") return value ? "On" : "Off";
+  if (!value && zero) return zero;
+  return `${typeof value === "number" ? number(value) : (value ?? "")} ${unit}`;
+}
+
+export function Values() {
+  const query = useQuery("SettingsGet", {});
+  const card = (settings: Settings, group: string) => (
+    <Card
+      key={group}
+      flush
+      title={group}
+      actions={
+        <Button
+          small
+          icon={Pencil}
+          operation="SettingsSet"
+          label={`Edit ${group}`}
+          onClick={() => openDialog(<EditDialog group={group} settings={settings} />)}
+        >
+          Edit
+        </Button>
+      }
+    >
+      <dl class="settings">
+        {namesIn(group).map((name) => (
+          <div key={name}>
+            <dt title={name}>
+              {SETTINGS[name].title}
+              <small>{SETTINGS[name].hint}</small>
+            </dt>
+            <dd>{show(settings[name], SETTINGS[name])}</dd>
+          </div>
+        ))}
+      </dl>
+    </Card>
+  );
+  return (
+    <Loaded query={query}>
+      {(settings) => <div class="settings-groups">{GROUPS.map((group) => card(settings, group))}</div>}
+    </Loaded>
+  );
+}
+
+/** Converts a field's text to the type of the setting's current value. */
+function typed(text: string, like: Value): Value {
+  if (typeof like === "boolean") return text === "true";
+  return typeof like === "number" ? Number(text) : text;
+}
+
+function EditDialog({ group, settings }: { group: string; settings: Settings }) {
+  const names = namesIn(group);
+  const initial = Object.fromEntries(names.map((name) => [name, String(settings[name] ?? "")])) as Record<Name, string>;
+  const { values, field } = useForm(initial);
+  const changed = names.filter((name) => values[name] !== initial[name]);
+  const submit = async () => {
+    await call("SettingsSet", {
+      body: Object.fromEntries(changed.map((name) => [name, typed(values[name], settings[name])])),
+    });
+    toast("Saved the settings");
+  };
+  return (
+    <FormDialog
+      wide={names.length > 6}
+      title={group}
+      action="Save"
+      operation="SettingsSet"
+      disabled={changed.length === 0 && "Nothing has changed"}
+      command={clusterctl(
+        "cluster set",
+        changed.length > 0 ? changed.map((name) => `${name}=${values[name]}`) : ["SETTING=VALUE"],
+      )}
+      onSubmit={submit}
+    >
+      <div class="settings-fields">
+        {names.map((name) => (
+          <SettingField key={name} setting={SETTINGS[name]} like={settings[name]} {...field(name)} />
+        ))}
+      </div>
+    </FormDialog>
+  );
+}
+
+function SettingField({ setting, like, ...binding }: { setting: Setting; like: Value } & Binding<string>) {
+  const { title, hint, unit, zero, options } = setting;
+  const special = zero ? ` ${typeof like === "number" ? "0" : "Empty"}: ${zero.toLowerCase()}.` : "";
+  const props = { label: unit ? `${title} (${unit})` : title, hint: hint + special, ...binding };
+  if (typeof like === "boolean")
+    return (
+      <SelectField
+        {...props}
+        options={[
+          ["true", "On"],
+          ["false", "Off"],
+        ]}
+      />
+    );
+  if (options) return <SelectField {...props} options={options} />;
+  return typeof like === "number" ? <NumberField {...props} required /> : <TextField {...props} />;
+}

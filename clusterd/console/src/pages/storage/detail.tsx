@@ -1,0 +1,174 @@
+// One volume and its files.
+import { File as FileIcon } from "lucide-preact";
+import { allPages, call } from "../../api/client";
+import { useLoad, useQuery } from "../../api/query";
+import type { Schema } from "../../api/types";
+import { clusterctl } from "../../lib/command";
+import { bytes, capitalize, duration, label, list, NONE } from "../../lib/format";
+import { href } from "../../lib/router";
+import { Badge, Meter, ObjectLink, StateBadge, type Tone } from "../../ui/badge";
+import { Button } from "../../ui/button";
+import { confirm } from "../../ui/confirm";
+import { Card, Page, Properties } from "../../ui/layout";
+import { Empty, Loaded, Notice } from "../../ui/states";
+import { type Column, Table } from "../../ui/table";
+import { type Volume, VolumeActions } from "./actions";
+
+/** Listing files reads the storage server's directory, so it is done less often than other reloads. */
+const FILES_EVERY_MS = 30_000;
+
+const FENCING: Record<string, [Tone, string] | undefined> = {
+  "gid-token": ["ok", "By the server"],
+  time: ["info", "By timeout"],
+  none: ["warn", "None"],
+};
+
+export function Fencing({ volume: { fence_class } }: { volume: Volume }) {
+  const [tone, text] = FENCING[fence_class] ?? ["neutral", fence_class];
+  return <Badge tone={tone}>{text}</Badge>;
+}
+
+export function Usage({ volume: { name, size_bytes, free_bytes } }: { volume: Volume }) {
+  if (size_bytes === 0) return <span class="muted">{NONE}</span>;
+  const used = size_bytes - free_bytes;
+  return (
+    <Meter
+      label={`Space used on ${name}`}
+      value={used}
+      max={size_bytes}
+      text={`${bytes(used)} of ${bytes(size_bytes)}`}
+    />
+  );
+}
+
+export function VolumePage({ name }: { name: string }) {
+  const query = useQuery("VolumeGet", { path: { volume: name } }, { on: ["volume"] });
+  const volume = query.data;
+  return (
+    <Page
+      title={name}
+      parent={["Storage", href("storage")]}
+      badge={volume && <StateBadge state={volume.state} />}
+      actions={volume && <VolumeActions volume={volume} />}
+    >
+      <Loaded query={query}>
+        {(volume) => (
+          <>
+            {volume.redirected.map(({ node, through }) => (
+              <Notice key={node} tone="warn">
+                {node} has lost its storage path, and reaches this volume through {through}.
+              </Notice>
+            ))}
+            <div class="columns">
+              <Card title="Details">
+                <Properties
+                  items={{
+                    Location: <code>{volume.url}</code>,
+                    Used: <Usage volume={volume} />,
+                    Nodes: list(volume.nodes, "All"),
+                    TLS: volume.url.startsWith("nfs:") && (volume.tls ? "Required" : "Off"),
+                    [volume.borrowed ? "Owned by" : "Shared with"]:
+                      volume.shared_with.length > 0 && list(volume.shared_with),
+                  }}
+                />
+              </Card>
+              <Card title="Fencing">
+                <Properties
+                  items={{
+                    Method: <Fencing volume={volume} />,
+                    "Settle time": duration(volume.settle_ms),
+                    Leases: volume.leases,
+                    Report: capitalize(volume.report) || null,
+                  }}
+                />
+              </Card>
+            </div>
+            {!volume.url.startsWith("dev:") && <Files volume={name} />}
+          </>
+        )}
+      </Loaded>
+    </Page>
+  );
+}
+
+type File = Schema<"VolumeFile">;
+
+const FILE_STATES: Partial<Record<File["state"], string>> = { unknown: "Orphaned", kept: "Retained" };
+
+function leave(volume: string, path: string, keep: boolean) {
+  confirm({
+    title: `${keep ? "Retain" : "Delete"} ${path}`,
+    text: keep
+      ? "The file is kept, and a new VM can use it as an existing disk."
+      : "The file and its data are deleted permanently.",
+    action: keep ? "Retain file" : "Delete file",
+    danger: !keep,
+    operation: "VolumeFileLeave",
+    command: clusterctl(keep ? "volume adopt" : "volume delete-file", [volume, path]),
+    run: () => call("VolumeFileLeave", { path: { volume }, body: { path, keep } }),
+  });
+}
+
+function Files({ volume }: { volume: string }) {
+  const load = (signal: AbortSignal) =>
+    allPages(async (page_token) => {
+      const page = await call("VolumeFiles", { path: { volume }, query: { page_token }, signal });
+      return [page.files, page.next_page];
+    });
+  const query = useLoad(volume, load, { on: ["volume/"], everyMs: FILES_EVERY_MS });
+  const columns: Column<File>[] = [
+    { title: "File", width: "36%", value: ({ path }) => path, cell: ({ path }) => <code>{path}</code> },
+    {
+      title: "Use",
+      value: ({ state }) => state,
+      cell: ({ state }) => (
+        <Badge tone={state === "unknown" ? "warn" : "neutral"}>{FILE_STATES[state] ?? label(state)}</Badge>
+      ),
+    },
+    {
+      title: "Owner",
+      value: ({ vm }) => vm,
+      cell: ({ vm, state }) => <ObjectLink kind={state === "disk" ? "vm" : ""} name={vm} />,
+    },
+    {
+      title: "Size",
+      kind: "number",
+      value: ({ size_bytes }) => size_bytes,
+      cell: ({ size_bytes }) => bytes(size_bytes),
+    },
+    {
+      title: "Actions",
+      kind: "actions",
+      cell: ({ path, state }) => (
+        <>
+          {state === "unknown" && (
+            <Button small operation="VolumeFileLeave" onClick={() => leave(volume, path, true)}>
+              Retain
+            </Button>
+          )}
+          {(state === "unknown" || state === "kept") && (
+            <Button small operation="VolumeFileLeave" onClick={() => leave(volume, path, false)}>
+              Delete
+            </Button>
+          )}
+        </>
+      ),
+    },
+  ];
+  return (
+    <Card flush title="Files">
+      <Loaded query={query}>
+        {(files) => (
+          <Table
+            label="Files"
+            rows={files}
+            columns={columns}
+            rowKey={({ path }) => path}
+            sortBy="File"
+            empty={<Empty icon={FileIcon} title="No files on this volume" />}
+          />
+        )}
+      </Loaded>
+    </Card>
+  );
+}
