@@ -12,6 +12,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::operations_client::OperationsClient;
 use proto::admin::remotes_client::RemotesClient;
+use proto::admin::sessions_client::SessionsClient;
 use proto::admin::{Change, VersionRequest};
 use proto::token::AccessToken;
 use tonic::service::interceptor::InterceptedService;
@@ -100,6 +101,8 @@ pub struct Client {
     /// Every server that may be asked, and the token.
     /// Pairing, and moves between clusters.
     pub remotes: RemotesClient<InterceptedService<Noted, Bearer>>,
+    /// Sign-in links for the web console.
+    pub sessions: SessionsClient<InterceptedService<Noted, Bearer>>,
     endpoint: Endpoint,
 }
 
@@ -118,6 +121,7 @@ impl Client {
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
             remotes: RemotesClient::with_interceptor(Noted(channel.clone()), bearer.clone())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
+            sessions: SessionsClient::with_interceptor(Noted(channel.clone()), bearer.clone()),
             api: AdminClient::with_interceptor(Noted(channel), bearer.clone())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
             endpoint: endpoint.clone(),

@@ -20,6 +20,7 @@ pub mod plan;
 pub mod remote;
 pub mod rule;
 pub mod token;
+pub mod ui;
 pub mod vm;
 pub mod volume;
 pub mod why;

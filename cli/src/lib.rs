@@ -30,7 +30,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use client::{CliError, Connection, Endpoint, exit};
 use commands::{
     audit, backup, balance, capacity, cluster, context, dev, events, explain, ha, image, lease,
-    migration, network, node, operation, plan, rule, token, vm, volume, why,
+    migration, network, node, operation, plan, rule, token, ui, vm, volume, why,
 };
 use contexts::{Contexts, Given};
 use output::Format;
@@ -48,6 +48,7 @@ Examples:
   clusterctl migrate web-1 --to n3                Live-migrate the VM
   clusterctl drain n1 --dry-run                   Show which VMs would migrate, where and why
   clusterctl why web-1                            Explain the VM's state and placement
+  clusterctl ui                                   Open the web console
   clusterctl explain E-ROOM                       Describe an error code or a cluster setting
 
 Exit codes: 0 success, 1 refused or failed, 2 usage error, 3 not found, 4 permission denied,
@@ -210,6 +211,8 @@ enum Command {
   clusterctl why vm/web --not-on n3
   clusterctl why node/n2")]
     Why(why::Args),
+    /// Print a one-time link that signs a browser in to the web console with your permissions.
+    Ui,
     /// Describe an error code or a cluster setting. Needs no cluster.
     Explain(explain::Args),
     /// Show the cluster's status (same as `cluster status`).
@@ -453,6 +456,7 @@ async fn run(args: Args, output: Format) -> Result<ExitCode, CliError> {
         Command::Context(command) => context::run(c, command).await,
         Command::Audit(args) => audit::run(c, args).await,
         Command::Events(args) => events::run(c, args).await,
+        Command::Ui => ui::run(c).await,
         Command::Why(args) => why::run(c, args).await,
         Command::Explain(args) => explain::run(output, &args).map(|()| ExitCode::SUCCESS),
         Command::Dev(command) => dev::run(c, command).await,

@@ -84,28 +84,10 @@ impl Local {
     /// # Errors
     /// What it lacks.
     pub fn is(&self, kind: ImageKind) -> Result<(), &'static str> {
-        let bytes = self.image.size_bytes();
-        let has = |at: u64, mark: &[u8]| {
-            let mut found = vec![0; mark.len()];
-            at + mark.len() as u64 <= bytes
-                && self.image.read(&mut found, at).is_ok()
-                && found == mark
-        };
-        // Sector 16 begins the volume descriptors (ECMA-119, 6.7; ECMA-167, 2/8.3).
-        let is_iso = || has(0x8001, b"CD001") || has(0x8001, b"BEA01");
-        // A firmware volume of UEFI, or the far jump with which a BIOS begins, 16 bytes before its end.
-        let is_firmware = || {
-            bytes.is_multiple_of(DISK_BYTES_MIN)
-                && (has(40, b"_FVH") || has(bytes.saturating_sub(16), &[0xea]))
-        };
         match kind {
-            ImageKind::Iso if !is_iso() => Err(
-                "is not an ISO image: it has neither an ISO 9660 nor a UDF file system; check that it is complete and not compressed",
-            ),
-            ImageKind::Firmware if !is_firmware() => Err(
-                "is not a firmware image: expected a BIOS, or a UEFI build with its variables (cat OVMF_VARS.fd OVMF_CODE.fd)",
-            ),
-            ImageKind::Disk | ImageKind::Iso | ImageKind::Firmware => Ok(()),
+            ImageKind::Disk => Ok(()),
+            ImageKind::Iso => disk_image::signature::check_iso(&self.image.head()),
+            ImageKind::Firmware => self.image.check_firmware(),
         }
     }
 

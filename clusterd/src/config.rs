@@ -6,6 +6,7 @@ mod options;
 #[cfg(test)]
 mod tests;
 mod values;
+mod web;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -19,6 +20,7 @@ use crate::host::confine::UidRange;
 use crate::host::qemu::Accel;
 use crate::host::watchdog;
 
+pub use self::web::WebConfig;
 pub use cli::{Action, Cli, DEFAULT_FILE, Stop};
 use host_info::host_cpu;
 pub(crate) use host_info::host_memory_mib;
@@ -38,6 +40,10 @@ pub struct Config {
     pub listen: SocketAddr,
     /// What others are told, `host:port`.
     pub advertise: String,
+    /// Further DNS names and IP addresses for this node's certificate.
+    pub tls_names: Vec<String>,
+    /// The REST API and the web console.
+    pub web: WebConfig,
     /// Where metrics are served.
     pub metrics_listen: Option<SocketAddr>,
     /// The configured source address for connections to NFS servers.
@@ -110,6 +116,9 @@ pub enum ConfigError {
         /// Line, key and what would be right.
         why: String,
     },
+    /// The table `[oidc]` is invalid.
+    #[error("[oidc]: {0}")]
+    Oidc(#[from] ::web::OidcConfigError),
     /// A value cannot be.
     #[error("--{flag}: {problem}")]
     Value {

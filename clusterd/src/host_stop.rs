@@ -183,6 +183,15 @@ async fn retry<T>(mut request: impl AsyncFnMut() -> Result<T, Status>) -> Result
     }
 }
 
+/// A host must be able to stop its VMs while the other nodes are already off.
+fn stale_ok<T>(message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request
+        .metadata_mut()
+        .insert(proto::confirm::STALE_OK, 1.into());
+    request
+}
+
 /// Drains the node and returns the number of VMs that have left it.
 async fn drain(api: &mut AdminClient<Channel>, node: &str) -> Result<u32, Status> {
     let request = NodeDrainRequest {
@@ -196,7 +205,7 @@ async fn drain(api: &mut AdminClient<Channel>, node: &str) -> Result<u32, Status
         let request = NodeDrainStatusRequest {
             node: node.to_owned(),
         };
-        let status = retry(async || api.node_drain_status(request.clone()).await)
+        let status = retry(async || api.node_drain_status(stale_ok(request.clone())).await)
             .await?
             .into_inner();
         if status.state() != DrainState::Draining || Instant::now() > deadline {
@@ -213,7 +222,7 @@ async fn running(api: &mut AdminClient<Channel>, node: &str) -> Result<Vec<VmVie
             page,
             ..Default::default()
         };
-        let reply = api.vm_list(request).await?.into_inner();
+        let reply = api.vm_list(stale_ok(request)).await?.into_inner();
         Ok::<_, Status>((reply.vms, reply.next_page))
     })
     .await?;
@@ -294,7 +303,7 @@ async fn serve_to_the_end(api: &mut AdminClient<Channel>, node: &str) -> Result<
     let deadline = Instant::now() + STOP_PATIENCE;
     loop {
         let request = NodeListRequest::default();
-        let nodes = api.node_list(request).await?.into_inner().nodes;
+        let nodes = api.node_list(stale_ok(request)).await?.into_inner().nodes;
         let serves = |one: &NodeView| one.name == node && !one.serves.is_empty();
         if !nodes.iter().any(serves) || Instant::now() > deadline {
             return Ok(());

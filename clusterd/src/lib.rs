@@ -15,6 +15,7 @@
 //!  ├ volume_files      private files on volumes, through the storage broker
 //!  ├ event_logger      writes events and audit records to the daemon log
 //!  ├ service           notifications to systemd
+//!  ├ https               connects the REST API and web console of the `web` crate
 //!  ├ peer_service      the API for other nodes
 //!  └ admin             the API for clusterctl
 //! ```
@@ -31,6 +32,7 @@ pub mod event_logger;
 pub mod fencing;
 pub mod host;
 pub mod host_stop;
+pub mod https;
 pub mod identity;
 pub mod join;
 pub mod lease;

@@ -44,6 +44,12 @@ async fn configured(cli: Cli) -> ExitCode {
             return ExitCode::from(EXIT_CONFIG);
         }
     };
+    if let Err(error) = config.web.check() {
+        eprintln!("clusterd: {error}");
+        if matches!(cli.action, Some(Action::CheckConfig)) {
+            return ExitCode::from(EXIT_CONFIG);
+        }
+    }
     let ended = match cli.action {
         None => run(config).await,
         Some(action) => act(&config, cli.config.as_deref(), action).await,

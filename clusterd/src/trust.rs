@@ -13,6 +13,7 @@ mod certificate_store;
 pub mod ephemeral;
 mod exchange;
 mod local;
+pub(crate) mod names;
 mod peer_authorizer;
 mod renewal;
 mod rotation;

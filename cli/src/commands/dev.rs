@@ -156,12 +156,18 @@ fn forget(name: &str, token: Option<&AccessToken>) -> Result<(), CliError> {
     Ok(())
 }
 
+/// The address of the first node's web console.
+fn console(cluster: &LocalCluster) -> String {
+    format!("https://{}/", cluster.nodes[0].address)
+}
+
 /// The cluster without its secrets.
 fn shown(cluster: &LocalCluster, kept: bool) -> serde_json::Value {
     serde_json::json!({
         "plan": cluster.plan,
         "nodes": cluster.nodes,
         "nfs": cluster.nfs,
+        "console": console(cluster),
         "context": kept.then(|| context_name(&cluster.plan)),
     })
 }
@@ -185,6 +191,10 @@ fn screen(nodes: u8, cluster: &LocalCluster, ask: Result<String, CliError>) -> S
             "",
         ),
     };
+    let how = format!(
+        "{how}\n  the web console is at {}; to sign in: clusterctl{with} ui",
+        console(cluster)
+    );
     let guests = match proto::guests::kvm() {
         Ok(_) => "",
         Err(_) => {

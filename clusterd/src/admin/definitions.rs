@@ -24,6 +24,9 @@ impl AdminService {
             return self.vm_reply(vm.id).await;
         }
         let vm = vm_named(principal, &state, &request.name)?;
+        if request.if_defined.is_some_and(|it| it != vm.defined.0) {
+            return Err(super::error::changed_meanwhile(&vm.name));
+        }
         let change = spec::change(&request.vm.unwrap_or_default());
         let is_plain = request.spec.is_none() && rename.is_none() && !request.dry_run;
         if is_plain && (change.accept_disks || state.level < DAILY_VERBS) {
@@ -38,10 +41,9 @@ impl AdminService {
                 "--accept-disks cannot be combined with other changes",
             ));
         }
-        let expects = request
-            .spec
-            .as_ref()
-            .map_or(vm.defined, |_| LogIndex(request.defined));
+        let expects = request.spec.as_ref().map_or(vm.defined, |_| {
+            LogIndex(request.if_defined.unwrap_or(request.defined))
+        });
         let name = rename.map_or(Ok(vm.name.clone()), name)?;
         let mut written = request.spec;
         if let Some(spec) = written.as_mut().filter(|spec| spec.scheduling.is_none()) {

@@ -18,6 +18,13 @@ pub fn invalid(message: impl Into<String>) -> Status {
     status(Code::InvalidArgument, "E-INVALID", message)
 }
 
+/// The VM no longer has the revision on which a request is based.
+pub fn changed_meanwhile(vm: &Name) -> Status {
+    let message =
+        format!("{vm} has changed since it was read; read it again, and repeat the change");
+    status(Code::Aborted, "E-STALE", message)
+}
+
 /// No such thing; names the one that was probably meant.
 pub fn not_found(state: &ClusterState, kind: &str, name: &str) -> Status {
     status(

@@ -27,6 +27,9 @@ const CHAIN_MAX: usize = 20;
 /// A reader that takes nothing for this long is let go.
 const READER_PATIENCE: Duration = Duration::from_secs(60);
 
+/// The least time between two batches of a stream. Waking every stream for every log entry would slow commits down.
+const BATCH_INTERVAL: Duration = Duration::from_millis(100);
+
 /// What a reader wants to see.
 struct Filter {
     since_ms: u64,
@@ -118,13 +121,12 @@ impl AdminService {
                 {
                     return;
                 }
-                for event in &state.events {
-                    let place = (event.index.0, event.sequence);
-                    if !everything && place <= seen {
-                        continue;
-                    }
+                let sent = state.events.partition_point(|event| {
+                    !everything && (event.index.0, event.sequence) <= seen
+                });
+                for event in state.events.range(sent..) {
                     everything = false;
-                    seen = place;
+                    seen = (event.index.0, event.sequence);
                     if filter.lets_through(&state, event) {
                         let view = views::event(&state, event);
                         if sender
@@ -139,6 +141,8 @@ impl AdminService {
                 if !request.follow {
                     return;
                 }
+                drop(state);
+                tokio::time::sleep(BATCH_INTERVAL).await;
                 tokio::select! {
                     changed = states.changed() => if changed.is_err() { return },
                     () = sender.closed() => return,

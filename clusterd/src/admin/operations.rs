@@ -34,6 +34,12 @@ pub fn serve(node: &NodeHandle, routes: Routes) -> Routes {
     super::remotes::serve(node, routes)
         .add_service(AdminService::of(node.clone()))
         .add_service(OperationsServer::new(operations))
+        .add_service(super::sessions::service(node))
+        .add_service(super::discovery::health(node))
+        .add_service(super::discovery::reflection(|builder| builder.build_v1()))
+        .add_service(super::discovery::reflection(|builder| {
+            builder.build_v1alpha()
+        }))
 }
 
 /// A VM's current specification, as `vm show` reports it.
@@ -139,7 +145,7 @@ macro_rules! handlers {
                 async fn $method(&self, request: Request<$request>) -> Result<Response<$reply>, Status> {
                     let name = stringify!($request).trim_end_matches("Request");
                     let principal = self.admin.principal(name, &request).await?.with_content(request.get_ref());
-                    let since = self.admin.unconfirmed(name, &request).await;
+                    let since = self.admin.unconfirmed(name, &request).await?;
                     let reply = OperationsService::$method(self, &principal, request.into_inner()).await?;
                     Ok(answer(reply, since))
                 }
@@ -148,12 +154,12 @@ macro_rules! handlers {
             type OperationWatchStream = Answers<OperationView>;
             type OperationReadStream = Answers<DiskChunk>;
 
-            // Never marked as unconfirmed: the stream catches up, and an operation's end is final.
             async fn operation_watch(
                 &self,
                 request: Request<OperationWatchRequest>,
             ) -> Result<Response<Self::OperationWatchStream>, Status> {
                 let principal = self.admin.principal("OperationWatch", &request).await?;
+                self.admin.confirm_watch("OperationWatch", &request).await?;
                 let views = OperationsService::operation_watch(self, &principal, request.into_inner()).await?;
                 Ok(Response::new(self.admin.while_authorized(&principal, None, views)))
             }

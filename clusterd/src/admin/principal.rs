@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use cluster_model::trust::{self, Call, Sha256, Who};
 use cluster_model::{ClusterState, DiskSpec, Name, Vm, VmId, VmSpec};
 use prost::Message;
-use proto::token::parse_bearer;
+use proto::token::{normalize_bearer, parse_bearer};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status};
 
@@ -231,9 +231,9 @@ fn who(
     now_ms: u64,
 ) -> Result<(Who, Option<String>), Status> {
     let text = |key: &str| metadata.get(key).and_then(|value| value.to_str().ok());
-    if let Some(header) = text("authorization") {
-        let who = bearer(header, state, now_ms)?;
-        return Ok((who, Some(header.to_owned())));
+    if let Some(header) = text("authorization").map(normalize_bearer) {
+        let who = bearer(&header, state, now_ms)?;
+        return Ok((who, Some(header)));
     }
     let may_lead =
         |node| state.peer_standing(node) == trust::MemberStatus::Member { may_lead: true };
@@ -253,7 +253,9 @@ fn who(
 fn bearer(header: &str, state: &ClusterState, now_ms: u64) -> Result<Who, Status> {
     let refused = |why: String| status(Code::Unauthenticated, "E-TOKEN", why);
     let (id, secret) = parse_bearer(header).ok_or_else(|| {
-        refused("invalid authorization header: expected `Bearer <id>.<secret>`".into())
+        refused(
+            "the access token is malformed; expected `Bearer BT1.…` with the whole token".into(),
+        )
     })?;
     state
         .bearer(id, &Sha256(secret.hash()), now_ms)

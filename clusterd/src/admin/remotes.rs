@@ -81,7 +81,7 @@ macro_rules! handlers {
                 async fn $method(&self, request: Request<$request>) -> Result<Response<$reply>, Status> {
                     let name = stringify!($request).trim_end_matches("Request");
                     let principal = self.admin.principal(name, &request).await?.with_content(request.get_ref());
-                    let since = self.admin.unconfirmed(name, &request).await;
+                    let since = self.admin.unconfirmed(name, &request).await?;
                     let reply = RemotesService::$method(self, &principal, request.into_inner()).await?;
                     Ok(answer(reply, since))
                 }

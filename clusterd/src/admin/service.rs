@@ -1,5 +1,6 @@
 //! The `Admin` gRPC service: authenticates each call and passes it to its handler.
 
+mod consistency;
 mod streams;
 
 use std::pin::Pin;
@@ -7,8 +8,8 @@ use std::sync::Arc;
 
 use cluster_model::scheduling::admission;
 use cluster_model::{
-    AdmissionPolicy, Call, ClusterState, Command, Envelope, LogIndex, Node, Observed, Outcome,
-    Reply, RequestId, Volume, trust,
+    AdmissionPolicy, ClusterState, Command, Envelope, LogIndex, Node, Observed, Outcome, Reply,
+    RequestId, Volume, trust,
 };
 use futures::Stream;
 use futures::future::BoxFuture;
@@ -173,22 +174,6 @@ impl AdminService {
         })
     }
 
-    /// For who asks that a call's answer be confirmed: when most voters were last heard, if they do not answer now.
-    pub(super) async fn unconfirmed<T>(&self, name: &str, request: &Request<T>) -> Option<u64> {
-        if !request.metadata().contains_key(proto::confirm::ASKS) {
-            return None;
-        }
-        let call = trust::Call::parse(name)?;
-        // A status says so itself.
-        let reads = !call.changes() && !matches!(call, Call::Version | Call::ClusterStatus);
-        let probes = request.metadata().contains_key(proto::confirm::PROBE);
-        if !(reads || probes) || self.state().cluster.is_none() {
-            return None;
-        }
-        let silent = self.backend.confirm().await.is_err();
-        silent.then(|| self.backend.majority_heard_ms())
-    }
-
     /// What the log answered to this very request before. Then nothing is looked at and nothing done again: what was true
     /// then may be otherwise by now.
     pub(super) fn answered(
@@ -346,7 +331,7 @@ macro_rules! hand_on {
                     // A call's request is called after it.
                     let name = stringify!($request).trim_end_matches("Request");
                     let principal = self.principal(name, &request).await?.with_content(request.get_ref());
-                    let since = self.unconfirmed(name, &request).await;
+                    let since = self.unconfirmed(name, &request).await?;
                     let reply = AdminService::$method(self, &principal, request.into_inner()).await?;
                     let mut response = answer(reply, since);
                     if let Some(warning) = principal.warning.get().and_then(|text| text.parse().ok()) {
@@ -423,6 +408,7 @@ macro_rules! hand_on {
                 request: Request<MigrationWatchRequest>,
             ) -> Result<Response<Self::MigrationWatchStream>, Status> {
                 let principal = self.principal("MigrationWatch", &request).await?;
+                self.confirm_watch("MigrationWatch", &request).await?;
                 let vm = migration_named(&principal, &*self.cluster_state()?, &request.get_ref().migration)?.vm;
                 let answers = AdminService::migration_watch(self, &principal, request.into_inner()).await?;
                 Ok(Response::new(self.while_authorized(&principal, Some(vm), answers)))
@@ -431,7 +417,7 @@ macro_rules! hand_on {
             type EventsStream = Answers<EventView>;
             async fn events(&self, request: Request<EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
                 let principal = self.principal("Events", &request).await?;
-                let since = self.unconfirmed("Events", &request).await;
+                let since = self.unconfirmed("Events", &request).await?;
                 let answers = AdminService::events(self, &principal, request.into_inner()).await?;
                 Ok(answer(self.while_authorized(&principal, None, answers), since))
             }

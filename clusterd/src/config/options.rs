@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::host_info::{host_cpus, host_memory_mib, host_name};
 use super::values::{Addresses, Bridge, PortRange, transport};
-use super::{Config, ConfigError, OnHostStop};
+use super::{Config, ConfigError, OnHostStop, WebConfig};
 use crate::fencing::FenceAgent;
 use crate::host::confine::{MONITOR_UIDS, UidRange};
 use crate::host::qemu::Accel;
@@ -44,6 +44,23 @@ pub(super) struct Options {
     /// --listen.
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
+    /// Comma-separated DNS names and IP addresses to add to this node's certificate, which always
+    /// has the node's name and advertised host. Sign-in links use the first. Not for learners.
+    #[arg(long, value_name = "NAME[,NAME…]", value_delimiter = ',')]
+    tls_names: Option<Vec<String>>,
+    /// Serve the REST API and the web console on the address of --listen. Default: true.
+    #[arg(long, value_name = "BOOL")]
+    web: Option<bool>,
+    /// A PEM certificate chain for the REST API and the web console, reloaded when it changes.
+    /// Default: this node's certificate.
+    #[arg(long, value_name = "FILE")]
+    web_certificate: Option<PathBuf>,
+    /// The PEM private key of --web-certificate.
+    #[arg(long, value_name = "FILE")]
+    web_key: Option<PathBuf>,
+    /// The OIDC provider for the web console. Available only in the configuration file.
+    #[arg(skip)]
+    oidc: Option<web::OidcConfig>,
     /// Serve Prometheus metrics on this address. Default: disabled.
     #[arg(long, value_name = "IP:PORT")]
     metrics_listen: Option<SocketAddr>,
@@ -132,6 +149,11 @@ impl Options {
             name: self.name.or(file.name),
             listen: self.listen.or(file.listen),
             advertise: self.advertise.or(file.advertise),
+            tls_names: self.tls_names.or(file.tls_names),
+            web: self.web.or(file.web),
+            web_certificate: self.web_certificate.or(file.web_certificate),
+            web_key: self.web_key.or(file.web_key),
+            oidc: file.oidc,
             metrics_listen: self.metrics_listen.or(file.metrics_listen),
             storage_address: self.storage_address.or(file.storage_address),
             memory_mib: self.memory_mib.or(file.memory_mib),
@@ -246,6 +268,8 @@ impl Options {
             name,
             listen,
             advertise,
+            tls_names: super::web::tls_names(self.tls_names.unwrap_or_default())?,
+            web: WebConfig::new(self.web, (self.web_certificate, self.web_key), self.oidc)?,
             metrics_listen: self.metrics_listen,
             storage_address: self.storage_address,
             memory_mib,

@@ -151,7 +151,8 @@ impl NodeHandle {
         let issuing = root.issue(1, FIRST_NODE, now_ms)?;
         let key = keeper.public_key().map_err(NodeError::from)?;
         let identity = authority::identity(&cluster, FIRST_NODE, NodeRole::Voter);
-        let certified = issuing.certify(&identity, &key, now_ms)?;
+        let certified =
+            issuing.certify_named(&identity, &self.config().certificate_names(), &key, now_ms)?;
         let own = Own {
             cluster: cluster.clone(),
             root: root.root.fingerprint,

@@ -69,9 +69,15 @@ pub(super) struct Shared {
     /// Cancelled once the node has opened its log, or found that it has none.
     pub(super) started: CancellationToken,
     pub(super) tasks: Mutex<JoinSet<()>>,
+    pub(super) sign_in_links: web::SignInLinks,
 }
 
 impl NodeHandle {
+    /// The unused sign-in links of this node's web console.
+    pub(crate) fn sign_in_links(&self) -> &web::SignInLinks {
+        &self.shared.sign_in_links
+    }
+
     /// What this node was started with.
     pub fn config(&self) -> &Config {
         &self.shared.config

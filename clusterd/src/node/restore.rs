@@ -70,7 +70,8 @@ impl NodeHandle {
         let issuing = root.issue(authority.issuing.generation + 1, node, now_ms)?;
         let key = keeper.public_key().map_err(NodeError::from)?;
         let identity = authority::identity(&cluster.id, node, NodeRole::Voter);
-        let certified = issuing.certify(&identity, &key, now_ms)?;
+        let certified =
+            issuing.certify_named(&identity, &self.config().certificate_names(), &key, now_ms)?;
         let heir = RecoveryNode {
             name: config.name.clone(),
             address: config.advertise.clone(),

@@ -7,6 +7,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use super::NodeHandle;
+use crate::https::Https;
 use crate::{net, trust};
 
 /// Serves the same to peers on the network and to `clusterctl` on this host.
@@ -22,7 +23,20 @@ pub(super) fn serve(
         Arc::new(move |caller, path| trust::authorize_peer(&node.state(), caller, path))
     };
     let for_peers = {
-        let (tls_listener, authorizer) = (node.shared.tls_listener.clone(), authorizer.clone());
+        let https = node.config().web.enabled.then(|| {
+            let store = node.shared.keeper.clone();
+            Https::new(
+                node,
+                store,
+                routes.clone(),
+                authorizer.clone(),
+                stop.clone(),
+            )
+        });
+        let (tls_listener, authorizer) = (
+            node.shared.tls_listener.with_https(https),
+            authorizer.clone(),
+        );
         let (routes, stop) = (routes.clone(), stop.clone());
         async move {
             net::serve(

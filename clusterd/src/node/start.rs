@@ -59,6 +59,7 @@ impl Node {
         reserve::release_if_needed(&data_dir);
         let identity = read_identity(&data_dir)?;
         let keeper = CertificateStore::open(&data_dir)?;
+        keeper.request_names(&config.tls_names);
         let listener =
             TcpListener::bind(config.listen)
                 .await
@@ -78,6 +79,7 @@ impl Node {
                 removed: CancellationToken::new(),
                 started: CancellationToken::new(),
                 tasks: Mutex::default(),
+                sign_in_links: Default::default(),
                 config: Arc::new(config),
             }),
         };

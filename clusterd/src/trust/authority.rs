@@ -372,13 +372,38 @@ impl IssuingKey {
         self.certify_for(identity, key, now_ms, NODE_LIFE)
     }
 
-    /// The same for another life; a certificate does not outlive what vouches for it.
+    /// Also certifies the node's DNS names and IP addresses.
+    ///
+    /// # Errors
+    /// See [`AuthorityError`].
+    pub fn certify_named(
+        &self,
+        identity: &Identity,
+        names: &[String],
+        key: &PublicKey,
+        now_ms: u64,
+    ) -> Result<Certified, AuthorityError> {
+        self.sign(identity, names, key, now_ms, NODE_LIFE)
+    }
+
+    /// Certifies a node for another lifetime; a certificate does not outlive what vouches for it.
     ///
     /// # Errors
     /// See [`AuthorityError`].
     pub fn certify_for(
         &self,
         identity: &Identity,
+        key: &PublicKey,
+        now_ms: u64,
+        life: Duration,
+    ) -> Result<Certified, AuthorityError> {
+        self.sign(identity, &[], key, now_ms, life)
+    }
+
+    fn sign(
+        &self,
+        identity: &Identity,
+        names: &[String],
         key: &PublicKey,
         now_ms: u64,
         life: Duration,
@@ -394,6 +419,12 @@ impl IssuingKey {
             now_ms,
         )?;
         params.subject_alt_names = vec![SanType::URI(identity.to_string().try_into()?)];
+        for name in names {
+            params.subject_alt_names.push(match name.parse() {
+                Ok(address) => SanType::IpAddress(address),
+                Err(_) => SanType::DnsName(name.as_str().try_into()?),
+            });
+        }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![
             ExtendedKeyUsagePurpose::ServerAuth,

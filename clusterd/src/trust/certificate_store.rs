@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use cluster_model::access::{Issuing, Trust};
 use cluster_model::{ClusterState, Name, NodeId};
@@ -144,6 +144,8 @@ struct Inner {
     /// Set, and another laid in its place, when there are new certificates.
     outdated: Mutex<Arc<AtomicBool>>,
     remotes: RemoteAnchors,
+    /// The configured `tls-names`.
+    extra_names: OnceLock<Vec<String>>,
 }
 
 /// The TLS configuration for one outgoing connection.
@@ -283,6 +285,7 @@ impl CertificateStore {
                 addresses: Mutex::default(),
                 outdated: Mutex::default(),
                 remotes: RemoteAnchors::default(),
+                extra_names: OnceLock::new(),
             }),
         }
     }
@@ -487,6 +490,20 @@ impl CertificateStore {
     pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
         let current = self.inner.current.borrow();
         current.as_ref().map(|current| current.server.clone())
+    }
+
+    /// Sets the further names that this node requests for its certificate.
+    pub(crate) fn request_names(&self, names: &[String]) {
+        self.inner.extra_names.get_or_init(|| names.to_vec());
+    }
+
+    pub(super) fn extra_names(&self) -> &[String] {
+        self.inner.extra_names.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// This node's private key, in PEM.
+    pub(crate) fn key_pem(&self) -> String {
+        self.inner.key.serialize_pem()
     }
 
     /// Whom a client's chain names, once TLS has taken it.

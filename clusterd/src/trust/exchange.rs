@@ -47,7 +47,7 @@ fn certify(
     keeper: &CertificateStore,
     state: &ClusterState,
     node: NodeId,
-    key: &PublicKey,
+    (key, extra_names): (&PublicKey, &[String]),
     now_ms: u64,
 ) -> Result<Certified, String> {
     let issuing = keeper
@@ -62,7 +62,12 @@ fn certify(
     }
     let cluster = state.cluster.as_ref().ok_or("there is no cluster yet")?;
     issuing
-        .certify(&identity(&cluster.id, node, known.role), key, now_ms)
+        .certify_named(
+            &identity(&cluster.id, node, known.role),
+            &super::names::of(known, extra_names),
+            key,
+            now_ms,
+        )
         .map_err(|error| error.to_string())
 }
 
@@ -118,7 +123,7 @@ async fn let_in(
         .authority
         .as_ref()
         .ok_or("the cluster has no certificate authority")?;
-    let certified = certify(keeper, &state, node, &key, clock.wall_ms())?;
+    let certified = certify(keeper, &state, node, (&key, &[]), clock.wall_ms())?;
     Ok(JoinReply {
         node_id: node.0,
         cluster_id: log.cluster_id().to_owned(),
@@ -140,8 +145,15 @@ pub fn answer_renew(
     request: &RenewRequest,
 ) -> RenewReply {
     let key = PublicKey::parse(&request.public_key).map_err(|error| error.to_string());
-    let certified =
-        key.and_then(|key| certify(keeper, state, NodeId(request.node_id), &key, now_ms));
+    let certified = key.and_then(|key| {
+        certify(
+            keeper,
+            state,
+            NodeId(request.node_id),
+            (&key, &request.names),
+            now_ms,
+        )
+    });
     match certified {
         Ok(certified) => RenewReply {
             certificate: Some(certified.into()),

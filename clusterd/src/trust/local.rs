@@ -1,5 +1,7 @@
 //! Accepts connections on the local admin socket, and identifies each client by the uid that the kernel reports.
 
+mod authority;
+
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -10,6 +12,7 @@ use tokio::net::UnixStream;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::server::Connected;
 
+use self::authority::AuthorityFilter;
 use super::caller::{Caller, Credential};
 
 /// A connection of a process on this host.
@@ -17,6 +20,7 @@ use super::caller::{Caller, Credential};
 pub struct LocalConnection {
     stream: UnixStream,
     uid: u32,
+    filter: AuthorityFilter,
 }
 
 /// Accepts connections only from root and from the daemon's own user. The socket's mode has the
@@ -34,6 +38,7 @@ pub fn connections(
             Ok(peer) if peer.uid() == 0 || peer.uid() == own => Some(Ok(LocalConnection {
                 uid: peer.uid(),
                 stream,
+                filter: AuthorityFilter::default(),
             })),
             Ok(peer) => {
                 tracing::warn!(uid = peer.uid(), "refused a connection to the local socket");
@@ -63,7 +68,10 @@ impl AsyncRead for LocalConnection {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
+        let before = buffer.filled().len();
+        std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        self.filter.apply(&mut buffer.filled_mut()[before..]);
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -15,8 +15,8 @@ use proto::peer::{IssuingKeyRequest, RenewRequest};
 
 use super::authority::{Above, BACKDATED, Certified, IssuingKey, NODE_LIFE};
 use super::certificate_store::CertificateStore;
-use super::rotation;
 use super::tls_listener::TlsListener;
+use super::{names, rotation};
 use crate::clock::Clock;
 use crate::lease::report::Reports;
 use crate::log::Log;
@@ -70,6 +70,7 @@ pub async fn keep_current<R: Future<Output = Option<Reports>>>(
 ) {
     let mut state = context.log.raft.state();
     let mut pause = PAUSE;
+    let mut names_due = tokio::time::Instant::now();
     loop {
         state.mark_unchanged();
         let now = context.log.state();
@@ -81,6 +82,12 @@ pub async fn keep_current<R: Future<Output = Option<Reports>>>(
         tls_listener.break_removed(|node| now.peer_standing(node) == MemberStatus::Removed);
         let wait = match look(&context).await {
             Ok(()) => {
+                if names_due.elapsed() > Duration::ZERO && now.nodes.contains_key(&context.node) {
+                    if let Err(why) = add_names(&context, &now).await {
+                        tracing::info!(why, "this node's certificate lacks host names");
+                    }
+                    names_due = tokio::time::Instant::now() + LOOK;
+                }
                 pause = PAUSE;
                 if rotates(&now) {
                     if let Some(reports) = reports().await {
@@ -102,6 +109,33 @@ pub async fn keep_current<R: Future<Output = Option<Reports>>>(
             () = tokio::time::sleep(wait) => {}
         }
     }
+}
+
+/// Renews a certificate that lacks names: one from an older release, or from before a change of address or `tls-names`.
+async fn add_names(context: &RenewalContext, state: &ClusterState) -> Result<(), String> {
+    let (Some(own), Some(current)) = (state.nodes.get(&context.node), context.keeper.papers())
+    else {
+        return Ok(());
+    };
+    let wanted = names::of(own, context.keeper.extra_names());
+    if names::are_in(&current.chain_pem, &wanted) {
+        return Ok(());
+    }
+    let certified = renew(context).await?;
+    let now_ms = context.clock.wall_ms();
+    let is_valid = certified.ends_at_ms > now_ms && is_of_this_time(certified.ends_at_ms, now_ms);
+    if !is_valid
+        || certified.generation < current.generation
+        || !names::are_in(&certified.chain_pem, &wanted)
+    {
+        return Err("the voter that answered has an older release or key, or a wrong clock".into());
+    }
+    context
+        .keeper
+        .renewed(certified)
+        .map_err(|error| error.to_string())?;
+    tracing::info!(names = ?wanted, "added host names to this node's certificate");
+    Ok(())
 }
 
 /// Whether a rotation of the root is under way.
@@ -239,7 +273,7 @@ async fn renew(context: &RenewalContext) -> Result<Certified, String> {
     let request = RenewRequest {
         node_id: context.node.0,
         public_key: key.bytes().to_vec(),
-        names: Vec::new(),
+        names: context.keeper.extra_names().to_vec(),
     };
     let own = super::exchange::answer_renew(
         &context.keeper,

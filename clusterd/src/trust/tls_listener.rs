@@ -1,7 +1,7 @@
 //! Accepts TLS connections from the network, and authorizes each request before it reaches a service.
 //!
 //! Handshakes run in separate tasks, with a timeout and with limits per source and in total, so slow or numerous
-//! clients cannot delay others.
+//! clients cannot delay others. A client that offers only HTTP/2 speaks gRPC; all others go to the HTTPS server.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -22,6 +22,7 @@ use tonic::transport::server::Connected;
 
 use super::CertificateStore;
 use super::caller::{Caller, Credential};
+use crate::https::Https;
 use crate::net::Breakable;
 
 /// Handshakes under way at a time with whoever is not at a node's address: each has a descriptor and some kilobytes.
@@ -32,6 +33,10 @@ const HANDSHAKES_OF_ONE_MAX: usize = 64;
 const UNNAMED_MAX: usize = 256;
 /// Of one source.
 const UNNAMED_OF_ONE_MAX: usize = 128;
+/// HTTPS connections. They have their own limit, so that browsers cannot lock `clusterctl` out.
+const HTTPS_MAX: usize = 2_048;
+/// HTTPS connections of one source, which may be a proxy.
+const HTTPS_OF_ONE_MAX: usize = 512;
 /// Connections that wait to be taken up.
 const PENDING_CONNECTIONS_MAX: usize = 64;
 /// The pause after `accept` failed (descriptors may be short for a moment).
@@ -94,6 +99,8 @@ pub struct TlsListener {
     of_nodes: Arc<Mutex<HashMap<NodeId, Vec<Weak<AtomicBool>>>>>,
     /// Where the cluster's nodes are: strangers must not take their places in the queue.
     nodes_at: Arc<Mutex<HashSet<IpAddr>>>,
+    https: Option<Arc<Https>>,
+    https_connections: Arc<Count>,
 }
 
 impl TlsListener {
@@ -103,6 +110,16 @@ impl TlsListener {
             keeper,
             of_nodes: Arc::default(),
             nodes_at: Arc::default(),
+            https: None,
+            https_connections: Arc::default(),
+        }
+    }
+
+    /// A listener that passes browsers and REST clients to `https`.
+    pub(crate) fn with_https(&self, https: Option<Https>) -> TlsListener {
+        TlsListener {
+            https: https.map(Arc::new),
+            ..self.clone()
         }
     }
 
@@ -151,11 +168,13 @@ impl TlsListener {
             let (tls_listener, connections, unnamed) =
                 (self.clone(), connections.clone(), unnamed.clone());
             tokio::spawn(async move {
-                let shaken = tls_listener.shake(stream, from, &unnamed).await;
+                let shaken = tls_listener.shake(stream, from, &unnamed);
+                let shaken = tokio::time::timeout(tls::HANDSHAKE_TIMEOUT, shaken).await;
                 drop(counted);
-                match shaken {
+                match shaken.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                     // The server may be stopping.
-                    Ok(connection) => drop(connections.send(Ok(connection)).await),
+                    Ok(Some(connection)) => drop(connections.send(Ok(connection)).await),
+                    Ok(None) => {}
                     Err(error) => {
                         metrics::counter!("clusterd_connections_refused_total", "reason" => "tls")
                             .increment(1);
@@ -166,19 +185,37 @@ impl TlsListener {
         }
     }
 
+    /// Completes the handshake. Returns a gRPC connection, or `None` for one that the HTTPS server has taken.
     async fn shake(
         &self,
         stream: TcpStream,
         from: SocketAddr,
         unnamed: &Arc<Count>,
-    ) -> io::Result<TlsConnection> {
+    ) -> io::Result<Option<TlsConnection>> {
         let config = self
             .keeper
             .server_config()
             .ok_or_else(|| io::Error::other("this node is not in a cluster yet"))?;
         stream.set_nodelay(true)?;
         socket2::SockRef::from(&stream).set_tcp_keepalive(&crate::net::keepalive())?;
-        let stream = tls::accept(config, stream).await?;
+        let handshake = tokio_rustls::LazyConfigAcceptor::new(Default::default(), stream).await?;
+        let protocols = handshake
+            .client_hello()
+            .alpn()
+            .map(|mut all| all.any(|it| it == b"http/1.1"));
+        if let Some(https) = self.https.clone().filter(|_| protocols.unwrap_or(true)) {
+            let counted = self
+                .https_connections
+                .one(from.ip(), HTTPS_OF_ONE_MAX, HTTPS_MAX);
+            let counted = counted.ok_or_else(|| io::Error::other("too many HTTPS connections"))?;
+            let stream = handshake.into_stream(https.tls_config()?).await?;
+            let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+            // The stream carries the count, because a WebSocket outlives its HTTP connection.
+            let stream = Breakable::of(counted, stream, Arc::default(), "");
+            tokio::spawn(async move { https.serve(stream, is_http2, from).await });
+            return Ok(None);
+        }
+        let stream = handshake.into_stream(config).await?;
         let shown = self.shown(&stream)?;
         let counted = match shown {
             // Another cluster must not be able to use up this node's descriptors.
@@ -206,7 +243,7 @@ impl TlsListener {
             _counted: counted,
         };
         let why = "its node was removed from the cluster";
-        Ok(Breakable::of(remote, stream, broken, why))
+        Ok(Some(Breakable::of(remote, stream, broken, why)))
     }
 
     /// Whom the connection's certificate names; TLS has found it good, and this tells of whose cluster it is.

@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod signature;
 mod truncation;
 
 use std::fs::File;
@@ -103,10 +104,7 @@ impl DiskImage {
         let file_bytes = file.metadata().map_err(read)?.len();
         let mut magic = [0; 8];
         let length = file.read_at(&mut magic, 0).map_err(read)?;
-        let known = FORMATS
-            .iter()
-            .find(|known| magic[..length].starts_with(known.sign));
-        if let Some(Format { name: format, .. }) = known {
+        if let Some(format) = signature::foreign_format(&magic[..length]) {
             return Err(ImageError::Format {
                 path: path.to_owned(),
                 format,
@@ -141,44 +139,6 @@ impl DiskImage {
         }
     }
 }
-
-/// A format that others convert from.
-struct Format {
-    name: &'static str,
-    sign: &'static [u8],
-}
-
-/// See the formats' own documents: each begins with its sign.
-const FORMATS: [Format; 7] = [
-    Format {
-        name: "VHDX",
-        sign: b"vhdxfile",
-    },
-    Format {
-        name: "VMDK",
-        sign: b"KDMV",
-    },
-    Format {
-        name: "VHD",
-        sign: b"conectix",
-    },
-    Format {
-        name: "VDI",
-        sign: b"<<< ",
-    },
-    Format {
-        name: "multi-file VMDK",
-        sign: b"# Disk D",
-    },
-    Format {
-        name: "gzip",
-        sign: b"\x1f\x8b\x08",
-    },
-    Format {
-        name: "xz",
-        sign: b"\xfd7zXZ",
-    },
-];
 
 fn open_qcow2(path: &Path) -> io::Result<FormatAccess<imago::file::File>> {
     let path = path.canonicalize()?;

@@ -267,6 +267,7 @@ pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<Exi
         name: name.clone(),
         defined: spec.as_ref().map_or(0, |_| before.defined),
         spec,
+        if_defined: None,
         rename: String::new(),
         dry_run: args.dry_run,
         vm: Some(VmChange {

@@ -125,6 +125,9 @@ impl OperationsService {
         }
         let mut spec = request.spec.ok_or_else(|| invalid("`spec` is missing"))?;
         let (definition, mut sizes) = match existing {
+            None if request.defined.is_some() => {
+                return Err(crate::admin::error::changed_meanwhile(&name));
+            }
             None => (
                 self.admin.new_vm(principal, &name, spec, request.start)?,
                 Vec::new(),

@@ -1,0 +1,67 @@
+//! Confirms reads with a quorum, so that a node that is cut off never returns old state unnoticed.
+
+use cluster_model::Call;
+use proto::confirm::{ASKS, PROBE, STALE_OK};
+use tonic::{Code, Request, Status};
+
+use super::AdminService;
+use crate::admin::error::status;
+use crate::trust::{Caller, Credential};
+
+impl AdminService {
+    /// Confirms a read. Without a quorum it fails, unless the caller has asked to be told instead: then this returns
+    /// when the node last had a quorum.
+    pub(in crate::admin) async fn unconfirmed<T>(
+        &self,
+        name: &str,
+        request: &Request<T>,
+    ) -> Result<Option<u64>, Status> {
+        let has = |key| request.metadata().contains_key(key);
+        let Some(call) = Call::parse(name).filter(|_| self.state().cluster.is_some()) else {
+            return Ok(None);
+        };
+        // The status reports the quorum itself.
+        let reads = !call.changes() && !matches!(call, Call::Version | Call::ClusterStatus);
+        if has(ASKS) {
+            let is_unconfirmed = (reads || has(PROBE)) && self.backend.confirm().await.is_err();
+            return Ok(is_unconfirmed.then(|| self.backend.majority_heard_ms()));
+        }
+        // A node that forwards a call has already confirmed it, if its caller wanted that.
+        let caller = request.extensions().get::<Caller>();
+        let is_forwarded = caller.is_some_and(|it| matches!(it.shown, Credential::Node(_)));
+        let is_exempt = !reads || is_about_this_node(call) || is_forwarded || has(STALE_OK);
+        if is_exempt || self.backend.confirm().await.is_ok() {
+            return Ok(None);
+        }
+        Err(status(
+            Code::Unavailable,
+            "E-NOQUORUM",
+            "this node has no quorum, so its state may be outdated; use another node, or accept its last known state with `stale_ok=true` (REST) or the metadata `baton-stale-ok: 1` (gRPC)",
+        ))
+    }
+
+    /// Confirms the start of a watch. `clusterctl` is never told that one is unconfirmed: it follows the stream, which
+    /// catches up.
+    pub(in crate::admin) async fn confirm_watch<T>(
+        &self,
+        name: &str,
+        request: &Request<T>,
+    ) -> Result<(), Status> {
+        match request.metadata().contains_key(ASKS) {
+            true => Ok(()),
+            false => self.unconfirmed(name, request).await.map(drop),
+        }
+    }
+}
+
+/// Calls that read a host's own files and checks, and that a recovery needs without a quorum.
+fn is_about_this_node(call: Call) -> bool {
+    matches!(
+        call,
+        Call::NodeCheck
+            | Call::BackupCreate
+            | Call::BackupList
+            | Call::BackupRead
+            | Call::BackupVerify
+    )
+}

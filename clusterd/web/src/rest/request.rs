@@ -1,0 +1,213 @@
+//! Builds a gRPC request from an HTTP request's path, query, headers and body.
+
+use std::time::Duration;
+
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode, header};
+use prost::Message;
+use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, Value};
+use serde_json::Value as Json;
+
+use super::endpoint::Endpoint;
+use super::json::{self, Mask};
+use super::route::Reply;
+use crate::error::{ApiError, quoted};
+
+/// How long `wait` blocks by default.
+pub const WAIT_S: u32 = 30;
+/// The longest that `wait` blocks.
+pub const WAIT_S_MAX: u32 = 300;
+
+/// A valid request.
+#[derive(Debug)]
+pub struct Parsed {
+    pub message: DynamicMessage,
+    pub stale_ok: bool,
+    pub mask: Mask,
+    pub timeout: Duration,
+    /// Whether the request has `If-Match`.
+    pub is_conditional: bool,
+}
+
+/// Parses a request. `path` has the values of the path parameters.
+pub fn parse(
+    endpoint: &Endpoint,
+    parts: &Parts,
+    path: &[String],
+    body: Option<&Json>,
+) -> Result<Parsed, ApiError> {
+    let mut parsed = Parsed {
+        message: DynamicMessage::new(endpoint.method.input()),
+        stale_ok: false,
+        mask: Mask::default(),
+        timeout: Duration::from_secs(WAIT_S.into()),
+        is_conditional: false,
+    };
+    if let Some(body) = body {
+        let hidden = match endpoint.body.is_empty() {
+            true => endpoint.hidden(),
+            false => Vec::new(),
+        };
+        json::merge(
+            descend(&mut parsed.message, &endpoint.body),
+            body,
+            &hidden,
+            "",
+        )?;
+    }
+    for ((name, fields), text) in endpoint.bound.iter().zip(path) {
+        let (message, field) = leaf(&mut parsed.message, fields);
+        let value = json::from_text(&field.kind(), text, name)?;
+        if message.has_field(field) && *message.get_field(field) != value {
+            let name = field.name();
+            return Err(ApiError::invalid(format!(
+                "`{name}` in the body differs from the path"
+            )));
+        }
+        message.set_field(field, value);
+    }
+    for (name, text) in &endpoint.route.fixed {
+        let field = endpoint.method.input().get_field_by_name(name);
+        let field = field.ok_or_else(|| ApiError::internal(format!("no field {name}")))?;
+        let value = json::from_text(&field.kind(), text, name)?;
+        parsed.message.set_field(&field, value);
+    }
+    let reason = parsed.read_query(endpoint, parts.uri.query().unwrap_or_default())?;
+    parsed.read_headers(endpoint, &parts.headers, reason)?;
+    Ok(parsed)
+}
+
+impl Parsed {
+    /// Applies the query parameters, and returns `reason`.
+    fn read_query(&mut self, endpoint: &Endpoint, query: &str) -> Result<String, ApiError> {
+        let (mut reason, mut seen) = (String::new(), Vec::<String>::new());
+        for (name, text) in form_urlencoded::parse(query.as_bytes()).into_owned() {
+            let fields = endpoint.query.iter().find(|(known, _)| *known == name);
+            match (name.as_str(), fields) {
+                (_, Some((_, fields))) => {
+                    let (message, field) = leaf(&mut self.message, fields);
+                    let value = json::from_text(&field.kind(), &text, &name)?;
+                    if let Some(list) = message.get_field_mut(field).as_list_mut() {
+                        list.push(value);
+                        continue;
+                    }
+                    message.set_field(field, value);
+                }
+                ("reason", _) if endpoint.change.is_some() => reason = text,
+                ("stale_ok", _) if endpoint.reads_state() => {
+                    self.stale_ok =
+                        json::from_text(&Kind::Bool, &text, &name)? == Value::Bool(true);
+                }
+                ("fields", _) if endpoint.selects_fields() => {
+                    self.mask = Mask::parse(&text, &endpoint.response)?;
+                }
+                ("timeout_s", _) if endpoint.route.reply == Reply::Waited => {
+                    let seconds = text
+                        .parse::<u32>()
+                        .ok()
+                        .filter(|seconds| *seconds <= WAIT_S_MAX);
+                    let seconds = seconds.ok_or_else(|| {
+                        ApiError::invalid(format!("timeout_s: expected 0 to {WAIT_S_MAX}"))
+                    })?;
+                    self.timeout = Duration::from_secs(seconds.into());
+                }
+                _ => return Err(unknown_parameter(endpoint, &name)),
+            }
+            if seen.contains(&name) {
+                return Err(ApiError::invalid(format!(
+                    "the parameter {name} is repeated"
+                )));
+            }
+            seen.push(name);
+        }
+        Ok(reason)
+    }
+
+    fn read_headers(
+        &mut self,
+        endpoint: &Endpoint,
+        headers: &HeaderMap,
+        reason: String,
+    ) -> Result<(), ApiError> {
+        let text = |name: &str| {
+            let value = headers.get(name).map(|value| value.to_str());
+            let value = value.transpose().map_err(|_| {
+                ApiError::invalid(format!("the header {name} must be printable ASCII"))
+            })?;
+            Ok::<_, ApiError>(value.map(|value| value.trim().trim_matches('"')))
+        };
+        if let Some(fields) = &endpoint.change {
+            let key = text("idempotency-key")?;
+            let change = proto::admin::Change {
+                request_id: key.map_or_else(|| uuid::Uuid::new_v4().to_string(), str::to_owned),
+                reason,
+                actor: String::new(),
+            };
+            let merged = descend(&mut self.message, fields).merge(&*change.encode_to_vec());
+            merged.map_err(ApiError::internal)?;
+        }
+        if endpoint.call.changes()
+            && let Some(tag) = text(header::IF_MATCH.as_str())?
+        {
+            let field = endpoint
+                .revision()
+                .ok_or_else(|| ApiError::invalid("only PUT and PATCH of a VM support If-Match"))?;
+            let revision = tag.parse().ok().ok_or_else(|| {
+                let message = "If-Match: expected the ETag of the VM";
+                ApiError::new(StatusCode::PRECONDITION_FAILED, "E-STALE", message)
+            })?;
+            self.message.set_field(&field, Value::U64(revision));
+            self.is_conditional = true;
+        }
+        if endpoint.call == cluster_model::Call::Events
+            && let Some(id) = text("last-event-id")?
+        {
+            let position = id.split_once('.');
+            let position = position.and_then(|(a, b)| a.parse().ok().zip(b.parse().ok()));
+            let (index, sequence) = position.ok_or_else(|| {
+                ApiError::invalid("Last-Event-ID: expected the ID of an event, such as 120.0")
+            })?;
+            let message = &mut self.message;
+            message.set_field_by_name("after_index", Value::U64(index));
+            message.set_field_by_name("after_sequence", Value::U32(sequence));
+        }
+        Ok(())
+    }
+}
+
+fn unknown_parameter(endpoint: &Endpoint, name: &str) -> ApiError {
+    let known: Vec<&str> = endpoint
+        .query
+        .iter()
+        .map(|(name, _)| name.as_str())
+        .collect();
+    let advice = match endpoint.route.has_json_body() {
+        true => "this route takes its arguments as a JSON body".to_owned(),
+        false if known.is_empty() => "see /v1/openapi.json".to_owned(),
+        false => format!("use {}", known.join(", ")),
+    };
+    ApiError::invalid(format!(
+        "unknown query parameter {}; {advice}",
+        quoted(name)
+    ))
+}
+
+/// The nested message at `fields`, which is created if it is unset.
+fn descend<'m>(
+    message: &'m mut DynamicMessage,
+    fields: &[FieldDescriptor],
+) -> &'m mut DynamicMessage {
+    fields.iter().fold(message, |message, field| {
+        let nested = message.get_field_mut(field).as_message_mut();
+        nested.expect("a route's field path leads through messages")
+    })
+}
+
+/// The last of `fields`, and the message that has it.
+fn leaf<'m, 'f>(
+    message: &'m mut DynamicMessage,
+    fields: &'f [FieldDescriptor],
+) -> (&'m mut DynamicMessage, &'f FieldDescriptor) {
+    let (last, parents) = fields.split_last().expect("a field path is not empty");
+    (descend(message, parents), last)
+}

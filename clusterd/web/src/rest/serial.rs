@@ -1,0 +1,135 @@
+//! Keeps a serial console connected while its VM moves between nodes, without losing or repeating input.
+
+use std::time::Duration;
+
+use axum::extract::ws::Message as Frame;
+use axum::http::StatusCode;
+use futures::SinkExt;
+use prost::Message;
+use proto::admin::{VmConsoleOutput, VmListReply, VmListRequest, VmView};
+use proto::typeahead::{Typeahead, fresh};
+use tokio::time::Instant;
+
+use super::sockets::{Socket, Stream, input_message, receive};
+use crate::error::ApiError;
+use crate::grpc::Client;
+
+/// The pause between attempts to find the VM.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How long a migration or failover may interrupt the console.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The state that outlives one call.
+#[derive(Default)]
+struct Terminal {
+    input: Typeahead,
+    /// The bytes of the current monitor's output that the browser has received.
+    shown: u64,
+}
+
+pub async fn follow(
+    client: &Client,
+    path: &str,
+    name: &str,
+    mut stream: Stream,
+    socket: &mut Socket,
+) -> Result<(), ApiError> {
+    let mut vm = look_up(client, name).await?;
+    let mut terminal = Terminal::default();
+    while terminal.relay(&mut stream, socket).await? {
+        let (new_stream, now) = reconnect(client, path, name, vm.id).await?;
+        if (&now.node, now.monitor_pid) != (&vm.node, vm.monitor_pid) {
+            terminal.shown = 0;
+        }
+        terminal
+            .input
+            .anew(now.token == vm.token || now.cause == "live migration");
+        (stream, vm) = (new_stream, now);
+    }
+    Ok(())
+}
+
+impl Terminal {
+    /// Copies both ways. Returns true when the call has ended, and false when the browser has left.
+    async fn relay(&mut self, stream: &mut Stream, socket: &mut Socket) -> Result<bool, ApiError> {
+        let mut next = None;
+        loop {
+            next = next.or_else(|| self.input.take_next());
+            tokio::select! {
+                reply = stream.output.message() => {
+                    let Ok(Some(reply)) = reply else { return Ok(true) };
+                    let output = VmConsoleOutput::decode(reply).map_err(ApiError::internal)?;
+                    self.input.hear(&output);
+                    let data = fresh(&mut self.shown, &output).to_vec();
+                    if !data.is_empty() && socket.sink.send(Frame::Binary(data.into())).await.is_err() {
+                        return Ok(false);
+                    }
+                }
+                room = stream.input.reserve(), if next.is_some() => match room {
+                    Ok(room) => room.send(input_message("", next.take().unwrap_or_default())),
+                    Err(_) => return Ok(true),
+                },
+                typed = receive(&mut socket.frames) => match typed {
+                    Some(data) => drop(self.input.push(&data)),
+                    None => return Ok(false),
+                },
+            }
+        }
+    }
+}
+
+async fn reconnect(
+    client: &Client,
+    path: &str,
+    name: &str,
+    id: u64,
+) -> Result<(Stream, VmView), ApiError> {
+    let deadline = Instant::now() + PATIENCE;
+    let is_final = |error: &ApiError| {
+        matches!(
+            error.status,
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND
+        )
+    };
+    loop {
+        // Also keeps a call that ends at once from spinning.
+        tokio::time::sleep(RETRY_PAUSE).await;
+        let found = match look_up(client, name).await {
+            Ok(vm) if vm.id != id => Err(ApiError::not_found("the VM was deleted or renamed")),
+            Ok(vm) if vm.desired == "stopped" && vm.node.is_empty() => {
+                return Err(ApiError::new(
+                    StatusCode::CONFLICT,
+                    "E-STOPPED",
+                    format!("{name} is stopped"),
+                ));
+            }
+            Ok(_) => match Stream::open(client, path, name).await {
+                // The VM may have moved again in the meantime.
+                Ok(stream) => look_up(client, name).await.map(|vm| (stream, vm)),
+                Err(error) => Err(error),
+            },
+            Err(error) => Err(error),
+        };
+        match found {
+            Err(error) if !is_final(&error) && Instant::now() < deadline => {}
+            found => return found,
+        }
+    }
+}
+
+async fn look_up(client: &Client, name: &str) -> Result<VmView, ApiError> {
+    let request = VmListRequest {
+        name: name.to_owned(),
+        page: None,
+    };
+    // A guest can outlive the quorum, and its console is most needed then.
+    let client = Client {
+        stale_ok: true,
+        ..client.clone()
+    };
+    let reply: VmListReply = client
+        .unary("/baton.admin.v1.Admin/VmList", request)
+        .await?;
+    let vm = reply.vms.into_iter().next();
+    vm.ok_or_else(|| ApiError::not_found("the VM no longer exists"))
+}

@@ -1,0 +1,221 @@
+//! Maps every REST route to a call of the gRPC API.
+//!
+//! Parameters, bodies and replies follow from the call's messages. Fields that a route neither binds nor fixes are
+//! query parameters if it has no body, and members of the JSON body otherwise.
+
+use super::route::Reply::{
+    Collected, EventStream, FirstOf, Found, Last, Upload, Waited, WebSocket,
+};
+use super::route::{Route, delete, get, patch, post, put};
+
+/// Calls without a route of their own, each with the reason.
+#[cfg(test)]
+pub const NOT_ROUTED: &[(&str, &str)] = &[
+    (
+        "ClusterInit",
+        "a node has no certificate until it is in a cluster",
+    ),
+    (
+        "NodeJoin",
+        "a node has no certificate until it is in a cluster",
+    ),
+    (
+        "BackupRestore",
+        "a node has no certificate until it is in a cluster",
+    ),
+    (
+        "VmBackup",
+        "a binary stream for clients that write backups themselves",
+    ),
+    ("VmDisks", "carries NBD"),
+    ("VmExport", "of use only with VmDisks"),
+    (
+        "ImageImport",
+        "the resumable form of PUT /v1/images/{image}",
+    ),
+    ("OperationUpload", "a resumable binary stream"),
+    (
+        "OperationReport",
+        "for clients that write backups themselves",
+    ),
+    ("OperationRead", "only for nodes"),
+    (
+        "SignInLinkCreate",
+        "a browser session must not be able to extend itself",
+    ),
+];
+
+/// All routes that call the gRPC API.
+#[rustfmt::skip]
+pub fn routes() -> Vec<Route> {
+    vec![
+        get("/v1/session", "SessionGet"),
+        get("/v1/version", "Version"),
+        get("/v1/cluster", "ClusterStatus"),
+        get("/v1/cluster/capacity", "Capacity"),
+        get("/v1/cluster/plan", "PlanExport"),
+        get("/v1/cluster/upgrade", "UpgradeStatus"),
+        post("/v1/cluster/upgrade/finalize", "UpgradeFinalize"),
+        get("/v1/settings", "SettingsGet").returns("settings"),
+        patch("/v1/settings", "SettingsSet").body("settings").returns("settings"),
+
+        get("/v1/nodes", "NodeList"),
+        get("/v1/nodes/{node}", "NodeList").replies(Found("nodes")).named("NodeGet", "Returns a node."),
+        delete("/v1/nodes/{node}", "NodeRemove"),
+        get("/v1/nodes/{node}/checks", "NodeCheck"),
+        get("/v1/nodes/{node}/drain", "NodeDrainStatus"),
+        post("/v1/nodes/{node}/drain", "NodeDrain"),
+        post("/v1/nodes/{node}/drain-remote", "NodeDrainRemote"),
+        post("/v1/nodes/{node}/uncordon", "NodeUncordon"),
+        post("/v1/nodes/{node}/confirm-off", "NodeConfirmOff"),
+        patch("/v1/nodes/{node}/labels", "NodeLabel"),
+        get("/v1/join-tokens", "JoinTokenList"),
+        post("/v1/join-tokens", "NodeAdd"),
+        delete("/v1/join-tokens/{id}", "JoinTokenRevoke"),
+
+        get("/v1/vms", "VmList").fixes("name", ""),
+        post("/v1/vms", "VmCreate").returns("vm").creates(),
+        get("/v1/vms/{vm:name}", "VmList").replies(FirstOf("vms"))
+            .omits("page").named("VmGet", "Returns a VM."),
+        put("/v1/vms/{vm:name}", "VmApply"),
+        patch("/v1/vms/{vm:name}", "VmSet").omits("if_defined").returns("vm"),
+        delete("/v1/vms/{vm:name}", "VmDelete"),
+        post("/v1/vms/{vm:name}/start", "VmStart").returns("vm"),
+        post("/v1/vms/{vm:name}/stop", "VmStop").returns("vm"),
+        post("/v1/vms/{vm}/shutdown", "VmShutdown"),
+        power("/v1/vms/{vm:name}/pause", "pause", "VmPause", "Pauses a VM."),
+        power("/v1/vms/{vm:name}/resume", "resume", "VmResume", "Resumes a paused VM."),
+        power("/v1/vms/{vm:name}/reset", "reset", "VmReset", "Resets a VM immediately."),
+        power("/v1/vms/{vm:name}/reboot", "reboot", "VmReboot", "Asks a guest to reboot."),
+        post("/v1/vms/{vm:name}/migrate", "VmMigrate"),
+        post("/v1/vms/{vm:migration.name}/migrate-remote", "VmMigrateRemote"),
+        post("/v1/vms/{vm}/move-disks", "VmMoveDisks"),
+        post("/v1/vms/{vm}/clone", "VmClone"),
+        post("/v1/vms/{vm:name}/disks/{disk}/resize", "VmResize").returns("vm"),
+        get("/v1/vms/{vm:name}/load", "VmLoad").fixes("local_only", "false"),
+        get("/v1/vms/{vm:name}/console", "VmConsole").replies(WebSocket).omits("data"),
+        get("/v1/vms/{vm:name}/screen", "VmScreen").replies(WebSocket).omits("data"),
+
+        snapshot(put("/v1/vms/{vm:name}/snapshots/{snapshot}", "VmSnapshot"), "take")
+            .named("SnapshotCreate", "Takes a snapshot of a VM's disks."),
+        snapshot(put("/v1/vms/{vm:name}/snapshots/{snapshot}/memory", "VmSnapshot"), "take-with-memory")
+            .named("SnapshotCreateWithMemory", "Takes a snapshot of a VM's disks and memory."),
+        snapshot(delete("/v1/vms/{vm:name}/snapshots/{snapshot}", "VmSnapshot"), "delete")
+            .named("SnapshotDelete", "Deletes a snapshot."),
+        snapshot(post("/v1/vms/{vm:name}/snapshots/{snapshot}/revert", "VmSnapshot"), "revert")
+            .named("SnapshotRevert", "Reverts a stopped VM's disks to a snapshot."),
+        snapshot(post("/v1/vms/{vm:name}/snapshots/{snapshot}/resume", "VmSnapshot"), "resume")
+            .named("SnapshotResume", "Reverts a stopped VM to a snapshot with memory, from which its next start resumes."),
+        snapshot(post("/v1/vms/{vm:name}/cancel-revert", "VmSnapshot"), "stay").omits("snapshot")
+            .named("SnapshotCancelRevert", "Cancels a revert that has not happened yet."),
+
+        post("/v1/vms/{vm}/backups", "VmBackupCreate").fixes("client_key", "").fixes("resume", "false"),
+        post("/v1/vms/{vm}/backups/prune", "VmBackupPrune"),
+        get("/v1/backups", "VmBackupList"),
+        post("/v1/backups/{backup}/verify", "VmBackupVerify"),
+        post("/v1/backups/{backup}/restore", "VmRestore").fixes("manifest_json", "").fixes("client_key", ""),
+        get("/v1/schedules", "ScheduleList"),
+        put("/v1/schedules/{schedule:name}", "ScheduleSet").body("spec")
+            .named("ScheduleSet", "Adds or replaces a backup schedule."),
+        delete("/v1/schedules/{schedule:name}", "ScheduleSet").omits("spec")
+            .named("ScheduleDelete", "Removes a backup schedule, and keeps its backups."),
+
+        get("/v1/migrations", "MigrationList"),
+        get("/v1/migrations/{migration}", "MigrationWatch").named("MigrationGet", "Returns a migration."),
+        get("/v1/migrations/{migration}/watch", "MigrationWatch").replies(EventStream),
+        post("/v1/migrations/{migration}/cancel", "MigrationCancel"),
+        post("/v1/migrations/{migration}/limit", "MigrationLimit"),
+        post("/v1/migrations/{migration}/resolve", "MigrationResolve"),
+
+        get("/v1/operations", "OperationList"),
+        get("/v1/operations/{id}", "OperationWatch").named("OperationGet", "Returns an operation."),
+        get("/v1/operations/{id}/wait", "OperationWatch").replies(Waited)
+            .named("OperationWait", "Returns an operation when it has ended, or as it is after the timeout."),
+        get("/v1/operations/{id}/watch", "OperationWatch").replies(EventStream),
+        post("/v1/operations/{id}/cancel", "OperationCancel"),
+
+        get("/v1/volumes", "VolumeList"),
+        post("/v1/volumes", "VolumeAdd"),
+        get("/v1/volumes/{volume}", "VolumeList").replies(Found("volumes")).named("VolumeGet", "Returns a volume."),
+        delete("/v1/volumes/{volume:name}", "VolumeRemove"),
+        post("/v1/volumes/{volume:name}/check", "VolumeCheck"),
+        post("/v1/volumes/{volume}/share", "VolumeShare"),
+        get("/v1/volumes/{volume:name}/files", "VolumeFiles"),
+        post("/v1/volumes/{volume}/files/leave", "VolumeFileLeave"),
+        get("/v1/leases", "LeaseList"),
+
+        get("/v1/images", "ImageList"),
+        put("/v1/images/{image:begins.name}", "ImagePut").replies(Upload)
+            .omits("begins.size_bytes").omits("begins.as_disk").omits("begins.from")
+            .named("ImageUpload", "Creates an image from an ISO, raw or qcow2 file in the request body."),
+        delete("/v1/images/{image:name}", "ImageDelete"),
+        post("/v1/images/{image:name}/verify", "ImageVerify").replies(Last),
+
+        get("/v1/networks", "NetworkList"),
+        put("/v1/networks/{network:network.name}", "NetworkSet").body("network").fixes("remove", "false")
+            .named("NetworkSet", "Adds or replaces a VM network."),
+        delete("/v1/networks/{network:network.name}", "NetworkSet").omits("network").fixes("remove", "true")
+            .named("NetworkDelete", "Removes a VM network."),
+
+        get("/v1/rules", "RuleList"),
+        put("/v1/rules/{rule:rule.name}", "RuleSet").body("rule").fixes("remove", "false")
+            .named("RuleSet", "Adds or replaces a placement rule."),
+        delete("/v1/rules/{rule:rule.name}", "RuleSet").omits("rule").fixes("remove", "true")
+            .named("RuleDelete", "Removes a placement rule."),
+
+        get("/v1/balance", "BalanceStatus"),
+        post("/v1/balance/run", "BalanceRun"),
+        post("/v1/balance/run-remote", "BalanceRemote"),
+        get("/v1/ha", "HaStatus"),
+        get("/v1/ha/simulate", "HaSimulate"),
+        post("/v1/ha/disarm", "HaDisarm"),
+        post("/v1/ha/arm", "HaArm"),
+
+        get("/v1/remotes", "RemoteList"),
+        post("/v1/remotes", "RemoteAdd"),
+        put("/v1/remotes/{remote:name}/allowance", "RemoteSet").body("allowance"),
+        delete("/v1/remotes/{remote:name}", "RemoteRemove"),
+        post("/v1/remotes/{remote}/volumes", "VolumeAddShared").body("volume"),
+
+        get("/v1/events", "Events").fixes("follow", "false").replies(Collected("events"))
+            .named("EventList", "Lists the retained events, oldest first."),
+        get("/v1/events/watch", "Events").fixes("follow", "true").replies(EventStream)
+            .named("EventWatch", "Streams past and new events. Resume with `Last-Event-ID`."),
+        get("/v1/why", "Why"),
+        get("/v1/audit", "AuditList"),
+
+        get("/v1/tokens", "TokenList"),
+        post("/v1/tokens", "TokenCreate"),
+        delete("/v1/tokens/{id}", "TokenRevoke"),
+        get("/v1/ca", "CaShow"),
+        post("/v1/ca/rotate", "CaRotate"),
+        get("/v1/trusted-clusters", "TrustList"),
+        put("/v1/trusted-clusters/{name}", "TrustAdd"),
+        delete("/v1/trusted-clusters/{name}", "TrustRemove"),
+
+        get("/v1/cluster-backups", "BackupList"),
+        post("/v1/cluster-backups", "BackupCreate"),
+        get("/v1/cluster-backups/{name}/data", "BackupRead"),
+        post("/v1/cluster-backups/{name}/verify", "BackupVerify"),
+    ]
+}
+
+fn power(
+    path: &'static str,
+    action: &'static str,
+    id: &'static str,
+    summary: &'static str,
+) -> Route {
+    post(path, "VmWish")
+        .fixes("wish", action)
+        .returns("vm")
+        .named(id, summary)
+}
+
+fn snapshot(route: Route, action: &'static str) -> Route {
+    route
+        .fixes("action", action)
+        .omits("changes_only")
+        .omits("temporary")
+        .returns("vm")
+}

@@ -1,0 +1,226 @@
+use std::collections::BTreeSet;
+
+use axum::http::Request;
+use prost::Message;
+use prost_reflect::{Kind, MessageDescriptor};
+use proto::admin::*;
+use serde_json::{Value, json};
+
+use super::endpoint::{ENDPOINTS, Endpoint};
+use super::json::Mask;
+use super::{contract, openapi, request, response, table};
+use crate::error::ApiError;
+
+fn endpoint(id: &str) -> &'static Endpoint {
+    ENDPOINTS
+        .iter()
+        .find(|endpoint| endpoint.route.id == id)
+        .unwrap()
+}
+
+/// The gRPC request for a REST request to the operation `id`.
+fn translate<M: Message + Default>(
+    id: &str,
+    path: &[&str],
+    request: axum::http::request::Builder,
+    body: Option<Value>,
+) -> Result<M, ApiError> {
+    let (parts, ()) = request.body(()).unwrap().into_parts();
+    let path: Vec<String> = path.iter().map(ToString::to_string).collect();
+    let parsed = request::parse(endpoint(id), &parts, &path, body.as_ref())?;
+    Ok(M::decode(&*parsed.message.encode_to_vec()).unwrap())
+}
+
+fn render(name: &str, message: &impl Message, fields: &str) -> Value {
+    let descriptor = contract::message(name).unwrap();
+    let message = response::decode(&descriptor, message.encode_to_vec().into()).unwrap();
+    let mask = Mask::parse(fields, &descriptor).unwrap();
+    serde_json::from_slice(&super::json::to_vec(&message, &mask)).unwrap()
+}
+
+#[test]
+fn every_call_has_a_route_or_a_reason() {
+    let routed: BTreeSet<&str> = ENDPOINTS
+        .iter()
+        .map(|endpoint| endpoint.route.call)
+        .collect();
+    for call in contract::calls() {
+        let is_excused = table::NOT_ROUTED
+            .iter()
+            .any(|(name, _)| *name == call.name());
+        assert_ne!(routed.contains(call.name()), is_excused, "{}", call.name());
+    }
+    let ids: BTreeSet<&str> = ENDPOINTS.iter().map(|endpoint| endpoint.route.id).collect();
+    assert_eq!(ids.len(), ENDPOINTS.len());
+    // The router panics on conflicting routes.
+    let _ = super::router().merge(crate::session::router());
+}
+
+#[test]
+fn no_get_changes_the_cluster_and_every_request_field_can_be_read() {
+    fn check(message: &MessageDescriptor) {
+        for field in message.fields() {
+            match field.kind() {
+                Kind::Message(nested) => check(&nested),
+                Kind::Enum(_) | Kind::Bool | Kind::String | Kind::Uint32 | Kind::Uint64 => {}
+                other => panic!("{} is {other:?}", field.full_name()),
+            }
+        }
+    }
+    for endpoint in ENDPOINTS.iter() {
+        let id = endpoint.route.id;
+        assert!(
+            !(endpoint.route.method.is_safe() && endpoint.call.changes()),
+            "{id}"
+        );
+        assert_eq!(endpoint.change.is_some(), endpoint.call.changes(), "{id}");
+        if !endpoint.method.is_client_streaming() {
+            check(&endpoint.method.input());
+        }
+    }
+}
+
+#[test]
+fn the_committed_openapi_document_is_current() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
+    let current = serde_json::to_string_pretty(&openapi::document()).unwrap() + "\n";
+    if std::env::var_os("BATON_UPDATE_DOCS").is_some() {
+        std::fs::write(path, &current).unwrap();
+    }
+    let is_current = std::fs::read_to_string(path).unwrap() == current;
+    assert!(
+        is_current,
+        "run this test with BATON_UPDATE_DOCS=1, then `npm run generate` in clusterd/console"
+    );
+}
+
+#[test]
+fn responses_have_the_json_of_clusterctl_and_a_spec_can_be_sent_back() {
+    let spec: VmSpec = serde_json::from_value(json!({
+        "vcpus": 2, "memory_mib": 1024, "priority": 0, "hot_guest": "post-copy",
+        "boot": {"disk": {"os": "windows-11", "firmware": "uefi-secure"}},
+        "disks": [{"volume": "a", "size_bytes": 1_u64 << 40, "bus": "sata"}],
+    }))
+    .unwrap();
+    let vm = VmView {
+        name: "<b>".into(),
+        state: VmState::Migrating.into(),
+        spec: Some(spec.clone()),
+        snapshots: vec![SnapshotView {
+            at_ms: 1_767_225_599_250,
+            ..Default::default()
+        }],
+        migration: Some(MigrationView::default()),
+        ..Default::default()
+    };
+    let rendered = render("VmView", &vm, "");
+    assert_eq!(
+        serde_json::from_value::<VmView>(rendered.clone()).unwrap(),
+        vm
+    );
+    let node = NodeView {
+        incarnation: u64::MAX,
+        labels: [("rack".into(), "7".into())].into(),
+        ..Default::default()
+    };
+    assert_eq!(
+        render("NodeView", &node, ""),
+        serde_json::to_value(&node).unwrap()
+    );
+
+    let body = json!({ "spec": rendered["spec"] });
+    let sent: VmApplyRequest =
+        translate("VmApply", &["db"], Request::put("/"), Some(body)).unwrap();
+    assert_eq!((sent.name.as_str(), sent.spec), ("db", Some(spec)));
+    assert_eq!(
+        render("VmView", &vm, "state, spec.vcpus,snapshots.at"),
+        json!({"state": "migrating", "spec": {"vcpus": 2}, "snapshots": [{"at": "2025-12-31T23:59:59.250Z"}]})
+    );
+}
+
+#[test]
+fn paths_queries_and_headers_fill_the_request() {
+    let request = Request::post("/?reason=a+b").header("idempotency-key", "k1");
+    let body = json!({"remote": "dr", "migration": {"dry_run": true}});
+    let sent: VmMigrateRemoteRequest =
+        translate("VmMigrateRemote", &["db"], request, Some(body)).unwrap();
+    let migration = sent.migration.unwrap();
+    let change = migration.change.unwrap();
+    assert_eq!(
+        (&*migration.name, &*change.request_id, &*change.reason),
+        ("db", "k1", "a b")
+    );
+
+    let sent: VmListRequest = translate(
+        "VmList",
+        &[],
+        Request::get("/?page_size=5&page_token=9"),
+        None,
+    )
+    .unwrap();
+    assert_eq!(
+        sent.page,
+        Some(Page {
+            size: 5,
+            token: "9".into()
+        })
+    );
+    let sent: HaSimulateRequest =
+        translate("HaSimulate", &[], Request::get("/?nodes=a&nodes=b"), None).unwrap();
+    assert_eq!(sent.nodes, ["a", "b"]);
+    let request = Request::get("/?after_index=1").header("last-event-id", "12.3");
+    let sent: EventsRequest = translate("EventWatch", &[], request, None).unwrap();
+    assert_eq!(
+        (sent.follow, sent.after_index, sent.after_sequence),
+        (true, 12, 3)
+    );
+    let request = Request::put("/").header("if-match", "\"41\"");
+    let sent: VmApplyRequest = translate("VmApply", &["db"], request, Some(json!({}))).unwrap();
+    assert_eq!(sent.defined, Some(41));
+    let sent: VmSnapshotRequest = translate(
+        "SnapshotCreateWithMemory",
+        &["db", "s"],
+        Request::put("/"),
+        Some(json!({})),
+    )
+    .unwrap();
+    assert_eq!(sent.action(), SnapshotAction::TakeWithMemory);
+}
+
+#[test]
+fn an_error_names_the_field_and_what_it_expects() {
+    for (uri, body, expected) in [
+        ("/", json!([]), "the body: expected an object"),
+        ("/", json!({"name": "other"}), "but found `name`"),
+        (
+            "/",
+            json!({"change": {"actor": "root"}}),
+            "but found `change`",
+        ),
+        (
+            "/",
+            json!({"spec": {"vcpus": -1}}),
+            "spec.vcpus: expected an integer from 0",
+        ),
+        (
+            "/",
+            json!({"spec": {"disks": [{"bus": "ide"}]}}),
+            "spec.disks[0].bus: expected one of virtio",
+        ),
+        (
+            "/",
+            json!({"spec": {"boot": {"disk": {}, "linux": {}}}}),
+            "exactly one of self-check",
+        ),
+        (
+            "/?dry_run=true",
+            json!({}),
+            "takes its arguments as a JSON body",
+        ),
+        ("/?reason=a&reason=b", json!({}), "reason is repeated"),
+    ] {
+        let error = translate::<VmApplyRequest>("VmApply", &["db"], Request::put(uri), Some(body))
+            .unwrap_err();
+        assert!(error.message.contains(expected), "{error}");
+    }
+}

@@ -1,0 +1,306 @@
+//! Creates an image from a request body.
+//!
+//! Raw and ISO data goes straight to the volume. A qcow2 file needs random access, so it is stored on this node first.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, BodyDataStream};
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::response::Response;
+use bytes::{Bytes, BytesMut};
+use disk_image::{DiskImage, signature};
+use futures::StreamExt;
+use prost::Message;
+use proto::admin::{ImageKind, ImagePart, ImageProgress};
+use tokio::io::AsyncWriteExt;
+use tokio::sync::{Semaphore, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::endpoint::Endpoint;
+use super::request::Parsed;
+use crate::error::ApiError;
+use crate::session::Caller;
+use crate::{grpc, headers};
+
+/// The unit in which zeroes are skipped. `ImagePut` requires whole blocks.
+const BLOCK_BYTES: usize = 64 << 10;
+/// The data that is read at once.
+const CHUNK_BYTES: usize = 1 << 20;
+/// Parts that wait for the volume.
+const QUEUE: usize = 4;
+/// How long a client may send nothing.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The space that a stored upload leaves for the Raft log on the same file system.
+const RESERVE_BYTES: u64 = 2 << 30;
+
+/// Temporary storage for uploads.
+pub struct Spool {
+    directory: PathBuf,
+    /// One upload at a time, so that the free space that was measured is still there.
+    slot: Semaphore,
+}
+
+impl Spool {
+    /// Removes what an earlier run left in `directory`.
+    pub fn new(directory: PathBuf) -> Spool {
+        let _ = std::fs::remove_dir_all(&directory);
+        Spool {
+            directory,
+            slot: Semaphore::new(1),
+        }
+    }
+
+    fn create(&self, length: u64) -> Result<tempfile::NamedTempFile, ApiError> {
+        std::fs::create_dir_all(&self.directory).map_err(ApiError::internal)?;
+        let space = nix::sys::statvfs::statvfs(&self.directory).map_err(ApiError::internal)?;
+        let free = space
+            .blocks_available()
+            .saturating_mul(space.fragment_size());
+        if length.saturating_add(RESERVE_BYTES) > free {
+            return Err(ApiError::new(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                "E-LARGE",
+                "this node's data directory has too little space to convert the file; upload a raw image, or use: clusterctl image import",
+            ));
+        }
+        tempfile::NamedTempFile::new_in(&self.directory).map_err(ApiError::internal)
+    }
+}
+
+/// A request body, read in chunks.
+struct Source {
+    stream: BodyDataStream,
+    buffer: BytesMut,
+    length: u64,
+}
+
+impl Source {
+    /// Buffers a whole chunk, or the rest of the body. The HTTP server reports a body that is shorter than announced.
+    async fn fill(&mut self) -> Result<(), ApiError> {
+        while self.buffer.len() < CHUNK_BYTES {
+            match tokio::time::timeout(IDLE_TIMEOUT, self.stream.next()).await {
+                Ok(Some(Ok(data))) => self.buffer.extend_from_slice(&data),
+                Ok(None) => break,
+                Ok(Some(Err(_))) | Err(_) => {
+                    return Err(ApiError::invalid("the upload ended early"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, ApiError> {
+        self.fill().await?;
+        let chunk = self.buffer.split_to(self.buffer.len().min(CHUNK_BYTES));
+        Ok((!chunk.is_empty()).then(|| chunk.freeze()))
+    }
+}
+
+pub async fn image(
+    spool: &Spool,
+    caller: Caller,
+    endpoint: &Endpoint,
+    parsed: &Parsed,
+    request: &Parts,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let length = headers::text(&request.headers, header::CONTENT_LENGTH);
+    let length = length.and_then(|text| text.parse().ok()).ok_or_else(|| {
+        let message = "an upload needs a Content-Length header";
+        ApiError::new(StatusCode::LENGTH_REQUIRED, "E-INVALID", message)
+    })?;
+    let mut source = Source {
+        stream: body.into_data_stream(),
+        buffer: BytesMut::new(),
+        length,
+    };
+    let first = ImagePart::decode(&*parsed.message.encode_to_vec()).map_err(ApiError::internal)?;
+    let kind = first
+        .begins
+        .as_ref()
+        .map_or(ImageKind::Disk, |begins| begins.kind());
+    let (parts, queue) = mpsc::channel(QUEUE);
+    // The call is authorized before it reads its first message, and so before the file is examined.
+    let call = async {
+        let input = ReceiverStream::new(queue).map(|part: ImagePart| part.encode_to_vec().into());
+        let replies = caller
+            .client
+            .open(&endpoint.grpc_path, input.boxed())
+            .await?;
+        grpc::last(&mut replies.into_inner()).await
+    };
+    let feed = async {
+        source.fill().await?;
+        let (size_bytes, is_stored) = examine(&source.buffer, length, kind)?;
+        let mut first = first;
+        if let Some(begins) = &mut first.begins {
+            begins.size_bytes = size_bytes;
+        }
+        send(&parts, first).await;
+        match is_stored {
+            true => send_stored(spool, source, kind, &parts).await?,
+            false => {
+                let mut offset = 0;
+                while let Some(chunk) = source.next().await? {
+                    send_chunk(&parts, offset, &chunk).await;
+                    offset += chunk.len() as u64;
+                }
+            }
+        }
+        send(
+            &parts,
+            ImagePart {
+                end: true,
+                ..ImagePart::default()
+            },
+        )
+        .await;
+        std::future::pending().await
+    };
+    let last = tokio::select! {
+        biased;
+        last = call => last?,
+        failure = feed => return failure,
+        ended = caller.ended() => return Err(ended.unwrap_or_else(|| tonic::Status::unavailable("this node is stopping").into())),
+    };
+    let image = ImageProgress::decode(last)
+        .map_err(ApiError::internal)?
+        .image;
+    let image = image.ok_or_else(|| ApiError::internal("the upload ended without an image"))?;
+    super::typed_response("ImageView", &image)
+}
+
+/// Returns the size of the image, and whether the file must be stored to be read.
+fn examine(head: &[u8], length: u64, kind: ImageKind) -> Result<(u64, bool), ApiError> {
+    if length == 0 {
+        return Err(refused("is empty"));
+    }
+    if let Some(format) = signature::foreign_format(head) {
+        return Err(refused(&format!(
+            "has the format {format}; upload a raw, qcow2 or ISO file, or use: clusterctl image import"
+        )));
+    }
+    let qcow2 = signature::qcow2_header(head);
+    if qcow2.is_some_and(|header| header.needs_other_files) {
+        return Err(refused(
+            "refers to a backing or data file; make it standalone: qemu-img convert -O qcow2",
+        ));
+    }
+    if kind == ImageKind::Iso {
+        signature::check_iso(head).map_err(refused)?;
+    }
+    let size = qcow2.map_or(length, |header| header.size_bytes);
+    let size = size.max(BLOCK_BYTES as u64).checked_next_multiple_of(512);
+    let size = size.ok_or_else(|| refused("is too large"))?;
+    Ok((size, qcow2.is_some() || kind == ImageKind::Firmware))
+}
+
+fn refused(predicate: &str) -> ApiError {
+    ApiError::new(
+        StatusCode::BAD_REQUEST,
+        "E-IMAGE",
+        format!("the file {predicate}"),
+    )
+}
+
+async fn send_stored(
+    spool: &Spool,
+    mut source: Source,
+    kind: ImageKind,
+    parts: &mpsc::Sender<ImagePart>,
+) -> Result<(), ApiError> {
+    // A full queue drains only once the call has accepted the image, so nothing is stored for a refused one.
+    for _ in 0..=QUEUE {
+        send(parts, ImagePart::default()).await;
+    }
+    let _slot = spool.slot.try_acquire().map_err(|_| {
+        ApiError::busy("this node is converting another upload; try again, or use another node")
+    })?;
+    let stored = spool.create(source.length)?;
+    let mut file = tokio::fs::File::from_std(stored.reopen().map_err(ApiError::internal)?);
+    while let Some(chunk) = source.next().await? {
+        file.write_all(&chunk).await.map_err(ApiError::internal)?;
+        // A part without data keeps the call alive.
+        send(parts, ImagePart::default()).await;
+    }
+    file.flush().await.map_err(ApiError::internal)?;
+    let damaged = |cause: &dyn std::fmt::Display| refused(&format!("cannot be read: {cause}"));
+    let path = stored.path().to_owned();
+    let image = blocking(move || DiskImage::open(&path))
+        .await?
+        .map_err(|error| match error {
+            disk_image::ImageError::Read { source, .. } => damaged(
+                &source
+                    .to_string()
+                    .replace(&*stored.path().to_string_lossy(), "qcow2"),
+            ),
+            _ => refused("is not a disk image"),
+        })?;
+    if kind == ImageKind::Firmware {
+        image.check_firmware().map_err(refused)?;
+    }
+    let image = Arc::new(image);
+    for offset in (0..image.size_bytes()).step_by(CHUNK_BYTES) {
+        let image = image.clone();
+        let chunk = blocking(move || {
+            let mut chunk = vec![0; (image.size_bytes() - offset).min(CHUNK_BYTES as u64) as usize];
+            image.read(&mut chunk, offset).map(|()| chunk)
+        });
+        send_chunk(
+            parts,
+            offset,
+            &chunk.await?.map_err(|error| damaged(&error))?,
+        )
+        .await;
+    }
+    Ok(())
+}
+
+async fn blocking<T: Send + 'static>(
+    read: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, ApiError> {
+    tokio::task::spawn_blocking(read)
+        .await
+        .map_err(|_| refused("is damaged"))
+}
+
+/// Sends the blocks of a chunk that are not all zeroes.
+async fn send_chunk(parts: &mpsc::Sender<ImagePart>, offset: u64, chunk: &[u8]) {
+    static ZEROES: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+    let mut part = ImagePart {
+        offset,
+        ..ImagePart::default()
+    };
+    for (block, at) in chunk
+        .chunks(BLOCK_BYTES)
+        .zip((offset..).step_by(BLOCK_BYTES))
+    {
+        if *block == ZEROES[..block.len()] {
+            continue;
+        }
+        if !part.data.is_empty() && part.offset + part.data.len() as u64 != at {
+            send(parts, std::mem::take(&mut part)).await;
+        }
+        if part.data.is_empty() {
+            part.offset = at;
+        }
+        part.data.extend_from_slice(block);
+    }
+    // The image ends with a whole sector, and is at least one block long.
+    if !part.data.is_empty() {
+        let end = (part.offset + part.data.len() as u64).max(BLOCK_BYTES as u64);
+        part.data
+            .resize((end.next_multiple_of(512) - part.offset) as usize, 0);
+    }
+    send(parts, part).await;
+}
+
+/// Queues a part. If the call has ended, this waits to be dropped, because the call's own result says why.
+async fn send(parts: &mpsc::Sender<ImagePart>, part: ImagePart) {
+    if parts.send(part).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
