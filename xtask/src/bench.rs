@@ -49,6 +49,8 @@ enum Bench {
     Remote,
     /// The scheduler's plans beside those of other planners, and its speed at 1,000 nodes.
     Plan,
+    /// The web console with 10,000 VMs, and commits with 200 event streams; needs Node.js and Chromium.
+    Api,
 }
 
 /// Runs one.
@@ -60,6 +62,7 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<()> {
         Bench::Guest => "bench-guest",
         Bench::Backup => "bench-backup",
         Bench::Remote => "bench-remote",
+        Bench::Api => crate::web::npm().map(|_| "bench-api")?,
         Bench::Flood => "bench-flood",
         Bench::Raft => return without_machines("bench-raft", &args.args),
         Bench::Tls => return without_machines("bench-tls", &args.args),

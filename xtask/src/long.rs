@@ -410,6 +410,12 @@ const SUITES: &[Suite] = &[
         figures: "remote_",
     },
     Suite {
+        name: "bench-api",
+        tries: "the web console with 10,000 VMs, and commits with 200 event streams",
+        chores: &["bench api"],
+        figures: "vm_list_usable",
+    },
+    Suite {
         name: "bench-nbd",
         tries: "what NBD costs a disk, beside `qemu-nbd`",
         chores: &["bench nbd"],

@@ -18,6 +18,7 @@ mod slowness;
 mod test;
 mod times;
 mod upgrade;
+mod web;
 
 use std::process::ExitCode;
 
@@ -58,7 +59,13 @@ enum Chore {
     /// Check what ARCHITECTURE.md says of the sources: which crate depends on which, where prost types are named and
     /// where connections are made, how tests say that they were skipped, and which suites may be tried again.
     Layers,
-    /// Measure: `migrate`, `raft`, `failover`, `network`, `flood`, `tls`, `nfs-tls`, `nbd`, `guest`, `backup`, `remote`.
+    /// Build, check and test the web console, the REST API, monitoring and the Ansible collection.
+    Web {
+        /// The task.
+        #[command(subcommand)]
+        task: web::Task,
+    },
+    /// Measure: `migrate`, `raft`, `failover`, `network`, `flood`, `tls`, `nfs-tls`, `nbd`, `guest`, `backup`, `remote`, `api`.
     Bench(bench::BenchArgs),
     /// Simulate clusters from seeds: `--seeds 10000`, `--seed 7` replays one, `--mutants` breaks things on purpose;
     /// `--first commit` begins at a seed that is this commit's own.
@@ -150,6 +157,7 @@ fn main() -> anyhow::Result<ExitCode> {
             .and_then(|()| edges::run())
             .and_then(|()| circles::run())
             .and_then(|()| retries::allowed().map(drop)),
+        Chore::Web { task } => web::run(&task),
         Chore::Bench(args) => bench::run(&args),
         Chore::Sim { args } => bench::sim(&args),
         Chore::Model { args } => bench::pure_program("protocol-model", &args),

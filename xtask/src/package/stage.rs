@@ -82,6 +82,7 @@ fn node(tree: &Path, programs: &Path) -> anyhow::Result<()> {
             "deploy/package/package-hook",
             "usr/libexec/baton/package-hook",
         ),
+        ("deploy/monitoring", "usr/share/doc/baton/deploy/monitoring"),
         ("docs", "usr/share/doc/baton/docs"),
         ("ARCHITECTURE.md", "usr/share/doc/baton/ARCHITECTURE.md"),
         ("CONTRIBUTING.md", "usr/share/doc/baton/CONTRIBUTING.md"),

@@ -1,0 +1,193 @@
+//! Checks and tests the web console, the REST API, monitoring and the Ansible collection, with their own tools.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use clap::Subcommand;
+
+use crate::build::{self, Profile};
+
+/// Subcommands of `cargo xtask web`.
+#[derive(Subcommand)]
+pub enum Task {
+    /// Regenerate the console's API types and its bundle, which `clusterd` embeds (needs Node.js).
+    Bundle,
+    /// Lint and type-check the TypeScript and Python code, and verify that the bundle is current.
+    Check,
+    /// Test the console in headless Chromium.
+    Browser {
+        /// Arguments for Playwright.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<String>,
+    },
+    /// Test REST, gRPC, monitoring and Ansible with stock clients.
+    Api {
+        /// Arguments for pytest.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<String>,
+    },
+}
+
+const PROGRAMS: [&str; 4] = ["clusterctl", "clusterd", "vmm", "storage-broker"];
+
+/// Runs the task.
+pub fn run(task: &Task) -> anyhow::Result<()> {
+    match task {
+        Task::Bundle => {
+            build::run(npm()?.args(["run", "generate"]))?;
+            build::run(npm()?.args(["run", "build"]))
+        }
+        Task::Check => check_console().and_then(|()| check_python()),
+        Task::Browser { args } => {
+            let programs = build::programs(Profile::Dev, &PROGRAMS)?;
+            build::run(
+                npm()?
+                    .args(["test", "--"])
+                    .args(args)
+                    .env("BATON_PROGRAMS", programs),
+            )
+        }
+        Task::Api { args } => {
+            let programs = build::programs(Profile::Dev, &PROGRAMS)?;
+            install_grpcurl()?;
+            build::run(python("pytest")?.args(args).env("BATON_PROGRAMS", programs))
+        }
+    }
+}
+
+fn console() -> PathBuf {
+    build::root().join("clusterd/console")
+}
+
+fn check_console() -> anyhow::Result<()> {
+    for script in ["lint", "typecheck"] {
+        build::run(npm()?.args(["run", script]))?;
+    }
+    let types = || {
+        let files =
+            ["schema.gen.ts", "routes.gen.ts"].map(|name| console().join("src/api").join(name));
+        files
+            .iter()
+            .map(std::fs::read)
+            .collect::<Result<Vec<_>, _>>()
+    };
+    let committed = types()?;
+    build::run(npm()?.args(["run", "generate"]))?;
+    ensure!(
+        types()? == committed,
+        "the console's API types were outdated; commit them after: cargo xtask web bundle"
+    );
+    // Writing to dist would make Cargo rebuild clusterd.
+    let fresh = build::target_dir().join("console");
+    let arguments = [
+        "run",
+        "build",
+        "--",
+        "--logLevel",
+        "warn",
+        "--emptyOutDir",
+        "--outDir",
+    ];
+    build::run(npm()?.args(arguments).arg(&fresh))?;
+    build::run(
+        Command::new("diff")
+            .arg("-qr")
+            .arg(fresh)
+            .arg(console().join("dist")),
+    )
+    .context("the console's bundle is outdated; run: cargo xtask web bundle")
+}
+
+fn check_python() -> anyhow::Result<()> {
+    for directory in ["tests/api", "deploy/ansible"].map(|it| build::root().join(it)) {
+        for (tool, arguments) in [
+            ("ruff", "check ."),
+            ("ruff", "format --check ."),
+            ("mypy", ""),
+        ] {
+            build::run(
+                python(tool)?
+                    .args(arguments.split_whitespace())
+                    .current_dir(&directory),
+            )?;
+        }
+    }
+    Ok(())
+}
+
+/// An `npm` command in the console's directory, with the locked packages installed.
+pub fn npm() -> anyhow::Result<Command> {
+    let command = || {
+        let mut command = Command::new("npm");
+        command.arg("--silent").current_dir(console());
+        command
+    };
+    let stamp = console().join("node_modules/.installed");
+    install_if_changed(&console().join("package-lock.json"), &stamp, || {
+        build::run(command().args(["ci", "--no-audit", "--no-fund"]))
+            .context("the console needs Node.js 20.19 or later")
+    })?;
+    Ok(command())
+}
+
+/// A command of the Python environment, in the directory of the API tests.
+fn python(tool: &str) -> anyhow::Result<Command> {
+    let (tests, environment) = (
+        build::root().join("tests/api"),
+        build::target_dir().join("python"),
+    );
+    let (requirements, programs) = (tests.join("requirements.txt"), environment.join("bin"));
+    install_if_changed(&requirements, &environment.join(".installed"), || {
+        build::run(
+            Command::new("python3")
+                .args(["-m", "venv"])
+                .arg(&environment),
+        )?;
+        build::run(
+            Command::new(programs.join("pip"))
+                .args(["install", "--quiet", "-r"])
+                .arg(&requirements),
+        )
+    })?;
+    let inherited = std::env::var_os("PATH").unwrap_or_default();
+    let path = std::env::split_paths(&inherited).chain([build::target_dir().join("grpcurl/bin")]);
+    let mut command = Command::new(programs.join(tool));
+    command
+        .env("PATH", std::env::join_paths(path)?)
+        .current_dir(tests);
+    Ok(command)
+}
+
+/// Debian has no grpcurl. Without micromamba its tests use one in PATH, or are skipped.
+fn install_grpcurl() -> anyhow::Result<()> {
+    let prefix = build::target_dir().join("grpcurl");
+    let has_micromamba = Command::new("micromamba").arg("--version").output().is_ok();
+    if !has_micromamba || prefix.join("bin/grpcurl").exists() {
+        return Ok(());
+    }
+    let arguments = [
+        "create",
+        "--quiet",
+        "--yes",
+        "--channel",
+        "conda-forge",
+        "grpcurl",
+        "--prefix",
+    ];
+    build::run(Command::new("micromamba").args(arguments).arg(prefix))
+}
+
+/// Runs `install` unless `stamp` is a copy of the current `lock` file.
+fn install_if_changed(
+    lock: &Path,
+    stamp: &Path,
+    install: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let locked = std::fs::read(lock).with_context(|| format!("cannot read {}", lock.display()))?;
+    if std::fs::read(stamp).is_ok_and(|installed| installed == locked) {
+        return Ok(());
+    }
+    install()?;
+    Ok(std::fs::write(stamp, locked)?)
+}
