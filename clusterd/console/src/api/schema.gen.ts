@@ -1,13 +1,14 @@
 // Generated from docs/openapi.json by `npm run generate`. Do not edit.
 export interface paths {
-    "/v1/session": {
+    "/v1/audit": {
         parameters: {
             query?: never;
             header?: never;
             path?: never;
             cookie?: never;
         };
-        get: operations["SessionGet"];
+        /** Lists entries of the audit log. */
+        get: operations["AuditList"];
         put?: never;
         post?: never;
         delete?: never;
@@ -16,16 +17,136 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
-    "/v1/version": {
+    "/v1/backups": {
         parameters: {
             query?: never;
             header?: never;
             path?: never;
             cookie?: never;
         };
-        get: operations["Version"];
+        /** Lists the VM backups on a volume. */
+        get: operations["VmBackupList"];
         put?: never;
         post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/backups/{backup}/restore": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Creates a VM from a backup. */
+        post: operations["VmRestore"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/backups/{backup}/verify": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Reads a backup and checks its lengths and checksums. */
+        post: operations["VmBackupVerify"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/balance": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns the current load balance and plan, without changing anything. */
+        get: operations["BalanceStatus"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/balance/run": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Computes a load balancing plan and queues its migrations. */
+        post: operations["BalanceRun"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/balance/run-remote": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Sends VMs with the tag `movable` to remotes that use less of their memory. */
+        post: operations["BalanceRemote"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/ca": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Describes the certificate authority (CA). */
+        get: operations["CaShow"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/ca/rotate": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Creates a new issuing key and, optionally, a new root. */
+        post: operations["CaRotate"];
         delete?: never;
         options?: never;
         head?: never;
@@ -39,9 +160,62 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
+        /** Returns quorum, capacity, work in progress and alerts. */
         get: operations["ClusterStatus"];
         put?: never;
         post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/cluster-backups": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists this node's cluster backups. */
+        get: operations["BackupList"];
+        put?: never;
+        /** Backs up the cluster state on this node. For VM backups, see the Operations service. */
+        post: operations["BackupCreate"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/cluster-backups/{name}/data": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Reads part of one of this node's cluster backups. */
+        get: operations["BackupRead"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/cluster-backups/{name}/verify": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Checks a cluster backup and summarizes its contents. */
+        post: operations["BackupVerify"];
         delete?: never;
         options?: never;
         head?: never;
@@ -55,6 +229,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
+        /** Returns how many more VMs of a size fit. */
         get: operations["Capacity"];
         put?: never;
         post?: never;
@@ -71,6 +246,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
+        /** Returns the cluster as the JSON document that `clusterctl plan --from` reads. */
         get: operations["PlanExport"];
         put?: never;
         post?: never;
@@ -87,6 +263,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
+        /** Returns the cluster's format level, and the version and supported levels of each node. */
         get: operations["UpgradeStatus"];
         put?: never;
         post?: never;
@@ -105,6 +282,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
+        /** Raises the format level to the highest that all nodes support. Nodes cannot be downgraded afterwards. */
         post: operations["UpgradeFinalize"];
         delete?: never;
         options?: never;
@@ -112,20 +290,347 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
-    "/v1/settings": {
+    "/v1/events": {
         parameters: {
             query?: never;
             header?: never;
             path?: never;
             cookie?: never;
         };
-        get: operations["SettingsGet"];
+        /** Lists the retained events, oldest first. */
+        get: operations["EventList"];
         put?: never;
         post?: never;
         delete?: never;
         options?: never;
         head?: never;
-        patch: operations["SettingsSet"];
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/events/watch": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Streams past and new events. Resume with `Last-Event-ID`. */
+        get: operations["EventWatch"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/ha": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns the failure tolerance and the reports of recent failovers. */
+        get: operations["HaStatus"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/ha/arm": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Resumes failover. */
+        post: operations["HaArm"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/ha/disarm": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Suspends failover for a limited time, and lets VMs run without a quorum. */
+        post: operations["HaDisarm"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/ha/simulate": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns what the loss of some nodes would do. Changes nothing. */
+        get: operations["HaSimulate"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/images": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the images. */
+        get: operations["ImageList"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/images/{image}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Creates an image from an ISO, raw or qcow2 file in the request body. */
+        put: operations["ImageUpload"];
+        post?: never;
+        /** Deletes an image. */
+        delete: operations["ImageDelete"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/images/{image}/verify": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Reads a whole image and compares it with the checksum from its import. */
+        post: operations["ImageVerify"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/join-tokens": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists join tokens, without their secrets. */
+        get: operations["JoinTokenList"];
+        put?: never;
+        /** Creates a single-use join token for one named node. */
+        post: operations["NodeAdd"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/join-tokens/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /** Revokes a join token. */
+        delete: operations["JoinTokenRevoke"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/leases": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the storage leases, one for each disk. */
+        get: operations["LeaseList"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/migrations": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists migrations. */
+        get: operations["MigrationList"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/migrations/{migration}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a migration. */
+        get: operations["MigrationGet"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/migrations/{migration}/cancel": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Cancels a migration that has not cut over. The VM stays on its source node. */
+        post: operations["MigrationCancel"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/migrations/{migration}/limit": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Changes the bandwidth limit of a queued or active migration. */
+        post: operations["MigrationLimit"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/migrations/{migration}/resolve": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Decides an unfinished move without the other cluster. */
+        post: operations["MigrationResolve"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/migrations/{migration}/watch": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Sends a migration's state now and after each change, until it has ended. */
+        get: operations["MigrationWatch"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/networks": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the VM networks. */
+        get: operations["NetworkList"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/networks/{network}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Adds or replaces a VM network. */
+        put: operations["NetworkSet"];
+        post?: never;
+        /** Removes a VM network. */
+        delete: operations["NetworkDelete"];
+        options?: never;
+        head?: never;
+        patch?: never;
         trace?: never;
     };
     "/v1/nodes": {
@@ -135,6 +640,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
+        /** Lists the nodes. */
         get: operations["NodeList"];
         put?: never;
         post?: never;
@@ -151,9 +657,11 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
+        /** Returns a node. */
         get: operations["NodeGet"];
         put?: never;
         post?: never;
+        /** Removes an empty node from the cluster. */
         delete: operations["NodeRemove"];
         options?: never;
         head?: never;
@@ -167,9 +675,27 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
+        /** Runs health checks on a node's host. */
         get: operations["NodeCheck"];
         put?: never;
         post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/nodes/{node}/confirm-off": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Confirms that a lost node is powered off, so that its VMs on unfenced storage can fail over. */
+        post: operations["NodeConfirmOff"];
         delete?: never;
         options?: never;
         head?: never;
@@ -183,8 +709,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
+        /** Returns the progress or result of a node's drain. */
         get: operations["NodeDrainStatus"];
         put?: never;
+        /** Starts migrating all VMs off a node, and returns the plan. Follow the drain with NodeDrainStatus. */
         post: operations["NodeDrain"];
         delete?: never;
         options?: never;
@@ -201,39 +729,8 @@ export interface paths {
         };
         get?: never;
         put?: never;
+        /** Moves a node's VMs to a remote. Follow it with Admin.NodeDrainStatus. */
         post: operations["NodeDrainRemote"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/nodes/{node}/uncordon": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["NodeUncordon"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/nodes/{node}/confirm-off": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["NodeConfirmOff"];
         delete?: never;
         options?: never;
         head?: never;
@@ -253,26 +750,11 @@ export interface paths {
         delete?: never;
         options?: never;
         head?: never;
+        /** Sets or removes a node's labels. */
         patch: operations["NodeLabel"];
         trace?: never;
     };
-    "/v1/join-tokens": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["JoinTokenList"];
-        put?: never;
-        post: operations["NodeAdd"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/join-tokens/{id}": {
+    "/v1/nodes/{node}/uncordon": {
         parameters: {
             query?: never;
             header?: never;
@@ -281,551 +763,8 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        post?: never;
-        delete: operations["JoinTokenRevoke"];
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["VmList"];
-        put?: never;
-        post: operations["VmCreate"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["VmGet"];
-        put: operations["VmApply"];
-        post?: never;
-        delete: operations["VmDelete"];
-        options?: never;
-        head?: never;
-        patch: operations["VmSet"];
-        trace?: never;
-    };
-    "/v1/vms/{vm}/start": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VmStart"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/stop": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VmStop"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/shutdown": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VmShutdown"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/pause": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VmPause"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/resume": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VmResume"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/reset": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VmReset"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/reboot": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VmReboot"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/migrate": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VmMigrate"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/migrate-remote": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VmMigrateRemote"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/move-disks": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VmMoveDisks"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/clone": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VmClone"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/disks/{disk}/resize": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VmResize"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/load": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["VmLoad"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/console": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["VmConsole"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/screen": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["VmScreen"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/snapshots/{snapshot}": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put: operations["SnapshotCreate"];
-        post?: never;
-        delete: operations["SnapshotDelete"];
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/snapshots/{snapshot}/memory": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put: operations["SnapshotCreateWithMemory"];
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/snapshots/{snapshot}/revert": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["SnapshotRevert"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/snapshots/{snapshot}/resume": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["SnapshotResume"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/backups": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VmBackupCreate"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/vms/{vm}/backups/prune": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VmBackupPrune"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/backups": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["VmBackupList"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/backups/{backup}/verify": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VmBackupVerify"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/backups/{backup}/restore": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VmRestore"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/schedules": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["ScheduleList"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/schedules/{schedule}": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put: operations["ScheduleSet"];
-        post?: never;
-        delete: operations["ScheduleDelete"];
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/migrations": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["MigrationList"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/migrations/{migration}": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["MigrationGet"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/migrations/{migration}/watch": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["MigrationWatch"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/migrations/{migration}/cancel": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["MigrationCancel"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/migrations/{migration}/limit": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["MigrationLimit"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/migrations/{migration}/resolve": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["MigrationResolve"];
+        /** Allows a drained or quarantined node to run VMs again. Also cancels a drain or a removal. */
+        post: operations["NodeUncordon"];
         delete?: never;
         options?: never;
         head?: never;
@@ -839,6 +778,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
+        /** Lists open and recent operations, migrations and drains, oldest first. */
         get: operations["OperationList"];
         put?: never;
         post?: never;
@@ -855,39 +795,8 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
+        /** Returns an operation. */
         get: operations["OperationGet"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/operations/{id}/wait": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["OperationWait"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/operations/{id}/watch": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["OperationWatch"];
         put?: never;
         post?: never;
         delete?: never;
@@ -905,7 +814,735 @@ export interface paths {
         };
         get?: never;
         put?: never;
+        /** Cancels an operation and removes its temporary snapshots and files. */
         post: operations["OperationCancel"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/operations/{id}/wait": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns an operation when it has ended, or as it is after the timeout. */
+        get: operations["OperationWait"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/operations/{id}/watch": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Sends an operation now and after each change, until it has ended. */
+        get: operations["OperationWatch"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/remotes": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the remotes, with the load that each reports now. */
+        get: operations["RemoteList"];
+        put?: never;
+        /** Issues a pairing token, or pairs with the cluster that issued one. */
+        post: operations["RemoteAdd"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/remotes/{remote}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /** Ends a pairing, or revokes an unused pairing token. */
+        delete: operations["RemoteRemove"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/remotes/{remote}/allowance": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Replaces what a remote's VMs may use in this cluster. */
+        put: operations["RemoteSet"];
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/remotes/{remote}/volumes": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Adds a volume that a remote has shared. */
+        post: operations["VolumeAddShared"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/rules": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the placement rules. */
+        get: operations["RuleList"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/rules/{rule}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Adds or replaces a placement rule. */
+        put: operations["RuleSet"];
+        post?: never;
+        /** Removes a placement rule. */
+        delete: operations["RuleDelete"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/schedules": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the backup schedules with their latest results. */
+        get: operations["ScheduleList"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/schedules/{schedule}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Adds or replaces a backup schedule. */
+        put: operations["ScheduleSet"];
+        post?: never;
+        /** Removes a backup schedule, and keeps its backups. */
+        delete: operations["ScheduleDelete"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/session": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns the caller's identity and role. */
+        get: operations["SessionGet"];
+        put?: never;
+        /** Signs a browser in with an access token or the code of a sign-in link, and sets the session cookie. */
+        post: operations["SessionCreate"];
+        /** Signs a browser out. */
+        delete: operations["SessionDelete"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/session/methods": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the optional sign-in methods. */
+        get: operations["SessionMethods"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/settings": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns all cluster settings. */
+        get: operations["SettingsGet"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        /** Changes the given cluster settings, and returns all of them. */
+        patch: operations["SettingsSet"];
+        trace?: never;
+    };
+    "/v1/tokens": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists access tokens, without their secrets. */
+        get: operations["TokenList"];
+        put?: never;
+        /** Creates an access token. */
+        post: operations["TokenCreate"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/tokens/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /** Revokes an access token. */
+        delete: operations["TokenRevoke"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/trusted-clusters": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the trusted clusters. */
+        get: operations["TrustList"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/trusted-clusters/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Trusts another cluster's root certificate. */
+        put: operations["TrustAdd"];
+        post?: never;
+        /** Stops trusting a cluster. */
+        delete: operations["TrustRemove"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/version": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns the version of the node's clusterd. */
+        get: operations["Version"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists VMs, or returns one by name. */
+        get: operations["VmList"];
+        put?: never;
+        /** Creates a VM and its disks. */
+        post: operations["VmCreate"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a VM. */
+        get: operations["VmGet"];
+        /** Creates or updates a VM, and grows its disks, atomically. */
+        put: operations["VmApply"];
+        post?: never;
+        /** Deletes a stopped VM. */
+        delete: operations["VmDelete"];
+        options?: never;
+        head?: never;
+        /** Changes or renames a VM. */
+        patch: operations["VmSet"];
+        trace?: never;
+    };
+    "/v1/vms/{vm}/backups": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Backs a VM up to a volume, or prepares a backup that the caller reads with Admin.VmBackup. */
+        post: operations["VmBackupCreate"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/backups/prune": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Removes the expired backups of a VM. */
+        post: operations["VmBackupPrune"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/cancel-revert": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Cancels a revert that has not happened yet. */
+        post: operations["SnapshotCancelRevert"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/clone": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Creates a VM with copies of another VM's disks. */
+        post: operations["VmClone"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/console": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Connects to a VM's serial console. */
+        get: operations["VmConsole"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/disks/{disk}/resize": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Grows a disk, even while its VM runs. */
+        post: operations["VmResize"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/load": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a VM's load history, from all nodes on which it ran. */
+        get: operations["VmLoad"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/migrate": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Checks and queues a live migration. Follow it with MigrationWatch. */
+        post: operations["VmMigrate"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/migrate-remote": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Moves a running or stopped VM to a remote. Follow it with Admin.MigrationWatch. */
+        post: operations["VmMigrateRemote"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/move-disks": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Moves the disks and snapshots of a stopped VM. For a running VM, use Admin.VmMigrate. */
+        post: operations["VmMoveDisks"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/pause": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Pauses a VM. */
+        post: operations["VmPause"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/reboot": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Asks a guest to reboot. */
+        post: operations["VmReboot"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/reset": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Resets a VM immediately. */
+        post: operations["VmReset"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/resume": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Resumes a paused VM. */
+        post: operations["VmResume"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/screen": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Carries one VNC connection (RFB, RFC 6143) to a VM's screen. */
+        get: operations["VmScreen"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/shutdown": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Asks a guest to shut down, and optionally powers it off after a timeout. */
+        post: operations["VmShutdown"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/snapshots/{snapshot}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Takes a snapshot of a VM's disks. */
+        put: operations["SnapshotCreate"];
+        post?: never;
+        /** Deletes a snapshot. */
+        delete: operations["SnapshotDelete"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/snapshots/{snapshot}/memory": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Takes a snapshot of a VM's disks and memory. */
+        put: operations["SnapshotCreateWithMemory"];
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/snapshots/{snapshot}/resume": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Reverts a stopped VM to a snapshot with memory, from which its next start resumes. */
+        post: operations["SnapshotResume"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/snapshots/{snapshot}/revert": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Reverts a stopped VM's disks to a snapshot. */
+        post: operations["SnapshotRevert"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/start": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Requests that a VM run, and releases it if it is held. Returns before it is running. */
+        post: operations["VmStart"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/stop": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Requests that a VM stop. Returns before it has stopped. */
+        post: operations["VmStop"];
         delete?: never;
         options?: never;
         head?: never;
@@ -919,8 +1556,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
+        /** Lists the volumes. */
         get: operations["VolumeList"];
         put?: never;
+        /** Probes a volume, marks it as this cluster's, tests its fencing and adds it. */
         post: operations["VolumeAdd"];
         delete?: never;
         options?: never;
@@ -935,9 +1574,11 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
+        /** Returns a volume. */
         get: operations["VolumeGet"];
         put?: never;
         post?: never;
+        /** Removes a volume that no VM or image uses. Its files are kept. */
         delete: operations["VolumeRemove"];
         options?: never;
         head?: never;
@@ -953,23 +1594,8 @@ export interface paths {
         };
         get?: never;
         put?: never;
+        /** Repeats a volume's fencing test, and records the fence class if it has changed. */
         post: operations["VolumeCheck"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/volumes/{volume}/share": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VolumeShare"];
         delete?: never;
         options?: never;
         head?: never;
@@ -983,6 +1609,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
+        /** Lists the disk files on a volume, with their owners. */
         get: operations["VolumeFiles"];
         put?: never;
         post?: never;
@@ -1001,6 +1628,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
+        /** Retains or deletes a file that belongs to no VM. */
         post: operations["VolumeFileLeave"];
         delete?: never;
         options?: never;
@@ -1008,55 +1636,7 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
-    "/v1/leases": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["LeaseList"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/images": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["ImageList"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/images/{image}": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put: operations["ImageUpload"];
-        post?: never;
-        delete: operations["ImageDelete"];
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/images/{image}/verify": {
+    "/v1/volumes/{volume}/share": {
         parameters: {
             query?: never;
             header?: never;
@@ -1065,279 +1645,8 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        post: operations["ImageVerify"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/networks": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["NetworkList"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/networks/{network}": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put: operations["NetworkSet"];
-        post?: never;
-        delete: operations["NetworkDelete"];
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/rules": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["RuleList"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/rules/{rule}": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put: operations["RuleSet"];
-        post?: never;
-        delete: operations["RuleDelete"];
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/balance": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["BalanceStatus"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/balance/run": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["BalanceRun"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/balance/run-remote": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["BalanceRemote"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/ha": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["HaStatus"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/ha/simulate": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["HaSimulate"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/ha/disarm": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["HaDisarm"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/ha/arm": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["HaArm"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/remotes": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["RemoteList"];
-        put?: never;
-        post: operations["RemoteAdd"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/remotes/{remote}/allowance": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put: operations["RemoteSet"];
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/remotes/{remote}": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post?: never;
-        delete: operations["RemoteRemove"];
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/remotes/{remote}/volumes": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["VolumeAddShared"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/events": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["EventList"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/events/watch": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["EventWatch"];
-        put?: never;
-        post?: never;
+        /** Lets a remote add one of this cluster's volumes, or ends that. */
+        post: operations["VolumeShare"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1351,169 +1660,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
+        /** Explains the state and placement of a VM, node, volume or migration. */
         get: operations["Why"];
         put?: never;
         post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/audit": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["AuditList"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/tokens": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["TokenList"];
-        put?: never;
-        post: operations["TokenCreate"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/tokens/{id}": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post?: never;
-        delete: operations["TokenRevoke"];
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/ca": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["CaShow"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/ca/rotate": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["CaRotate"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/trusted-clusters": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["TrustList"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/trusted-clusters/{name}": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put: operations["TrustAdd"];
-        post?: never;
-        delete: operations["TrustRemove"];
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/cluster-backups": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["BackupList"];
-        put?: never;
-        post: operations["BackupCreate"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/cluster-backups/{name}/data": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get: operations["BackupRead"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/cluster-backups/{name}/verify": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        post: operations["BackupVerify"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1524,1195 +1674,2043 @@ export interface paths {
 export type webhooks = Record<string, never>;
 export interface components {
     schemas: {
-        SessionView: {
-            user: string;
-            role: string;
-            tags: string[];
-            token_id: string;
-            expires_at: string | null;
-        };
-        VersionReply: {
-            version: string;
-        };
-        ClusterStatusReply: {
-            cluster_id: string;
-            name: string;
-            version: string;
-            node: string;
-            quorum: boolean;
-            leader: string;
-            term: number;
-            applied_index: number;
-            commit_index: number;
-            voters: string[];
-            learners: string[];
-            nodes_up: number;
-            nodes_all: number;
-            vms_running: number;
-            vms_all: number;
-            volumes: number;
-            leases_held: number;
-            migrations_active: number;
-            migrations_queued: number;
-            memory_mib: number;
-            memory_committed_mib: number;
-            cpus: number;
-            vcpus_committed: number;
-            token_last: number;
-            alerts: components["schemas"]["Alert"][];
-            tolerates_one_loss: boolean;
-            tolerates_why_not: string;
-        };
+        /** @description A current problem that needs attention. */
         Alert: {
+            /** @description A stable name, such as `volume-silent`. */
             kind: string;
-            text: string;
+            /**
+             * Format: date-time
+             * @description When the problem began. 0 if that was not recorded.
+             */
             since_at: string | null;
+            text: string;
         };
+        /** @description The resources that a remote's VMs may use. Without a volume, it can send no VM. */
+        Allowance: {
+            /** @description Host directories with files that a specification may name, such as kernels. */
+            directories: string[];
+            /** @description The totals of the VMs that it has sent. Unset: no limit. */
+            memory_mib: number | null;
+            /** @description Networks or bridges; `NAME:VLAN` for a NIC that sets its own VLAN. */
+            networks: string[];
+            storage_bytes: number | null;
+            vcpus: number | null;
+            volumes: string[];
+        };
+        /** @description The resources that a remote's VMs may use. Without a volume, it can send no VM. */
+        AllowanceInput: {
+            /** @description Host directories with files that a specification may name, such as kernels. */
+            directories?: string[];
+            /** @description The totals of the VMs that it has sent. Unset: no limit. */
+            memory_mib?: number | null;
+            /** @description Networks or bridges; `NAME:VLAN` for a NIC that sets its own VLAN. */
+            networks?: string[];
+            storage_bytes?: number | null;
+            vcpus?: number | null;
+            volumes?: string[];
+        };
+        /** @description Reply to Admin.AuditList. */
+        AuditListReply: {
+            records: components["schemas"]["AuditView"][];
+        };
+        /** @description One entry of the audit log. */
+        AuditView: {
+            actor: string;
+            /** Format: date-time */
+            at: string | null;
+            /** @description Where the request came from. */
+            from: string;
+            /** @description The Raft log entry. */
+            index: number;
+            /** @description The API call. */
+            method: string;
+            object: string;
+            /** @description The reason that the caller gave. */
+            reason: string;
+            /** @description Why the request was refused. Empty if it succeeded. */
+            refused: string;
+            /** @description The request ID. */
+            request: string;
+        };
+        /** @description A disk that the client has finished backing up. */
+        BackedUpDisk: {
+            /** @description The base of an incremental backup. */
+            based_on: string | null;
+            checksum: string;
+            /** @description The amount of disk data that was copied. */
+            copied_bytes: number;
+            /** @description The disk's number, from 0. */
+            disk: number;
+            /** @description The name of its backup file. */
+            file: string;
+            /** @description That file's length. */
+            file_bytes: number;
+        };
+        /** @description Reply to Admin.BackupList. */
+        BackupListReply: {
+            backups: components["schemas"]["BackupView"][];
+            /** @description The node that holds these backups. */
+            node: string;
+        };
+        /** @description Reply to Admin.BackupRead. */
+        BackupReadReply: {
+            /** @description At most 1 MiB. Empty at the end of the backup. */
+            data: string;
+        };
+        /** @description A summary of a cluster backup. */
+        BackupVerifyReply: {
+            /** @description The last Raft log entry that it includes. */
+            applied_index: number;
+            cluster_id: string;
+            cluster_name: string;
+            nodes: number;
+            vms: number;
+            volumes: number;
+        };
+        /** @description A backup of the cluster state. */
+        BackupView: {
+            /**
+             * Format: date-time
+             * @description When it was written.
+             */
+            at: string | null;
+            name: string;
+            /** @description Why the copy to `backup_volume` failed. Set only by BackupCreate. */
+            not_on_volume: string;
+            size_bytes: number;
+            /** @description The volume that received a copy. Set only by BackupCreate. */
+            volume: string;
+        };
+        /** @description The balancer's decision about one VM. */
+        BalanceMove: {
+            /** @description The estimated duration of the migration. */
+            cost_ms: number;
+            from: string;
+            /** @description How much the move lowers the load of the busier node, where 1 is full load. */
+            gain: number;
+            to: string;
+            vm: string;
+            why: string;
+        };
+        /** @description The migrations that would even out the load. */
+        BalancePlan: {
+            /** @description The `balance_auto` setting. */
+            automatic: boolean;
+            /** @description The same after the planned migrations. */
+            imbalance_after: number;
+            /** @description How uneven the nodes' loads are now. 0 is even. */
+            imbalance_before: number;
+            /** @description VMs that were considered and stay where they are. */
+            left_alone: components["schemas"]["BalanceMove"][];
+            /** @description The `balance_level` setting. */
+            level: string;
+            moves: components["schemas"]["BalanceMove"][];
+            /** @description Whether this request queued the migrations. */
+            started: boolean;
+            /** @description A summary, for display. */
+            verdict: string;
+        };
+        /**
+         * @description The bus that connects a disk to the guest.
+         * @enum {string}
+         */
+        Bus: "virtio" | "scsi" | "sata" | "nvram";
+        /** @description Reply to Admin.CaRotate. */
+        CaRotateReply: {
+            /** @description The root certificate's fingerprint. */
+            ca_sha256: string;
+            /** @description The generation of the new issuing key. */
+            generation: number;
+            /** @description With a new root: its recovery key, which cannot be retrieved again. */
+            recovery_key: string;
+        };
+        /** @description Reply to Admin.CaShow. */
+        CaShowReply: {
+            /** @description Nodes whose certificate is from an older generation, or unknown. */
+            behind: string[];
+            /**
+             * Format: date-time
+             * @description When this node's certificate expires.
+             */
+            certificate_ends_at: string | null;
+            /** @description The generation of the key that signed it. */
+            certificate_generation: number;
+            /** @description The generation of the issuing key, which signs node certificates. */
+            generation: number;
+            /**
+             * Format: date-time
+             * @description When the issuing certificate expires. It is renewed automatically.
+             */
+            issuing_ends_at: string | null;
+            /** @description Who created the issuing key. */
+            issuing_made_by: string;
+            /** @description The trusted roots: one, or two during a root rotation. */
+            roots: components["schemas"]["RootView"][];
+        };
+        /** @description Reply to Admin.Capacity. */
         CapacityReply: {
+            /** @description The host memory that each such VM counts. */
             footprint_mib: number;
-            with_reserve: number;
-            without_reserve: number;
+            /** @description The latter for each node that accepts VMs. */
             nodes: {
                 [key: string]: number;
             };
+            /** @description How many more fit while the cluster still tolerates the failures that its admission settings name. */
+            with_reserve: number;
+            /** @description How many more fit without any reserve. */
+            without_reserve: number;
         };
-        PlanExportReply: {
-            json: string;
-        };
-        UpgradeStatusReply: {
-            level: number;
-            common: number;
-            nodes: components["schemas"]["NodeLevels"][];
-        };
-        NodeLevels: {
-            node: string;
-            version: string;
-            oldest: number;
-            newest: number;
-            state: components["schemas"]["NodeState"];
-        };
-        /** @enum {string} */
-        NodeState: "unknown" | "joining" | "up" | "suspect" | "draining" | "drained" | "leaving" | "lost" | "quarantined";
-        Settings: {
-            heartbeat_ms: number | null;
-            freeze_ms: number | null;
-            lost_ms: number | null;
-            migrations_out_max: number | null;
-            migrations_in_max: number | null;
-            downtime_max_ms: number | null;
-            migration_channels: number | null;
-            migration_timeout_s: number | null;
-            memory_reserve_mib: number | null;
-            cpu_overcommit: number | null;
-            settle_ms_min: number | null;
-            balance_auto: boolean | null;
-            balance_level: string | null;
-            balance_interval_s: number | null;
-            balance_cooldown_s: number | null;
-            drain_tries_max: number | null;
-            crashes_max: number | null;
-            losses_max: number | null;
-            backup_every_h: number | null;
-            backups_kept: number | null;
-            backup_volume: string | null;
-            hot_guest: string | null;
-            migration_transport: string | null;
-            migration_bandwidth_mib_s: number | null;
-            migration_networks: string | null;
-            admission_policy: string | null;
-            admission_nodes: number | null;
-            admission_domain: boolean | null;
-            balance_hold_s: number | null;
-            starts_max: number | null;
-            quarantine_s: number | null;
-        };
-        SettingsInput: {
-            heartbeat_ms?: number | null;
-            freeze_ms?: number | null;
-            lost_ms?: number | null;
-            migrations_out_max?: number | null;
-            migrations_in_max?: number | null;
-            downtime_max_ms?: number | null;
-            migration_channels?: number | null;
-            migration_timeout_s?: number | null;
-            memory_reserve_mib?: number | null;
-            cpu_overcommit?: number | null;
-            settle_ms_min?: number | null;
-            balance_auto?: boolean | null;
-            balance_level?: string | null;
-            balance_interval_s?: number | null;
-            balance_cooldown_s?: number | null;
-            drain_tries_max?: number | null;
-            crashes_max?: number | null;
-            losses_max?: number | null;
-            backup_every_h?: number | null;
-            backups_kept?: number | null;
-            backup_volume?: string | null;
-            hot_guest?: string | null;
-            migration_transport?: string | null;
-            migration_bandwidth_mib_s?: number | null;
-            migration_networks?: string | null;
-            admission_policy?: string | null;
-            admission_nodes?: number | null;
-            admission_domain?: boolean | null;
-            balance_hold_s?: number | null;
-            starts_max?: number | null;
-            quarantine_s?: number | null;
-        };
-        NodeListReply: {
-            nodes: components["schemas"]["NodeView"][];
-        };
-        NodeView: {
-            id: number;
+        /** @description The result of one migration or placement check. */
+        Check: {
+            detail: string;
             name: string;
-            address: string;
-            role: string;
-            state: components["schemas"]["NodeState"];
-            leader: boolean;
-            vms: number;
-            cpus: number;
-            vcpus_committed: number;
-            memory_mib: number;
-            memory_committed_mib: number;
-            migrations_in: number;
-            migrations_out: number;
-            lease_slack_ms: number;
-            version: string;
-            cpu_model: string;
-            cpu_vendor: string;
-            incarnation: string;
-            cpu_load: number;
-            note: string;
-            migration_transport: components["schemas"]["Transport"];
-            serves: string[];
-            qemu: string;
-            labels: {
-                [key: string]: string;
-            };
+            passed: boolean;
         };
-        /** @enum {string} */
-        Transport: "usual" | "tcp" | "compression" | "multichannel" | "rdma";
+        /** @description What a client needs to send or receive an operation's data. */
+        ClientTransfer: {
+            /** @description The disks that were reported as complete. */
+            backed_up: components["schemas"]["BackedUpDisk"][];
+            /** @description The trackers that this backup may use, oldest first. */
+            earlier_trackers: string[];
+            snapshot: string;
+            /** @description The change tracker that the next backup will use. */
+            tracker: string;
+            /** @description For an upload: the disks. */
+            uploads: components["schemas"]["UploadedDisk"][];
+            /** @description For a backup: the VM's ID, which a rename does not change, and the snapshot to read. */
+            vm_id: string;
+        };
+        /** @description The data that cloud-init reads at first boot (NoCloud), up to 32 KiB. Anyone who can view the VM can read it. */
+        CloudInit: {
+            /** @description The network configuration, in cloud-init's format. */
+            network_config: string;
+            /** @description Generates `user_data` and `network_config`, which are stored instead. */
+            options: components["schemas"]["CloudInitOptions"] | null;
+            /** @description The user data: `#cloud-config` or a script. */
+            user_data: string;
+        };
+        /** @description The data that cloud-init reads at first boot (NoCloud), up to 32 KiB. Anyone who can view the VM can read it. */
+        CloudInitInput: {
+            /** @description The network configuration, in cloud-init's format. */
+            network_config?: string;
+            /** @description Generates `user_data` and `network_config`, which are stored instead. */
+            options?: components["schemas"]["CloudInitOptionsInput"] | null;
+            /** @description The user data: `#cloud-config` or a script. */
+            user_data?: string;
+        };
+        /** @description Common cloud-init settings. */
+        CloudInitOptions: {
+            /** @description Static addresses of the first NIC, such as `10.0.0.5/24`. Cannot be combined with `network_config`. */
+            addresses: string[];
+            /** @description The DNS servers. Needs `addresses`. */
+            dns: string[];
+            /** @description The default gateways. Needs `addresses`. */
+            gateways: string[];
+            /** @description Public SSH keys, as lines of an `authorized_keys` file. Cannot be combined with `user_data`. */
+            ssh_keys: string[];
+            /** @description The user that gets the keys. Default: the image's user. */
+            user: string;
+        };
+        /** @description Common cloud-init settings. */
+        CloudInitOptionsInput: {
+            /** @description Static addresses of the first NIC, such as `10.0.0.5/24`. Cannot be combined with `network_config`. */
+            addresses?: string[];
+            /** @description The DNS servers. Needs `addresses`. */
+            dns?: string[];
+            /** @description The default gateways. Needs `addresses`. */
+            gateways?: string[];
+            /** @description Public SSH keys, as lines of an `authorized_keys` file. Cannot be combined with `user_data`. */
+            ssh_keys?: string[];
+            /** @description The user that gets the keys. Default: the image's user. */
+            user?: string;
+        };
+        /** @description The capacity and use of a cluster. */
+        ClusterLoad: {
+            memory_mib: number;
+            /** @description The nodes that accept VMs. */
+            nodes: number;
+            /** @description The free memory that this cluster may use. */
+            spare_memory_mib: number;
+            used_memory_mib: number;
+            used_vcpus: number;
+            /** @description Includes overcommitment. */
+            vcpus: number;
+            /** @description Running VMs. */
+            vms: number;
+        };
+        /** @description The share of a cluster's memory that is in use, in thousandths. */
+        ClusterShare: {
+            after_permille: number;
+            before_permille: number;
+            cluster_id: string;
+            name: string;
+        };
+        /** @description Reply to Admin.ClusterStatus. */
+        ClusterStatusReply: {
+            /** @description Most severe first. */
+            alerts: components["schemas"]["Alert"][];
+            /** @description The last Raft log entry that this node has applied. */
+            applied_index: number;
+            cluster_id: string;
+            /** @description The last entry that this node knows to be committed. */
+            commit_index: number;
+            /** @description The logical CPUs that the nodes offer. */
+            cpus: number;
+            /** @description The Raft leader's name. */
+            leader: string;
+            /** @description The nodes that replicate the log without a vote. */
+            learners: string[];
+            /** @description The number of active storage leases. */
+            leases_held: number;
+            /** @description The memory assigned to VMs. */
+            memory_committed_mib: number;
+            /** @description The memory that the nodes offer to VMs. */
+            memory_mib: number;
+            migrations_active: number;
+            migrations_queued: number;
+            name: string;
+            /** @description The node that answered. */
+            node: string;
+            nodes_all: number;
+            nodes_up: number;
+            /** @description Whether a quorum confirmed this reply. */
+            quorum: boolean;
+            /** @description The Raft term. */
+            term: number;
+            /** @description The most recently issued fencing token. */
+            token_last: number;
+            /** @description Whether the cluster could keep running all VMs after losing any one node. */
+            tolerates_one_loss: boolean;
+            /** @description The reason, if it could not. */
+            tolerates_why_not: string;
+            /** @description The vCPUs assigned to VMs. */
+            vcpus_committed: number;
+            /** @description The version of the node that answered. */
+            version: string;
+            vms_all: number;
+            vms_running: number;
+            volumes: number;
+            /** @description The nodes that have a Raft vote. */
+            voters: string[];
+        };
+        /**
+         * @description The CPU features that a guest sees.
+         * @enum {string}
+         */
+        CpuModel: "common" | "host";
+        /** @description The virtual hardware of a VM that runs on QEMU. */
+        DiskBoot: {
+            /** @description Tries to boot from CD before the disks. */
+            cdrom_first: boolean;
+            /** @description The names of the ISO images in its two CD drives. */
+            cdroms: string[];
+            /** @description Data for the guest's cloud-init. Default: no data source. */
+            cloud_init: components["schemas"]["CloudInit"] | null;
+            /** @description A QEMU CPU model, such as `EPYC-Rome-v2`. Default: chosen according to `cpu_model`. */
+            cpu: string | null;
+            /** @description The firmware type. */
+            firmware: components["schemas"]["Firmware"];
+            /** @description The name of an image with custom firmware. Default: the node's firmware. */
+            firmware_image: string | null;
+            /** @description The size of the UEFI flash. Default: the VM's current one, or for a blank NVRAM the size that most nodes have. */
+            flash_kib: number | null;
+            /** @description How long a snapshot waits for the guest agent to freeze file systems: 1 to 300. Default: 90. */
+            freeze_timeout_s: number | null;
+            /** @description The virtual hardware revision, 1 to 4. Default: the VM's current one, or for a new VM the newest that the cluster's format level allows. Below level 3, it is always 1 and is not reported. */
+            hardware_revision: number | null;
+            /** @description Sets the real-time clock to the host's local time instead of UTC. */
+            local_time: boolean;
+            /** @description QEMU's versioned machine type, such as `pc-q35-10.0`. Default: the VM's current one, or for a new VM the newest that all its nodes support. */
+            machine_type: string | null;
+            /** @description The guest operating system. It selects Windows-specific hardware, and the profile for `os_defaults`. */
+            os: components["schemas"]["Os"];
+            /** @description How long a stop waits for the guest before powering it off: 1 to 3600. Default: 300. */
+            shutdown_timeout_s: number | null;
+            /** @description Adds a TPM 2.0 device. */
+            tpm: boolean;
+            /** @description Adds a vsock device, whose address is the VM's ID. */
+            vsock: boolean;
+        };
+        /** @description The virtual hardware of a VM that runs on QEMU. */
+        DiskBootInput: {
+            /** @description Tries to boot from CD before the disks. */
+            cdrom_first?: boolean;
+            /** @description The names of the ISO images in its two CD drives. */
+            cdroms?: string[];
+            /** @description Data for the guest's cloud-init. Default: no data source. */
+            cloud_init?: components["schemas"]["CloudInitInput"] | null;
+            /** @description A QEMU CPU model, such as `EPYC-Rome-v2`. Default: chosen according to `cpu_model`. */
+            cpu?: string | null;
+            /** @description The firmware type. */
+            firmware?: components["schemas"]["Firmware"];
+            /** @description The name of an image with custom firmware. Default: the node's firmware. */
+            firmware_image?: string | null;
+            /** @description The size of the UEFI flash. Default: the VM's current one, or for a blank NVRAM the size that most nodes have. */
+            flash_kib?: number | null;
+            /** @description How long a snapshot waits for the guest agent to freeze file systems: 1 to 300. Default: 90. */
+            freeze_timeout_s?: number | null;
+            /** @description The virtual hardware revision, 1 to 4. Default: the VM's current one, or for a new VM the newest that the cluster's format level allows. Below level 3, it is always 1 and is not reported. */
+            hardware_revision?: number | null;
+            /** @description Sets the real-time clock to the host's local time instead of UTC. */
+            local_time?: boolean;
+            /** @description QEMU's versioned machine type, such as `pc-q35-10.0`. Default: the VM's current one, or for a new VM the newest that all its nodes support. */
+            machine_type?: string | null;
+            /** @description The guest operating system. It selects Windows-specific hardware, and the profile for `os_defaults`. */
+            os?: components["schemas"]["Os"];
+            /** @description How long a stop waits for the guest before powering it off: 1 to 3600. Default: 300. */
+            shutdown_timeout_s?: number | null;
+            /** @description Adds a TPM 2.0 device. */
+            tpm?: boolean;
+            /** @description Adds a vsock device, whose address is the VM's ID. */
+            vsock?: boolean;
+        };
+        /** @description The progress of a storage migration. */
+        DiskCopyView: {
+            /** @description The total time for which the copy has delayed the guest's writes. */
+            held_back_us: number;
+            left_bytes: number;
+            /** @description Whether the copy has caught up, so that new writes reach the destination promptly. */
+            mirrored: boolean;
+            rate_bytes_s: number;
+            total_bytes: number;
+        };
+        /** @description A disk that becomes larger. */
+        DiskGrowth: {
+            from_bytes: number;
+            path: string;
+            to_bytes: number;
+        };
+        /** @description A disk of a VM. */
+        DiskSpec: {
+            /** @description The bus that connects it to the guest. */
+            bus: components["schemas"]["Bus"];
+            /** @description Uses a file that already exists, such as a retained one. Cannot be combined with `image`. */
+            existing: boolean;
+            /** @description The initial contents: the name of an image, or the absolute path of a raw or qcow2 file on the nodes. Default: blank. */
+            image: string;
+            /** @description The file's name on the volume. Default: the cluster chooses one for a new disk. */
+            path: string;
+            /** @description The size: a multiple of 512 bytes, from 64 KiB to 64 TiB. Required, except for a device or an existing file. */
+            size_bytes: number;
+            /** @description Determines its address on its bus and its serial number, `disk-SLOT`, on QEMU. Default: the disk's current slot, or the lowest free one. Needs format level 3. */
+            slot: number | null;
+            /** @description The name of the volume that holds the disk. Required. */
+            volume: string;
+        };
+        /** @description A disk of a VM. */
+        DiskSpecInput: {
+            /** @description The bus that connects it to the guest. */
+            bus?: components["schemas"]["Bus"];
+            /** @description Uses a file that already exists, such as a retained one. Cannot be combined with `image`. */
+            existing?: boolean;
+            /** @description The initial contents: the name of an image, or the absolute path of a raw or qcow2 file on the nodes. Default: blank. */
+            image?: string;
+            /** @description The file's name on the volume. Default: the cluster chooses one for a new disk. */
+            path?: string;
+            /** @description The size: a multiple of 512 bytes, from 64 KiB to 64 TiB. Required, except for a device or an existing file. */
+            size_bytes?: number;
+            /** @description Determines its address on its bus and its serial number, `disk-SLOT`, on QEMU. Default: the disk's current slot, or the lowest free one. Needs format level 3. */
+            slot?: number | null;
+            /** @description The name of the volume that holds the disk. Required. */
+            volume?: string;
+        };
+        /** @description The reply to a change that returns no object. */
         Done: {
+            /** @description The index in the Raft log at which the change had been applied. */
             log_index: number;
         };
-        NodeCheckReply: {
-            node: string;
-            checks: components["schemas"]["Finding"][];
-            monitors: components["schemas"]["MonitorCheck"][];
-        };
-        Finding: {
-            name: string;
-            state: components["schemas"]["FindingState"];
-            detail: string;
-            try: string;
-        };
-        /** @enum {string} */
-        FindingState: "unknown" | "ok" | "warning" | "failed";
-        MonitorCheck: {
-            vm: string;
-            pid: number;
-            measures: components["schemas"]["MeasureView"][];
-        };
-        MeasureView: {
-            name: string;
-            applied: boolean;
-            detail: string;
-        };
-        DrainStatus: {
-            node: string;
-            state: components["schemas"]["DrainState"];
-            machines: number;
-            gone: number;
-            moving: components["schemas"]["MigrationView"][];
-            waiting: string[];
-            stuck: components["schemas"]["DrainMove"][];
-            elapsed_ms: number;
-            longest_blackout_us: number;
-            power_off: string;
-            stranded: string[];
-            returning: string[];
-            shut_down: number;
-        };
-        /** @enum {string} */
-        DrainState: "not-draining" | "draining" | "drained" | "incomplete";
-        MigrationView: {
-            id: string;
-            vm: string;
-            from: string;
-            to: string;
-            state: components["schemas"]["MigrationState"];
-            stage: string;
-            reason: string;
-            cause: string;
-            actor: string;
-            round: number;
-            memory_total_bytes: number;
-            remaining_bytes: number;
-            sent_bytes: number;
-            rate_bytes_s: number;
-            dirty_bytes_s: number;
-            predicted_blackout_us: number;
-            queued_at: string | null;
-            started_at: string | null;
-            ended_at: string | null;
-            token_before: number;
-            token_after: number;
-            cutover_index: number;
-            total_us: number;
-            blackout_us: number;
-            parts: components["schemas"]["Part"][];
-            rounds: components["schemas"]["RoundView"][];
-            cancellable: boolean;
-            measured: boolean;
-            same_host: boolean;
-            claim_us: number;
-            commit_us: number;
-            why_stopped_copying: string;
-            pages: number;
-            zero_pages: number;
-            slowed_percent: number;
-            transport: components["schemas"]["Transport"];
-            links_lost: number;
-            link_away: boolean;
-            disks: components["schemas"]["DiskCopyView"] | null;
-            in_place: boolean;
-            remote: string;
-            stopped: boolean;
-            unfinished: boolean;
-            obstacle: string;
-        };
-        /** @enum {string} */
-        MigrationState: "unknown" | "queued" | "active" | "cut-over" | "aborted";
-        Part: {
-            name: string;
-            us: number;
-        };
-        RoundView: {
-            number: number;
-            pages: number;
-            zero_pages: number;
-            bytes: number;
-            duration_us: number;
-            dirty_pages_after: number;
-        };
-        DiskCopyView: {
-            total_bytes: number;
-            left_bytes: number;
-            rate_bytes_s: number;
-            mirrored: boolean;
-            held_back_us: number;
-        };
+        /** @description The plan for one VM in a drain or failback. */
         DrainMove: {
-            vm: string;
+            /** @description `live` (live migration), `shutdown` (it restarts on `to`, or stays off if that is empty), `later` (it cannot move yet) or `none` (it cannot move). */
             how: string;
-            to: string;
-            predicted_ms: number;
+            /** @description The downtime target that applies to the migration. It is not an estimate. */
             predicted_blackout_ms: number;
+            /** @description The estimated duration of the migration. */
+            predicted_ms: number;
+            /** @description The destination node. */
+            to: string;
+            vm: string;
+            /** @description Why this destination was chosen, or why the VM cannot move. */
             why: string;
         };
+        /** @description The migrations that would empty a node. */
         DrainPlan: {
-            node: string;
-            moves: components["schemas"]["DrainMove"][];
-            predicted_ms: number;
+            /** @description The number of VMs that must stay. */
             cannot_move: number;
-            started: boolean;
-            predicted_from: string;
-            power_off: string;
-            warnings: string[];
-            predicted_min_ms: number;
-            predicted_max_ms: number;
+            /** @description VMs of other nodes that migrate first, to make room. */
             making_room: components["schemas"]["DrainMove"][];
-            others: components["schemas"]["DrainPlan"][];
-        };
-        RemoteMappingInput: {
-            with_storage?: boolean;
-            volumes?: {
-                [key: string]: string;
-            };
-            networks?: {
-                [key: string]: string;
-            };
-        };
-        RemotePlan: {
-            moves: components["schemas"]["RemoteMove"][];
-            clusters: components["schemas"]["ClusterShare"][];
-        };
-        RemoteMove: {
-            vm: string;
-            remote: string;
+            moves: components["schemas"]["DrainMove"][];
             node: string;
-            stopped: boolean;
-            memory_mib: number;
-            copied_bytes: number;
-            mappings: string[];
+            /** @description The plans of the request's `other_nodes`. */
+            others: components["schemas"]["DrainPlan"][];
+            /** @description Why the node should not be powered off once it is drained. Empty if that is safe. */
+            power_off: string;
+            /** @description The basis of the estimates, for display. */
+            predicted_from: string;
+            predicted_max_ms: number;
+            /** @description The likely range of the duration. */
+            predicted_min_ms: number;
+            /** @description The estimated duration of the drain. */
+            predicted_ms: number;
+            /** @description Whether this request started the drain. */
+            started: boolean;
+            /** @description Problems with the destinations' bridges, and migration options that cannot be honored. */
             warnings: string[];
-            problem: string;
-            migration: string;
         };
-        ClusterShare: {
+        /**
+         * @description The state of a node's drain.
+         * @enum {string}
+         */
+        DrainState: "not-draining" | "draining" | "drained" | "incomplete";
+        /** @description The progress or result of a drain. */
+        DrainStatus: {
+            elapsed_ms: number;
+            /** @description How many of them have left the node. */
+            gone: number;
+            /** @description The longest downtime of the drain's migrations. */
+            longest_blackout_us: number;
+            /** @description The number of VMs that the drain covers. */
+            machines: number;
+            /** @description The migrations in progress. */
+            moving: components["schemas"]["MigrationView"][];
+            node: string;
+            /** @description Why the node should not be powered off, or not on its own. Empty if that is safe. */
+            power_off: string;
+            /** @description After an uncordon with failback: the VMs that have yet to return. */
+            returning: string[];
+            /** @description How many of the VMs that have left were shut down instead of migrated. */
+            shut_down: number;
+            state: components["schemas"]["DrainState"];
+            /** @description Stopped VMs with disks that only this node can access. A drain does not move them. */
+            stranded: string[];
+            /** @description The VMs that cannot move. */
+            stuck: components["schemas"]["DrainMove"][];
+            /** @description The VMs that are waiting to migrate, or still fetch memory from the node. */
+            waiting: string[];
+        };
+        Error: {
+            error: {
+                /** @description A stable code, which `clusterctl explain` describes. */
+                code: string;
+                /** @description The cause and the next step. */
+                message: string;
+            };
+        };
+        /** @description Something that happened in the cluster. */
+        EventView: {
+            /** @description The user or component that caused it. */
+            actor: string;
+            /** Format: date-time */
+            at: string | null;
+            detail: string;
+            /** @description The Raft log entry that produced it. */
+            index: number;
+            /** @description The facts on which that decision was based. */
+            inputs: {
+                [key: string]: string;
+            };
+            /** @description Its type, a stable name. */
+            kind: string;
+            /** @description The objects that it concerns, such as `vm/db-1`. */
+            objects: string[];
+            /** @description For an automatic decision: the rule that was applied. */
+            rule: string;
+            /** @description Its position among that entry's events. */
+            sequence: number;
+            /** @description info, warn or error. */
+            severity: string;
+        };
+        /** @description What became of the VMs of a node that was lost or rebooted. */
+        FailoverView: {
+            /** Format: date-time */
+            at: string | null;
+            /** @description `lost` or `rebooted`. */
+            cause: string;
+            /** @description Whether VMs are still restarting. */
+            in_progress: boolean;
+            node: string;
+            /** @description The outcome in one line. */
+            summary: string;
+            vms: components["schemas"]["VmOutcome"][];
+        };
+        /**
+         * @description The use of a file on a volume.
+         * @enum {string}
+         */
+        FileState: "unknown" | "disk" | "kept" | "deleting" | "image" | "temporary";
+        /** @description The result of one host check. */
+        Finding: {
+            detail: string;
             name: string;
-            cluster_id: string;
-            before_permille: number;
-            after_permille: number;
+            state: components["schemas"]["FindingState"];
+            /** @description How to fix the problem. Empty if there is nothing to do. */
+            try: string;
         };
-        NodeUncordonReply: {
-            failback: components["schemas"]["DrainMove"][];
+        /**
+         * @description The outcome of a host check.
+         * @enum {string}
+         */
+        FindingState: "unknown" | "ok" | "warning" | "failed";
+        /**
+         * @description The firmware of a QEMU guest.
+         * @enum {string}
+         */
+        Firmware: "bios" | "uefi" | "uefi-secure";
+        /** @description The counters of the self-checking test guest. */
+        GuestView: {
+            disk_checks: number;
+            /** @description A description of the failure, if any. */
+            error: string;
+            /** @description The number of failed checks. */
+            errors: number;
+            /** @description The sequence number of the last block that it flushed. */
+            flushed: number;
+            /** @description The highest valid sequence number that it found on its disk at boot. */
+            found_at_boot: number;
+            /** @description The longest interval between two steps. */
+            longest_gap_us: number;
+            memory_checks: number;
+            /** @description Iterations of its main loop. */
+            steps: number;
         };
+        /** @description Reply to Admin.HaSimulate. */
+        HaSimulateReply: {
+            nodes: string[];
+            /** @description Why the quorum would be lost. Empty if it remains. */
+            quorum_lost: string;
+            /** @description Whether the quorum remains and every VM with failover restarts. */
+            tolerated: boolean;
+            vms: components["schemas"]["VmOutcome"][];
+        };
+        /** @description Reply to Admin.HaStatus. */
+        HaStatusReply: {
+            admission_domain: boolean;
+            admission_nodes: number;
+            /** @description The admission settings. */
+            admission_policy: string;
+            /** @description False while failover is disarmed. */
+            armed: boolean;
+            /** @description Newest first. */
+            failovers: components["schemas"]["FailoverView"][];
+            one_loss_why_not: string;
+            /** @description Nodes that have not yet followed the last disarming or arming. */
+            pending_nodes: string[];
+            /**
+             * Format: date-time
+             * @description When it arms itself again. 0 while it is armed.
+             */
+            rearms_at: string | null;
+            reserve_why_not: string;
+            /** @description Whether every VM would restart after the loss of any one node, and otherwise a counter-example. */
+            tolerates_one_loss: boolean;
+            /** @description The same for the failures that the admission settings name. */
+            tolerates_reserve: boolean;
+        };
+        /**
+         * @description The convergence policy: what a migration does if the guest writes memory faster than it can be copied.
+         * @enum {string}
+         */
+        HotGuest: "usual" | "slow" | "leave" | "stop" | "post-copy";
+        /**
+         * @description The type of an image.
+         * @enum {string}
+         */
+        ImageKind: "disk" | "iso" | "firmware";
+        /** @description Reply to Admin.ImageList. */
+        ImageListReply: {
+            images: components["schemas"]["ImageView"][];
+        };
+        /** @description The progress of an upload or verification. */
+        ImageProgress: {
+            /** @description The disk bytes covered so far. */
+            bytes: number;
+            /** @description Set in the last message. */
+            image: components["schemas"]["ImageView"] | null;
+        };
+        /** @description A disk, ISO or firmware image on a volume. */
+        ImageView: {
+            /**
+             * Format: date-time
+             * @description When it was imported.
+             */
+            at: string | null;
+            kind: components["schemas"]["ImageKind"];
+            name: string;
+            /** @description Its file on the volume. */
+            path: string;
+            /** @description The SHA-256 of its non-zero 64 KiB blocks, each preceded by its number. Empty during the import. */
+            sha256: string;
+            size_bytes: number;
+            volume: string;
+        };
+        /** @description Reply to Admin.JoinTokenList. */
         JoinTokenListReply: {
             tokens: components["schemas"]["JoinTokenView"][];
         };
+        /**
+         * @description The state of a join token.
+         * @enum {string}
+         */
+        JoinTokenState: "waiting" | "used" | "expired";
+        /** @description A join token, without its secret. */
         JoinTokenView: {
-            id: string;
-            node: string;
-            role: string;
+            /** Format: date-time */
             expires_at: string | null;
+            id: string;
+            /** @description Who created it. */
             made_by: string;
+            /** @description The node that it admits. */
+            node: string;
+            /** @description That node's role. */
+            role: string;
             state: components["schemas"]["JoinTokenState"];
         };
-        /** @enum {string} */
-        JoinTokenState: "waiting" | "used" | "expired";
-        NodeAddReply: {
-            id: string;
-            line: string;
-            expires_at: string | null;
-            notice: string;
-        };
-        PageInput: {
-            size?: number;
-            token?: string;
-        };
-        VmListReply: {
-            vms: components["schemas"]["VmView"][];
-            next_page: string;
-        };
-        VmView: {
-            id: number;
-            name: string;
-            state: components["schemas"]["VmState"];
-            node: string;
-            vcpus: number;
-            memory_mib: number;
-            token: number;
-            since_index: number;
-            cause: string;
-            desired: string;
-            held: string;
-            disks: components["schemas"]["LeaseView"][];
-            priority: number;
-            failover: boolean;
-            migration: components["schemas"]["MigrationView"] | null;
-            guest: components["schemas"]["GuestView"] | null;
-            spec: components["schemas"]["VmSpec"] | null;
-            monitor_pid: number;
-            cpu_load: number;
-            storage_says: string;
-            retrying: string;
-            memory_on: string;
-            snapshots: components["schemas"]["SnapshotView"][];
-            reverts_to: string;
-            resumes_from: string;
-            next: components["schemas"]["VmSpec"] | null;
-            defined: number;
-            wish_waits: boolean;
-            could_not: string;
-            agent: boolean;
-            addresses: string[];
-            qemu_cpu: string;
-            qemu_cpu_flags: string[];
-            phys_bits: number;
-            shutdown_timed_out: boolean;
-            shutdown_timeout_s: number;
-            freeze_timeout_s: number;
-            balloon_mib: number;
-            started: number;
-            export: number | null;
-            hotplugging: string[];
-            hotplug_failure: string;
-        };
-        /** @enum {string} */
-        VmState: "unknown" | "waiting" | "starting" | "running" | "migrating" | "frozen" | "refused" | "stopping" | "stopped" | "held" | "lost" | "failed" | "exported" | "paused";
-        LeaseView: {
-            vm: string;
-            holder: string;
-            token: number;
-            state: components["schemas"]["LeaseState"];
-            expires_in_ms: number;
-            volume: string;
-            path: string;
-            size_bytes: number;
-            grows_to: number;
-        };
-        /** @enum {string} */
-        LeaseState: "unowned" | "held" | "frozen";
-        GuestView: {
-            steps: number;
-            flushed: number;
-            found_at_boot: number;
-            memory_checks: number;
-            disk_checks: number;
-            errors: number;
-            error: string;
-            longest_gap_us: number;
-        };
-        VmSpec: {
-            vcpus: number;
-            memory_mib: number;
-            boot: null | {
-                "self-check": components["schemas"]["SelfCheckBoot"];
-            } | {
-                linux: components["schemas"]["LinuxBoot"];
-            } | {
-                disk: components["schemas"]["DiskBoot"];
-            };
-            disks: components["schemas"]["DiskSpec"][];
-            nics: components["schemas"]["NicSpec"][];
-            priority: number | null;
-            failover: boolean | null;
-            on_isolation: components["schemas"]["OnIsolation"];
-            on_reboot: components["schemas"]["OnEnd"];
-            on_crash: components["schemas"]["OnEnd"];
-            downtime_max_ms: number | null;
-            witness: string | null;
-            tags: string[];
-            hot_guest: components["schemas"]["HotGuest"];
-            migration_transport: components["schemas"]["Transport"];
-            cpu_model: components["schemas"]["CpuModel"];
-            uuid: string | null;
-            nic_slots: number[];
-            os_defaults: components["schemas"]["OsDefaults"] | null;
-            scheduling: components["schemas"]["SchedulingPolicy"] | null;
-        };
-        SelfCheckBoot: {
-            working_set_mib: number;
-            dirty_mib_s: number;
-            overwrite_disks: boolean;
-        };
-        LinuxBoot: {
-            kernel: string;
-            initrd: string | null;
-            cmdline: string;
-        };
-        DiskBoot: {
-            firmware: components["schemas"]["Firmware"];
-            cloud_init: components["schemas"]["CloudInit"] | null;
-            os: components["schemas"]["Os"];
-            tpm: boolean;
-            local_time: boolean;
-            vsock: boolean;
-            cdroms: string[];
-            cdrom_first: boolean;
-            machine_type: string | null;
-            cpu: string | null;
-            firmware_image: string | null;
-            hardware_revision: number | null;
-            flash_kib: number | null;
-            shutdown_timeout_s: number | null;
-            freeze_timeout_s: number | null;
-        };
-        /** @enum {string} */
-        Firmware: "bios" | "uefi" | "uefi-secure";
-        CloudInit: {
-            user_data: string;
-            network_config: string;
-            options: components["schemas"]["CloudInitOptions"] | null;
-        };
-        CloudInitOptions: {
-            ssh_keys: string[];
-            user: string;
-            addresses: string[];
-            gateways: string[];
-            dns: string[];
-        };
-        /** @enum {string} */
-        Os: "linux" | "windows-11" | "windows-2025" | "other";
-        DiskSpec: {
-            volume: string;
-            path: string;
-            size_bytes: number;
-            image: string;
-            existing: boolean;
-            bus: components["schemas"]["Bus"];
-            slot: number | null;
-        };
-        /** @enum {string} */
-        Bus: "virtio" | "scsi" | "sata" | "nvram";
-        NicSpec: {
-            bridge: string;
-            mac: string;
-            vlan: number | null;
-            model: components["schemas"]["NicModel"];
-            mtu: number | null;
-            mac_generated: boolean;
-        };
-        /** @enum {string} */
-        NicModel: "virtio" | "e1000e";
-        /** @enum {string} */
-        OnIsolation: "freeze" | "run-until-fenced";
-        /** @enum {string} */
-        OnEnd: "restart" | "stop";
-        /** @enum {string} */
-        HotGuest: "usual" | "slow" | "leave" | "stop" | "post-copy";
-        /** @enum {string} */
-        CpuModel: "common" | "host";
-        OsDefaults: {
-            except: string[];
-        };
-        SchedulingPolicy: {
-            drain: string | null;
-            auto_migrate: boolean | null;
-            preemptible: boolean | null;
-            start_order: number | null;
-            ready: string | null;
-            ready_delay_s: number | null;
-            ready_timeout_s: number | null;
-        };
-        SnapshotView: {
-            id: number;
-            name: string;
-            temporary: boolean;
-            at: string | null;
-            taken: boolean;
-            quiesced: boolean | null;
-            changes_only: boolean;
-            memory: boolean;
-            used_bytes: number | null;
-            deleting: boolean;
-        };
-        VmSpecInput: {
-            vcpus?: number;
-            memory_mib?: number;
-            boot?: null | {
-                "self-check": components["schemas"]["SelfCheckBootInput"];
-            } | {
-                linux: components["schemas"]["LinuxBootInput"];
-            } | {
-                disk: components["schemas"]["DiskBootInput"];
-            };
-            disks?: components["schemas"]["DiskSpecInput"][];
-            nics?: components["schemas"]["NicSpecInput"][];
-            priority?: number | null;
-            failover?: boolean | null;
-            on_isolation?: components["schemas"]["OnIsolation"];
-            on_reboot?: components["schemas"]["OnEnd"];
-            on_crash?: components["schemas"]["OnEnd"];
-            downtime_max_ms?: number | null;
-            witness?: string | null;
-            tags?: string[];
-            hot_guest?: components["schemas"]["HotGuest"];
-            migration_transport?: components["schemas"]["Transport"];
-            cpu_model?: components["schemas"]["CpuModel"];
-            uuid?: string | null;
-            nic_slots?: number[];
-            os_defaults?: components["schemas"]["OsDefaultsInput"] | null;
-            scheduling?: components["schemas"]["SchedulingPolicyInput"] | null;
-        };
-        SelfCheckBootInput: {
-            working_set_mib?: number;
-            dirty_mib_s?: number;
-            overwrite_disks?: boolean;
-        };
-        LinuxBootInput: {
-            kernel?: string;
-            initrd?: string | null;
-            cmdline?: string;
-        };
-        DiskBootInput: {
-            firmware?: components["schemas"]["Firmware"];
-            cloud_init?: components["schemas"]["CloudInitInput"] | null;
-            os?: components["schemas"]["Os"];
-            tpm?: boolean;
-            local_time?: boolean;
-            vsock?: boolean;
-            cdroms?: string[];
-            cdrom_first?: boolean;
-            machine_type?: string | null;
-            cpu?: string | null;
-            firmware_image?: string | null;
-            hardware_revision?: number | null;
-            flash_kib?: number | null;
-            shutdown_timeout_s?: number | null;
-            freeze_timeout_s?: number | null;
-        };
-        CloudInitInput: {
-            user_data?: string;
-            network_config?: string;
-            options?: components["schemas"]["CloudInitOptionsInput"] | null;
-        };
-        CloudInitOptionsInput: {
-            ssh_keys?: string[];
-            user?: string;
-            addresses?: string[];
-            gateways?: string[];
-            dns?: string[];
-        };
-        DiskSpecInput: {
-            volume?: string;
-            path?: string;
-            size_bytes?: number;
-            image?: string;
-            existing?: boolean;
-            bus?: components["schemas"]["Bus"];
-            slot?: number | null;
-        };
-        NicSpecInput: {
-            bridge?: string;
-            mac?: string;
-            vlan?: number | null;
-            model?: components["schemas"]["NicModel"];
-            mtu?: number | null;
-            mac_generated?: boolean;
-        };
-        OsDefaultsInput: {
-            except?: string[];
-        };
-        SchedulingPolicyInput: {
-            drain?: string | null;
-            auto_migrate?: boolean | null;
-            preemptible?: boolean | null;
-            start_order?: number | null;
-            ready?: string | null;
-            ready_delay_s?: number | null;
-            ready_timeout_s?: number | null;
-        };
-        VmApplyReply: {
-            before: components["schemas"]["VmView"] | null;
-            after: components["schemas"]["VmView"] | null;
-            growth: components["schemas"]["DiskGrowth"][];
-            operation: components["schemas"]["OperationView"] | null;
-        };
-        DiskGrowth: {
-            path: string;
-            from_bytes: number;
-            to_bytes: number;
-        };
-        OperationView: {
-            id: string;
-            kind: string;
-            state: string;
-            vm: string;
-            description: string;
-            actor: string;
-            node: string;
-            started_at: string | null;
-            ended_at: string | null;
-            done_bytes: number;
-            total_bytes: number;
-            attempts: number;
-            summary: string;
-            error: string;
-            error_code: string;
-            backup: string;
-            warnings: string[];
-            transfer: components["schemas"]["ClientTransfer"] | null;
-        };
-        ClientTransfer: {
-            uploads: components["schemas"]["UploadedDisk"][];
-            vm_id: string;
-            snapshot: string;
-            tracker: string;
-            earlier_trackers: string[];
-            backed_up: components["schemas"]["BackedUpDisk"][];
-        };
-        UploadedDisk: {
-            checkpoint: number;
-            complete: boolean;
-        };
-        BackedUpDisk: {
-            disk: number;
-            file: string;
-            file_bytes: number;
-            copied_bytes: number;
-            checksum: string;
-            based_on: string | null;
-        };
-        VmChangeInput: {
-            vcpus?: number | null;
-            memory_mib?: number | null;
-            priority?: number | null;
-            failover?: boolean | null;
-            on_reboot?: components["schemas"]["OnEnd"] | null;
-            on_crash?: components["schemas"]["OnEnd"] | null;
-            downtime_max_ms?: number | null;
-            hot_guest?: components["schemas"]["HotGuest"];
-            migration_transport?: components["schemas"]["Transport"];
-            cpu_model?: components["schemas"]["CpuModel"] | null;
-            accept_disks?: boolean;
-        };
-        VmMigrateReply: {
-            migration: components["schemas"]["MigrationView"] | null;
-            checks: components["schemas"]["Check"][];
-            predicted_ms: number;
-            predicted_blackout_ms: number;
-            predicted_from: string;
-            warnings: string[];
-        };
-        Check: {
-            name: string;
-            passed: boolean;
-            detail: string;
-        };
-        VmMigrateRequestInput: {
-            name?: string;
-            to?: string;
-            channels?: number;
-            bandwidth_max_bytes_s?: number;
-            downtime_max_ms?: number;
-            dry_run?: boolean;
-            hot_guest?: components["schemas"]["HotGuest"];
-            transport?: components["schemas"]["Transport"];
-            with_storage?: boolean;
-            to_volume?: string;
-        };
-        VmMigrateRemoteReply: {
-            plan: components["schemas"]["RemoteMove"] | null;
-            migration: components["schemas"]["MigrationView"] | null;
-        };
-        VmLoadReply: {
-            samples: components["schemas"]["LoadSample"][];
-            step_s: number;
-        };
-        LoadSample: {
-            at: string | null;
-            node: string;
-            cpu_load: number;
-            memory_bytes: number;
-            disk_read_bytes_s: number;
-            disk_written_bytes_s: number;
-            network_received_bytes_s: number;
-            network_sent_bytes_s: number;
-        };
-        VmConsoleOutput: {
-            data: string;
-            taken: number | null;
-            position: number;
-        };
-        VmDisksOutput: {
-            data: string;
-        };
-        RetentionInput: {
-            last?: number;
-            daily?: number;
-            weekly?: number;
-            monthly?: number;
-        };
-        VmBackupListReply: {
-            backups: components["schemas"]["VmBackupView"][];
-            next_page: string;
-        };
-        VmBackupView: {
-            name: string;
-            vm: string;
-            taken_at: string | null;
-            full: boolean;
-            file_bytes: number;
-            quiesced: boolean | null;
-            schedule: string;
-            problem: string;
-            verdict: string;
-            manifest_json: string;
-        };
-        ScheduleListReply: {
-            schedules: components["schemas"]["ScheduleView"][];
-        };
-        ScheduleView: {
-            name: string;
-            spec: components["schemas"]["ScheduleSpec"] | null;
-            next_at: string | null;
-            results: components["schemas"]["ScheduleResult"][];
-        };
-        ScheduleSpec: {
-            vms: string[];
-            tags: string[];
-            volume: string;
-            every_s: number;
-            offset_s: number;
-            retention: components["schemas"]["Retention"] | null;
-        };
-        Retention: {
-            last: number;
-            daily: number;
-            weekly: number;
-            monthly: number;
-        };
-        ScheduleResult: {
-            vm: string;
-            succeeded_at: string | null;
-            error: string;
-            overdue: boolean;
-        };
-        ScheduleSpecInput: {
-            vms?: string[];
-            tags?: string[];
-            volume?: string;
-            every_s?: number;
-            offset_s?: number;
-            retention?: components["schemas"]["RetentionInput"] | null;
-        };
-        MigrationListReply: {
-            migrations: components["schemas"]["MigrationView"][];
-            next_page: string;
-        };
-        OperationListReply: {
-            operations: components["schemas"]["OperationView"][];
-        };
-        VolumeListReply: {
-            volumes: components["schemas"]["VolumeView"][];
-            owner_uid: number;
-        };
-        VolumeView: {
-            id: number;
-            name: string;
-            url: string;
-            fence_class: string;
-            settle_ms: number;
-            state: components["schemas"]["VolumeState"];
-            size_bytes: number;
-            free_bytes: number;
-            leases: number;
-            nodes: string[];
-            report: string;
-            uuid: string;
-            tls: boolean;
-            redirected: components["schemas"]["RedirectedNode"][];
-            shared_with: string[];
-            borrowed: boolean;
-        };
-        /** @enum {string} */
-        VolumeState: "unknown" | "healthy" | "read-only" | "unreachable";
-        RedirectedNode: {
-            node: string;
-            through: string;
-            since_ms: number;
-        };
-        VolumeFilesReply: {
-            files: components["schemas"]["VolumeFile"][];
-            next_page: string;
-            definitions: components["schemas"]["VmDefinition"][];
-        };
-        VolumeFile: {
-            path: string;
-            size_bytes: number;
-            token: number;
-            state: components["schemas"]["FileState"];
-            vm: string;
-        };
-        /** @enum {string} */
-        FileState: "unknown" | "disk" | "kept" | "deleting" | "image" | "temporary";
-        VmDefinition: {
-            name: string;
-            spec: components["schemas"]["VmSpec"] | null;
-            problem: string;
-        };
+        /** @description Reply to Admin.LeaseList. */
         LeaseListReply: {
             leases: components["schemas"]["LeaseView"][];
             next_page: string;
         };
-        ImageListReply: {
-            images: components["schemas"]["ImageView"][];
-        };
-        ImageView: {
-            name: string;
-            volume: string;
+        /**
+         * @description The state of a storage lease.
+         * @enum {string}
+         */
+        LeaseState: "unowned" | "held" | "frozen";
+        /** @description A disk and its storage lease. */
+        LeaseView: {
+            /** @description The time left of the holder's node lease. -1 if unknown. */
+            expires_in_ms: number;
+            /** @description The requested size in bytes, while a resize is pending. Otherwise 0. */
+            grows_to: number;
+            /** @description The node that owns the VM. */
+            holder: string;
+            /** @description The file on the volume or, if it starts with `/`, the volume's block device. */
             path: string;
             size_bytes: number;
+            state: components["schemas"]["LeaseState"];
+            /** @description The fencing token. */
+            token: number;
+            vm: string;
+            volume: string;
+        };
+        /** @description A directly booted kernel. Its files must exist at the same paths on every node. */
+        LinuxBoot: {
+            /** @description The kernel command line, up to 1,536 bytes. */
+            cmdline: string;
+            /** @description The path of the initramfs. */
+            initrd: string | null;
+            /** @description The path of the kernel (ELF vmlinux or bzImage). Required. */
+            kernel: string;
+        };
+        /** @description A directly booted kernel. Its files must exist at the same paths on every node. */
+        LinuxBootInput: {
+            /** @description The kernel command line, up to 1,536 bytes. */
+            cmdline?: string;
+            /** @description The path of the initramfs. */
+            initrd?: string | null;
+            /** @description The path of the kernel (ELF vmlinux or bzImage). Required. */
+            kernel?: string;
+        };
+        /** @description A VM's average resource usage during one interval. */
+        LoadSample: {
+            /**
+             * Format: date-time
+             * @description The end of the interval.
+             */
             at: string | null;
-            sha256: string;
-            kind: components["schemas"]["ImageKind"];
+            /** @description CPU utilization, where 1 is full load on all vCPUs. */
+            cpu_load: number;
+            disk_read_bytes_s: number;
+            disk_written_bytes_s: number;
+            /** @description Resident memory. */
+            memory_bytes: number;
+            network_received_bytes_s: number;
+            network_sent_bytes_s: number;
+            /** @description The node that ran the VM. */
+            node: string;
         };
-        /** @enum {string} */
-        ImageKind: "disk" | "iso" | "firmware";
-        ImageBeginsInput: {
-            name?: string;
-            volume?: string;
-            size_bytes?: number;
-            as_disk?: boolean;
-            from?: components["schemas"]["VmBackupRequestInput"] | null;
-            kind?: components["schemas"]["ImageKind"];
-        };
-        VmBackupRequestInput: {
-            name?: string;
-            snapshot?: string;
-            since?: string;
-            disk?: number;
-            offset?: number;
-        };
-        ImageProgress: {
-            bytes: number;
-            image: components["schemas"]["ImageView"] | null;
-        };
-        NetworkListReply: {
-            networks: components["schemas"]["Network"][];
-            warnings: string[];
-        };
-        Network: {
+        /** @description One sandbox measure, such as `seccomp`. */
+        MeasureView: {
+            /** @description Whether the measure is in effect. */
+            applied: boolean;
+            /** @description What was done, or why it could not be. */
+            detail: string;
             name: string;
+        };
+        /** @description Reply to Admin.MigrationList. */
+        MigrationListReply: {
+            migrations: components["schemas"]["MigrationView"][];
+            next_page: string;
+        };
+        /**
+         * @description The state of a migration.
+         * @enum {string}
+         */
+        MigrationState: "unknown" | "queued" | "active" | "cut-over" | "aborted";
+        /** @description A live migration's progress or result. "Blackout" in field names means downtime. */
+        MigrationView: {
+            /** @description Who requested it. */
+            actor: string;
+            /** @description The measured downtime. */
+            blackout_us: number;
+            cancellable: boolean;
+            /** @description What started it: a user, a drain, the balancer or a failback. */
+            cause: string;
+            /** @description The time taken to claim the disks. */
+            claim_us: number;
+            /** @description The time from proposing the cutover to its commit. */
+            commit_us: number;
+            /** @description The Raft log entry that transferred ownership. */
+            cutover_index: number;
+            /** @description The rate at which the guest modifies memory. */
+            dirty_bytes_s: number;
+            /** @description Set during a storage migration. Disks are copied before memory. */
+            disks: components["schemas"]["DiskCopyView"] | null;
+            /** Format: date-time */
+            ended_at: string | null;
+            /** @description The source node. */
+            from: string;
+            /** @description Such as `m-13`. */
+            id: string;
+            /** @description Only disks move, and no memory is copied. */
+            in_place: boolean;
+            /** @description Whether that link is down now. */
+            link_away: boolean;
+            /** @description How often the link to the destination was lost during the memory copy. */
+            links_lost: number;
+            /** @description Whether both nodes have reported their measurements. The fields from `same_host` to `zero_pages` are valid only then. */
+            measured: boolean;
+            memory_total_bytes: number;
+            /** @description Why an unfinished move cannot continue at present. */
+            obstacle: string;
+            /** @description The number of memory pages transferred. */
+            pages: number;
+            /** @description The steps of the downtime, in order. */
+            parts: components["schemas"]["Part"][];
+            /** @description The source's estimate of the downtime. */
+            predicted_blackout_us: number;
+            /** Format: date-time */
+            queued_at: string | null;
+            /** @description The transfer rate. */
+            rate_bytes_s: number;
+            /** @description Why it was aborted. */
+            reason: string;
+            /** @description The memory that is still to be sent. */
+            remaining_bytes: number;
+            /** @description The other cluster, for a move between clusters. */
+            remote: string;
+            /** @description The current round of memory copying. */
+            round: number;
+            rounds: components["schemas"]["RoundView"][];
+            /** @description Whether source and destination ran on the same host. */
+            same_host: boolean;
+            sent_bytes: number;
+            /** @description How much the guest's vCPUs are throttled. */
+            slowed_percent: number;
+            /** @description For display: setup, memory copy, modified pages, storage handover, resume, network cleanup or done. */
+            stage: string;
+            /** Format: date-time */
+            started_at: string | null;
+            state: components["schemas"]["MigrationState"];
+            /** @description Whether it moves a stopped VM between clusters. */
+            stopped: boolean;
+            /** @description The destination node. */
+            to: string;
+            /** @description The destination's fencing token. */
+            token_after: number;
+            /** @description The source's fencing token. */
+            token_before: number;
+            /** @description The measured duration. */
+            total_us: number;
+            /** @description The transport in use. USUAL if the migration has not started, or none was recorded. */
+            transport: components["schemas"]["Transport"];
+            /** @description Whether the other cluster has yet to make or to acknowledge the decision. */
+            unfinished: boolean;
+            vm: string;
+            /** @description Why the source ended the copy rounds and paused the guest. */
+            why_stopped_copying: string;
+            /** @description The number of pages that were all zeroes. */
+            zero_pages: number;
+        };
+        /** @description The sandbox of one VM's monitor, the `vmm` process that runs or supervises the VM. */
+        MonitorCheck: {
+            measures: components["schemas"]["MeasureView"][];
+            pid: number;
+            vm: string;
+        };
+        /** @description A named VM network. */
+        Network: {
+            /** @description The Linux bridge that carries it on the nodes. */
             bridge: string;
-            vlan: number | null;
+            /** @description The bridge on nodes that use another one, by node name. */
             elsewhere: {
                 [key: string]: string;
             };
+            name: string;
+            /** @description The VLAN of its guests. */
+            vlan: number | null;
+            /** @description The number of VMs that use it. Replies only. */
             vms: number;
         };
+        /** @description A named VM network. */
         NetworkInput: {
-            name?: string;
+            /** @description The Linux bridge that carries it on the nodes. */
             bridge?: string;
-            vlan?: number | null;
+            /** @description The bridge on nodes that use another one, by node name. */
             elsewhere?: {
                 [key: string]: string;
             };
+            name?: string;
+            /** @description The VLAN of its guests. */
+            vlan?: number | null;
+            /** @description The number of VMs that use it. Replies only. */
             vms?: number;
         };
-        RuleListReply: {
-            rules: components["schemas"]["Rule"][];
+        /** @description Reply to Admin.NetworkList. */
+        NetworkListReply: {
+            networks: components["schemas"]["Network"][];
+            /** @description The problems that the check found. */
+            warnings: string[];
         };
-        Rule: {
-            name: string;
-            kind: components["schemas"]["RuleKind"];
-            vms: string[];
-            nodes: string[];
-            soft: boolean;
-            tags: string[];
+        /**
+         * @description The type of a network interface.
+         * @enum {string}
+         */
+        NicModel: "virtio" | "e1000e";
+        /** @description A network interface of a VM. */
+        NicSpec: {
+            /** @description The name of a cluster network, or of a bridge that exists on each node. Required. */
+            bridge: string;
+            /** @description The MAC address. Default: generated. */
+            mac: string;
+            /** @description Marks `mac` as generated by the client. If it is in use, the server replaces it, also in the cloud-init network configuration. Not stored. */
+            mac_generated: boolean;
+            /** @description The device that the guest sees. */
+            model: components["schemas"]["NicModel"];
+            /** @description The MTU advertised to the guest, 576 to 65521. Needs `virtio` and hardware revision 2 or later. */
+            mtu: number | null;
+            /** @description The VLAN ID, 1 to 4094. The guest sees untagged traffic. */
+            vlan: number | null;
+        };
+        /** @description A network interface of a VM. */
+        NicSpecInput: {
+            /** @description The name of a cluster network, or of a bridge that exists on each node. Required. */
+            bridge?: string;
+            /** @description The MAC address. Default: generated. */
+            mac?: string;
+            /** @description Marks `mac` as generated by the client. If it is in use, the server replaces it, also in the cloud-init network configuration. Not stored. */
+            mac_generated?: boolean;
+            /** @description The device that the guest sees. */
+            model?: components["schemas"]["NicModel"];
+            /** @description The MTU advertised to the guest, 576 to 65521. Needs `virtio` and hardware revision 2 or later. */
+            mtu?: number | null;
+            /** @description The VLAN ID, 1 to 4094. The guest sees untagged traffic. */
+            vlan?: number | null;
+        };
+        /** @description Reply to Admin.NodeAdd. */
+        NodeAddReply: {
+            /** Format: date-time */
+            expires_at: string | null;
+            /** @description The join token's ID. */
+            id: string;
+            /** @description The join token to paste on the new node. It cannot be retrieved again. */
+            line: string;
+            /** @description A warning about the cluster that would result. Usually empty. */
+            notice: string;
+        };
+        /** @description Reply to Admin.NodeCheck. */
+        NodeCheckReply: {
+            checks: components["schemas"]["Finding"][];
+            /** @description The sandbox of each VM on the node. */
+            monitors: components["schemas"]["MonitorCheck"][];
+            node: string;
+        };
+        /** @description A node's version and the format levels that it supports. */
+        NodeLevels: {
+            /** @description The highest level. */
+            newest: number;
+            node: string;
+            /** @description The lowest level. */
+            oldest: number;
+            state: components["schemas"]["NodeState"];
+            version: string;
+        };
+        /** @description Reply to Admin.NodeList. */
+        NodeListReply: {
+            nodes: components["schemas"]["NodeView"][];
+        };
+        /**
+         * @description The state of a node.
+         * @enum {string}
+         */
+        NodeState: "unknown" | "joining" | "up" | "suspect" | "draining" | "drained" | "leaving" | "lost" | "quarantined";
+        /** @description Reply to Admin.NodeUncordon. */
+        NodeUncordonReply: {
+            /** @description The plan for each VM that should return. */
+            failback: components["schemas"]["DrainMove"][];
+        };
+        /** @description A node's configuration and state. */
+        NodeView: {
+            /** @description The address of its API, as host:port. */
+            address: string;
+            /** @description CPU utilization, where 1 is full load. */
+            cpu_load: number;
+            cpu_model: string;
+            cpu_vendor: string;
+            /** @description The logical CPUs that it offers to VMs. */
+            cpus: number;
+            id: number;
+            /** @description Changes at every boot of its host. */
+            incarnation: string;
+            /** @description Its labels. `fault-domain` names its fault domain. */
             labels: {
                 [key: string]: string;
             };
-            by_domain: boolean;
-            violations: string[];
+            /** @description Whether it is the Raft leader. */
+            leader: boolean;
+            /** @description The least time that its lease had left at a recent renewal. -1 if unknown. */
+            lease_slack_ms: number;
+            /** @description The memory assigned to VMs. */
+            memory_committed_mib: number;
+            /** @description The memory that it offers to VMs. */
+            memory_mib: number;
+            /** @description The transport for outgoing migrations, from its own configuration. */
+            migration_transport: components["schemas"]["Transport"];
+            /** @description The number of active migrations to it. */
+            migrations_in: number;
+            /** @description The number of active migrations from it. */
+            migrations_out: number;
+            name: string;
+            /** @description Remarks about its state, for display. */
+            note: string;
+            /** @description Its QEMU version and accelerator, such as "10.0 (kvm)". Empty without QEMU. */
+            qemu: string;
+            /** @description voter, learner or witness. */
+            role: string;
+            /** @description VMs that run elsewhere and still fetch memory from this node (post-copy). They fail if it does. */
+            serves: string[];
+            state: components["schemas"]["NodeState"];
+            /** @description The vCPUs assigned to VMs. */
+            vcpus_committed: number;
+            version: string;
+            /** @description The number of VMs on it. */
+            vms: number;
         };
-        /** @enum {string} */
-        RuleKind: "unknown" | "affinity" | "anti-affinity" | "possible-owners" | "preferred-owners";
-        RuleInput: {
-            name?: string;
-            kind?: components["schemas"]["RuleKind"];
-            vms?: string[];
-            nodes?: string[];
-            soft?: boolean;
-            tags?: string[];
-            labels?: {
-                [key: string]: string;
-            };
-            by_domain?: boolean;
-            violations?: string[];
+        /**
+         * @description What happens to a VM after its guest reboots or crashes.
+         * @enum {string}
+         */
+        OnEnd: "restart" | "stop";
+        /**
+         * @description What happens to a running VM when its node's lease expires.
+         * @enum {string}
+         */
+        OnIsolation: "freeze" | "run-until-fenced";
+        /** @description Reply to Operations.OperationList. */
+        OperationListReply: {
+            operations: components["schemas"]["OperationView"][];
         };
-        BalancePlan: {
-            automatic: boolean;
-            level: string;
-            imbalance_before: number;
-            imbalance_after: number;
-            moves: components["schemas"]["BalanceMove"][];
-            left_alone: components["schemas"]["BalanceMove"][];
-            verdict: string;
-            started: boolean;
-        };
-        BalanceMove: {
-            vm: string;
-            from: string;
-            to: string;
-            gain: number;
-            cost_ms: number;
-            why: string;
-        };
-        HaStatusReply: {
-            armed: boolean;
-            rearms_at: string | null;
-            pending_nodes: string[];
-            admission_policy: string;
-            admission_nodes: number;
-            admission_domain: boolean;
-            tolerates_one_loss: boolean;
-            one_loss_why_not: string;
-            tolerates_reserve: boolean;
-            reserve_why_not: string;
-            failovers: components["schemas"]["FailoverView"][];
-        };
-        FailoverView: {
+        /** @description The progress or result of an operation, migration or drain. */
+        OperationView: {
+            /** @description Who started it. */
+            actor: string;
+            /** @description How often it was assigned to a node. */
+            attempts: number;
+            /** @description The backup that it creates or reads. */
+            backup: string;
+            /** @description What it does, in words. */
+            description: string;
+            /** @description Disk bytes covered so far, including holes. */
+            done_bytes: number;
+            /** Format: date-time */
+            ended_at: string | null;
+            /** @description Why it failed or was cancelled. While it is open: the last transient error. */
+            error: string;
+            /** @description The code of a failure, such as E-STORAGE. */
+            error_code: string;
+            /** @description `op-12`, `m-13` for a migration, or `drain-NODE`. */
+            id: string;
+            /** @description clone, backup, restore, verify, prune, image-import, move-storage, shutdown, apply, migration or drain. */
+            kind: string;
+            /** @description The node that works on it. */
             node: string;
-            at: string | null;
-            cause: string;
-            in_progress: boolean;
+            /** Format: date-time */
+            started_at: string | null;
+            /** @description queued, running, succeeded, failed or cancelled. */
+            state: string;
+            /** @description The result of an operation that succeeded. */
             summary: string;
-            vms: components["schemas"]["VmOutcome"][];
-        };
-        VmOutcome: {
+            /** @description 0 if unknown. */
+            total_bytes: number;
+            /** @description Set while the operation is running and needs its client. */
+            transfer: components["schemas"]["ClientTransfer"] | null;
+            /** @description The VM that it creates or works on, if any. */
             vm: string;
-            outcome: string;
+            /** @description What differs from the request. Set only in the reply that starts the operation. */
+            warnings: string[];
+        };
+        /**
+         * @description A guest operating system.
+         * @enum {string}
+         */
+        Os: "linux" | "windows-11" | "windows-2025" | "other";
+        /** @description The profile covers `vcpus`, `memory_mib`, `firmware`, `tpm`, `local_time`, the bus of each disk and the model of each NIC. A field counts as unset if it has its zero value, such as `bios`, `virtio` or `false`. */
+        OsDefaults: {
+            /** @description Fields whose zero value is intended, such as `firmware`, `tpm`, `disks[0].bus` or `nics[1].model`. */
+            except: string[];
+        };
+        /** @description The profile covers `vcpus`, `memory_mib`, `firmware`, `tpm`, `local_time`, the bus of each disk and the model of each NIC. A field counts as unset if it has its zero value, such as `bios`, `virtio` or `false`. */
+        OsDefaultsInput: {
+            /** @description Fields whose zero value is intended, such as `firmware`, `tpm`, `disks[0].bus` or `nics[1].model`. */
+            except?: string[];
+        };
+        /** @description One step of a migration's downtime. */
+        Part: {
+            name: string;
+            /** @description Its duration in microseconds. */
+            us: number;
+        };
+        /** @description Reply to Admin.PlanExport. */
+        PlanExportReply: {
+            json: string;
+        };
+        /** @description A node that reaches a volume through another node. */
+        RedirectedNode: {
             node: string;
-            after_ms: number;
-            reason: string;
+            /** @description When the redirection began, in milliseconds since the Unix epoch. */
+            since_ms: number;
+            /** @description The node that relays its I/O. */
+            through: string;
         };
-        HaSimulateReply: {
-            nodes: string[];
-            tolerated: boolean;
-            quorum_lost: string;
-            vms: components["schemas"]["VmOutcome"][];
+        /** @description Reply to Remotes.RemoteAdd. */
+        RemoteAddReply: {
+            /** @description This cluster's own name. */
+            cluster: string;
+            /** Format: date-time */
+            expires_at: string | null;
+            /** @description The issued token, shown only once. Empty if the request had one. */
+            token: string;
         };
+        /** @description Reply to Remotes.RemoteList. */
         RemoteListReply: {
             remotes: components["schemas"]["RemoteView"][];
         };
-        RemoteView: {
-            name: string;
-            state: string;
-            error: string;
-            cluster_id: string;
-            addresses: string[];
-            allowance: components["schemas"]["Allowance"] | null;
-            granted: components["schemas"]["Allowance"] | null;
-            load: components["schemas"]["ClusterLoad"] | null;
-            level: number;
-            shared_volumes: string[];
-            unconfirmed: boolean;
-        };
-        Allowance: {
-            volumes: string[];
-            networks: string[];
-            directories: string[];
-            memory_mib: number | null;
-            vcpus: number | null;
-            storage_bytes: number | null;
-        };
-        ClusterLoad: {
-            nodes: number;
-            vms: number;
-            memory_mib: number;
-            used_memory_mib: number;
-            vcpus: number;
-            used_vcpus: number;
-            spare_memory_mib: number;
-        };
-        AllowanceInput: {
-            volumes?: string[];
-            networks?: string[];
-            directories?: string[];
-            memory_mib?: number | null;
-            vcpus?: number | null;
-            storage_bytes?: number | null;
-        };
-        RemoteAddReply: {
-            token: string;
-            expires_at: string | null;
-            cluster: string;
-        };
-        VolumeAddRequestInput: {
-            name?: string;
-            url?: string;
-            nodes?: string[];
-            dry_run?: boolean;
-            tls_ca?: string;
-            mount_in_clear?: boolean;
-        };
-        EventView: {
-            index: number;
-            sequence: number;
-            at: string | null;
-            severity: string;
-            objects: string[];
-            kind: string;
-            detail: string;
-            actor: string;
-            rule: string;
-            inputs: {
+        /** @description How a VM's resources map to those of its destination. */
+        RemoteMappingInput: {
+            /** @description The destination's network for each of this cluster's. Others keep their names. */
+            networks?: {
                 [key: string]: string;
             };
+            /** @description The destination's volume for each of this cluster's. */
+            volumes?: {
+                [key: string]: string;
+            };
+            /** @description Copy the disks that are not on a shared volume. */
+            with_storage?: boolean;
         };
-        WhyReply: {
-            object: string;
-            summary: string;
-            chain: components["schemas"]["EventView"][];
-            considered: components["schemas"]["Check"][];
-            next: string;
+        /** @description The plan for one VM. */
+        RemoteMove: {
+            /** @description The size of the disks that are copied. */
+            copied_bytes: number;
+            /** @description What becomes of each volume, network and image. */
+            mappings: string[];
+            memory_mib: number;
+            /** @description The migration, if this request queued one. */
+            migration: string;
+            /** @description The node that the remote would choose now. */
+            node: string;
+            /** @description Why it cannot move. Empty if it can. */
+            problem: string;
+            remote: string;
+            stopped: boolean;
+            vm: string;
+            /** @description What is dropped or will differ. */
+            warnings: string[];
         };
-        AuditListReply: {
-            records: components["schemas"]["AuditView"][];
+        /** @description The plan of a drain or of balancing. */
+        RemotePlan: {
+            /** @description For balancing: this cluster, then each remote. */
+            clusters: components["schemas"]["ClusterShare"][];
+            moves: components["schemas"]["RemoteMove"][];
         };
-        AuditView: {
-            index: number;
+        /** @description A remote, or an unused pairing token. */
+        RemoteView: {
+            addresses: string[];
+            /** @description What its VMs may use here. */
+            allowance: components["schemas"]["Allowance"] | null;
+            cluster_id: string;
+            /** @description Why it is unreachable. */
+            error: string;
+            /** @description What this cluster's VMs may use there. Set if it is online, as are the fields below. */
+            granted: components["schemas"]["Allowance"] | null;
+            level: number;
+            load: components["schemas"]["ClusterLoad"] | null;
+            name: string;
+            /** @description The volumes that it shares with this cluster, by its names. */
+            shared_volumes: string[];
+            /** @description online, unreachable, invited, or paired if it was not contacted. */
+            state: string;
+            /** @description Whether this cluster was recovered, and waits for it to list the VMs that it has received. */
+            unconfirmed: boolean;
+        };
+        /** @description A backup stays if any rule keeps it, and the newest one always stays. Periods are in UTC. */
+        Retention: {
+            daily: number;
+            last: number;
+            monthly: number;
+            weekly: number;
+        };
+        /** @description A backup stays if any rule keeps it, and the newest one always stays. Periods are in UTC. */
+        RetentionInput: {
+            daily?: number;
+            last?: number;
+            monthly?: number;
+            weekly?: number;
+        };
+        /** @description A root certificate. */
+        RootView: {
+            certificate_pem: string;
+            /**
+             * Format: date-time
+             * @description When it expires.
+             */
+            ends_at: string | null;
+            /** @description Its fingerprint, in hexadecimal. */
+            sha256: string;
+        };
+        /** @description One round of memory copying. */
+        RoundView: {
+            bytes: number;
+            /** @description The pages that were modified and remained to be sent when the round ended. */
+            dirty_pages_after: number;
+            duration_us: number;
+            number: number;
+            pages: number;
+            zero_pages: number;
+        };
+        /** @description A placement rule. */
+        Rule: {
+            /** @description Anti-affinity only: keep the VMs in different fault domains. */
+            by_domain: boolean;
+            kind: components["schemas"]["RuleKind"];
+            /** @description Owner rules only: it also selects every node with all of these labels. */
+            labels: {
+                [key: string]: string;
+            };
+            name: string;
+            /** @description Owner rules only. */
+            nodes: string[];
+            /** @description Whether it is only a preference. A preferred-owners rule always is. */
+            soft: boolean;
+            /** @description It also applies to every VM with one of these tags. */
+            tags: string[];
+            /** @description In replies: the running VMs that violate it. */
+            violations: string[];
+            /** @description The VMs that it names. */
+            vms: string[];
+        };
+        /** @description A placement rule. */
+        RuleInput: {
+            /** @description Anti-affinity only: keep the VMs in different fault domains. */
+            by_domain?: boolean;
+            kind?: components["schemas"]["RuleKind"];
+            /** @description Owner rules only: it also selects every node with all of these labels. */
+            labels?: {
+                [key: string]: string;
+            };
+            name?: string;
+            /** @description Owner rules only. */
+            nodes?: string[];
+            /** @description Whether it is only a preference. A preferred-owners rule always is. */
+            soft?: boolean;
+            /** @description It also applies to every VM with one of these tags. */
+            tags?: string[];
+            /** @description In replies: the running VMs that violate it. */
+            violations?: string[];
+            /** @description The VMs that it names. */
+            vms?: string[];
+        };
+        /**
+         * @description The type of a placement rule.
+         * @enum {string}
+         */
+        RuleKind: "unknown" | "affinity" | "anti-affinity" | "possible-owners" | "preferred-owners";
+        /** @description Reply to Admin.RuleList. */
+        RuleListReply: {
+            rules: components["schemas"]["Rule"][];
+        };
+        /** @description Reply to Operations.ScheduleList. */
+        ScheduleListReply: {
+            schedules: components["schemas"]["ScheduleView"][];
+        };
+        /** @description The state of one VM's scheduled backups. */
+        ScheduleResult: {
+            /** @description Why the last attempt failed. */
+            error: string;
+            overdue: boolean;
+            /**
+             * Format: date-time
+             * @description When the last backup succeeded. 0 if none has.
+             */
+            succeeded_at: string | null;
+            vm: string;
+        };
+        /** @description Which VMs to back up, where and how often. */
+        ScheduleSpec: {
+            /** @description 10 seconds to 366 days. */
+            every_s: number;
+            /** @description Backups are due at this offset from the Unix epoch, plus any number of intervals. */
+            offset_s: number;
+            /** @description Applies only to this schedule's backups. */
+            retention: components["schemas"]["Retention"] | null;
+            /** @description Also every VM with one of these tags. */
+            tags: string[];
+            vms: string[];
+            /** @description The volume that receives the backups. */
+            volume: string;
+        };
+        /** @description Which VMs to back up, where and how often. */
+        ScheduleSpecInput: {
+            /** @description 10 seconds to 366 days. */
+            every_s?: number;
+            /** @description Backups are due at this offset from the Unix epoch, plus any number of intervals. */
+            offset_s?: number;
+            /** @description Applies only to this schedule's backups. */
+            retention?: components["schemas"]["RetentionInput"] | null;
+            /** @description Also every VM with one of these tags. */
+            tags?: string[];
+            vms?: string[];
+            /** @description The volume that receives the backups. */
+            volume?: string;
+        };
+        /** @description A backup schedule and its latest results. */
+        ScheduleView: {
+            name: string;
+            /**
+             * Format: date-time
+             * @description When the next backups are due.
+             */
+            next_at: string | null;
+            /** @description One for each VM that the schedule covers. */
+            results: components["schemas"]["ScheduleResult"][];
+            spec: components["schemas"]["ScheduleSpec"] | null;
+        };
+        /** @description How drains, the load balancer and failover treat a VM. */
+        SchedulingPolicy: {
+            /** @description Whether it may be migrated to balance the load, repair a rule or make room. Default: `true`. */
+            auto_migrate: boolean | null;
+            /** @description How it leaves a node that is drained: `live`, `with-storage`, `shutdown` or `stay`. Default: `live`. */
+            drain: string | null;
+            /** @description Whether it may be shut down to make room for a VM of higher priority. */
+            preemptible: boolean | null;
+            /** @description When it counts as ready: `running`, or `agent` (its guest agent answers). Default: `running`. */
+            ready: string | null;
+            /** @description It is not ready until it has run for this many seconds. */
+            ready_delay_s: number | null;
+            /** @description The longest that later VMs wait for it, from 1 to 3600 seconds. Default: 120. */
+            ready_timeout_s: number | null;
+            /** @description 1 to 65535: it starts after the starting VMs with a lower number are ready. 0: it takes no part in the order. */
+            start_order: number | null;
+        };
+        /** @description How drains, the load balancer and failover treat a VM. */
+        SchedulingPolicyInput: {
+            /** @description Whether it may be migrated to balance the load, repair a rule or make room. Default: `true`. */
+            auto_migrate?: boolean | null;
+            /** @description How it leaves a node that is drained: `live`, `with-storage`, `shutdown` or `stay`. Default: `live`. */
+            drain?: string | null;
+            /** @description Whether it may be shut down to make room for a VM of higher priority. */
+            preemptible?: boolean | null;
+            /** @description When it counts as ready: `running`, or `agent` (its guest agent answers). Default: `running`. */
+            ready?: string | null;
+            /** @description It is not ready until it has run for this many seconds. */
+            ready_delay_s?: number | null;
+            /** @description The longest that later VMs wait for it, from 1 to 3600 seconds. Default: 120. */
+            ready_timeout_s?: number | null;
+            /** @description 1 to 65535: it starts after the starting VMs with a lower number are ready. 0: it takes no part in the order. */
+            start_order?: number | null;
+        };
+        /** @description The test guest, which continuously writes and verifies its memory and its first disk. */
+        SelfCheckBoot: {
+            /** @description The rate at which it writes memory, in MiB/s. */
+            dirty_mib_s: number;
+            /** @description Allows it to overwrite disks with contents: existing files, copies of images and devices. Not stored. */
+            overwrite_disks: boolean;
+            /** @description The amount of memory that it writes and verifies. */
+            working_set_mib: number;
+        };
+        /** @description The test guest, which continuously writes and verifies its memory and its first disk. */
+        SelfCheckBootInput: {
+            /** @description The rate at which it writes memory, in MiB/s. */
+            dirty_mib_s?: number;
+            /** @description Allows it to overwrite disks with contents: existing files, copies of images and devices. Not stored. */
+            overwrite_disks?: boolean;
+            /** @description The amount of memory that it writes and verifies. */
+            working_set_mib?: number;
+        };
+        /** @description An authenticated caller. */
+        SessionView: {
+            /**
+             * Format: date-time
+             * @description When that token expires.
+             */
+            expires_at: string | null;
+            /** @description viewer, operator or admin. */
+            role: string;
+            /** @description If not empty, the caller can access only VMs with one of these tags. */
+            tags: string[];
+            /** @description The ID of the caller's access token. Empty on the Unix socket. */
+            token_id: string;
+            user: string;
+        };
+        /** @description The cluster settings. `clusterctl explain NAME` and docs/settings.md give each one's default and allowed values. */
+        Settings: {
+            /** @description Whether to keep capacity for the loss of a fault domain too. */
+            admission_domain: boolean | null;
+            /** @description The number of simultaneous node failures to keep capacity for. */
+            admission_nodes: number | null;
+            /** @description What happens when a change would leave too little capacity for failover: off, warn or enforce. */
+            admission_policy: string | null;
+            /** @description The interval between cluster backups. 0: only on request. */
+            backup_every_h: number | null;
+            /** @description A volume that also receives the cluster backups. Empty: none. */
+            backup_volume: string | null;
+            /** @description The number of cluster backups to keep. */
+            backups_kept: number | null;
+            /** @description Whether the load balancer runs automatically. */
+            balance_auto: boolean | null;
+            /** @description How long the balancer skips a VM that has migrated. */
+            balance_cooldown_s: number | null;
+            /** @description How long demand is averaged, and an overload or a new node must last, before the balancer reacts. */
+            balance_hold_s: number | null;
+            /** @description The interval between automatic balancer runs. */
+            balance_interval_s: number | null;
+            /** @description How aggressively the balancer moves VMs: low, medium or high. */
+            balance_level: string | null;
+            /** @description The maximum number of vCPUs per logical CPU. */
+            cpu_overcommit: number | null;
+            /** @description The number of crashes within ten minutes after which a VM is held. */
+            crashes_max: number | null;
+            /** @description The downtime target of live migrations. */
+            downtime_max_ms: number | null;
+            /** @description How many times a drain or failback tries to migrate each VM. */
+            drain_tries_max: number | null;
+            /** @description How long after its last successful renewal a node pauses its VMs. */
+            freeze_ms: number | null;
+            /** @description The interval at which a node renews its lease. */
+            heartbeat_ms: number | null;
+            /** @description The convergence policy: slow, leave, stop or post-copy. See HotGuest. */
+            hot_guest: string | null;
+            /** @description The number of losses within an hour after which a node is quarantined. */
+            losses_max: number | null;
+            /** @description How long after its last reply to a node the leader declares it lost. */
+            lost_ms: number | null;
+            /** @description Memory that placement leaves free on every node. */
+            memory_reserve_mib: number | null;
+            /** @description The limit for all migrations that leave one node. 0: unlimited. */
+            migration_bandwidth_mib_s: number | null;
+            /** @description The number of connections per migration. */
+            migration_channels: number | null;
+            /** @description Comma-separated subnets for migration traffic. Empty: each node's configured addresses. */
+            migration_networks: string | null;
+            /** @description How long a migration may make no progress before it is aborted. */
+            migration_timeout_s: number | null;
+            /** @description tcp, compression, multichannel or rdma. See Transport. */
+            migration_transport: string | null;
+            /** @description The limit on concurrent migrations to a node. 0: automatic. */
+            migrations_in_max: number | null;
+            /** @description The limit on concurrent migrations from a node. 0: automatic. */
+            migrations_out_max: number | null;
+            /** @description How long a quarantine lasts. 0: until the node is uncordoned. */
+            quarantine_s: number | null;
+            /** @description The minimum wait between fencing a lost owner and starting its VM elsewhere. */
+            settle_ms_min: number | null;
+            /** @description The number of VMs that start at once on a node. 0: unlimited. */
+            starts_max: number | null;
+        };
+        /** @description The cluster settings. `clusterctl explain NAME` and docs/settings.md give each one's default and allowed values. */
+        SettingsInput: {
+            /** @description Whether to keep capacity for the loss of a fault domain too. */
+            admission_domain?: boolean | null;
+            /** @description The number of simultaneous node failures to keep capacity for. */
+            admission_nodes?: number | null;
+            /** @description What happens when a change would leave too little capacity for failover: off, warn or enforce. */
+            admission_policy?: string | null;
+            /** @description The interval between cluster backups. 0: only on request. */
+            backup_every_h?: number | null;
+            /** @description A volume that also receives the cluster backups. Empty: none. */
+            backup_volume?: string | null;
+            /** @description The number of cluster backups to keep. */
+            backups_kept?: number | null;
+            /** @description Whether the load balancer runs automatically. */
+            balance_auto?: boolean | null;
+            /** @description How long the balancer skips a VM that has migrated. */
+            balance_cooldown_s?: number | null;
+            /** @description How long demand is averaged, and an overload or a new node must last, before the balancer reacts. */
+            balance_hold_s?: number | null;
+            /** @description The interval between automatic balancer runs. */
+            balance_interval_s?: number | null;
+            /** @description How aggressively the balancer moves VMs: low, medium or high. */
+            balance_level?: string | null;
+            /** @description The maximum number of vCPUs per logical CPU. */
+            cpu_overcommit?: number | null;
+            /** @description The number of crashes within ten minutes after which a VM is held. */
+            crashes_max?: number | null;
+            /** @description The downtime target of live migrations. */
+            downtime_max_ms?: number | null;
+            /** @description How many times a drain or failback tries to migrate each VM. */
+            drain_tries_max?: number | null;
+            /** @description How long after its last successful renewal a node pauses its VMs. */
+            freeze_ms?: number | null;
+            /** @description The interval at which a node renews its lease. */
+            heartbeat_ms?: number | null;
+            /** @description The convergence policy: slow, leave, stop or post-copy. See HotGuest. */
+            hot_guest?: string | null;
+            /** @description The number of losses within an hour after which a node is quarantined. */
+            losses_max?: number | null;
+            /** @description How long after its last reply to a node the leader declares it lost. */
+            lost_ms?: number | null;
+            /** @description Memory that placement leaves free on every node. */
+            memory_reserve_mib?: number | null;
+            /** @description The limit for all migrations that leave one node. 0: unlimited. */
+            migration_bandwidth_mib_s?: number | null;
+            /** @description The number of connections per migration. */
+            migration_channels?: number | null;
+            /** @description Comma-separated subnets for migration traffic. Empty: each node's configured addresses. */
+            migration_networks?: string | null;
+            /** @description How long a migration may make no progress before it is aborted. */
+            migration_timeout_s?: number | null;
+            /** @description tcp, compression, multichannel or rdma. See Transport. */
+            migration_transport?: string | null;
+            /** @description The limit on concurrent migrations to a node. 0: automatic. */
+            migrations_in_max?: number | null;
+            /** @description The limit on concurrent migrations from a node. 0: automatic. */
+            migrations_out_max?: number | null;
+            /** @description How long a quarantine lasts. 0: until the node is uncordoned. */
+            quarantine_s?: number | null;
+            /** @description The minimum wait between fencing a lost owner and starting its VM elsewhere. */
+            settle_ms_min?: number | null;
+            /** @description The number of VMs that start at once on a node. 0: unlimited. */
+            starts_max?: number | null;
+        };
+        /** @description A snapshot of all disks of a VM. */
+        SnapshotView: {
+            /**
+             * Format: date-time
+             * @description When it was taken or, until then, when it was requested.
+             */
             at: string | null;
-            actor: string;
-            from: string;
-            method: string;
-            object: string;
-            reason: string;
-            request: string;
-            refused: string;
+            /** @description Whether it is a change tracker, which records only which blocks are written, for the next incremental backup. */
+            changes_only: boolean;
+            /** @description Deleted, but not merged or freed yet. Listed only by VmSnapshot with SNAPSHOT_ACTION_MEASURE. */
+            deleting: boolean;
+            id: number;
+            /** @description Whether it includes the VM's memory. */
+            memory: boolean;
+            name: string;
+            /** @description Whether the guest agent froze the file systems. Unset if no freeze was attempted or recorded, as for a stopped VM. */
+            quiesced: boolean | null;
+            /** @description False while it is pending. */
+            taken: boolean;
+            /** @description Created for one backup or clone. */
+            temporary: boolean;
+            /** @description Space that its files occupy. Set only by VmSnapshot with SNAPSHOT_ACTION_MEASURE. */
+            used_bytes: number | null;
         };
+        /** @description Reply to Admin.TokenCreate. */
+        TokenCreateReply: {
+            /** Format: date-time */
+            expires_at: string | null;
+            id: string;
+            /** @description The access token, which starts with `BT1.`. It cannot be retrieved again. */
+            token: string;
+        };
+        /** @description Reply to Admin.TokenList. */
         TokenListReply: {
             tokens: components["schemas"]["TokenView"][];
         };
+        /** @description An access token, without its secret. */
         TokenView: {
-            id: string;
-            user: string;
-            role: string;
-            tags: string[];
-            expires_at: string | null;
-            made_by: string;
             expired: boolean;
-        };
-        TokenCreateReply: {
-            id: string;
-            token: string;
+            /** Format: date-time */
             expires_at: string | null;
+            id: string;
+            /** @description Who created it. */
+            made_by: string;
+            role: string;
+            /** @description The VM tags that it is limited to. Empty: no limit. */
+            tags: string[];
+            user: string;
         };
-        CaShowReply: {
-            roots: components["schemas"]["RootView"][];
-            generation: number;
-            issuing_ends_at: string | null;
-            issuing_made_by: string;
-            certificate_ends_at: string | null;
-            certificate_generation: number;
-            behind: string[];
-        };
-        RootView: {
-            sha256: string;
-            certificate_pem: string;
-            ends_at: string | null;
-        };
-        CaRotateReply: {
-            generation: number;
-            recovery_key: string;
-            ca_sha256: string;
-        };
+        /**
+         * @description How a migration transfers memory. All transports use TLS.
+         * @enum {string}
+         */
+        Transport: "usual" | "tcp" | "compression" | "multichannel" | "rdma";
+        /** @description Reply to Admin.TrustList. */
         TrustListReply: {
             clusters: components["schemas"]["TrustView"][];
         };
+        /** @description A trusted cluster. */
         TrustView: {
             name: string;
+            /** @description The fingerprint of its root certificate. */
             sha256: string;
         };
-        BackupListReply: {
-            node: string;
-            backups: components["schemas"]["BackupView"][];
+        /** @description The format levels of the cluster and its nodes. */
+        UpgradeStatusReply: {
+            /** @description The highest level that all nodes support. */
+            common: number;
+            /** @description The cluster's current level. */
+            level: number;
+            nodes: components["schemas"]["NodeLevels"][];
         };
-        BackupView: {
+        /** @description The progress of one disk of an upload. */
+        UploadedDisk: {
+            /** @description Everything before this offset is on stable storage. */
+            checkpoint: number;
+            complete: boolean;
+        };
+        /** @description Reply to Admin.Version. */
+        VersionReply: {
+            version: string;
+        };
+        /** @description Reply to Operations.VmApply. */
+        VmApplyReply: {
+            /** @description Unset in the dry run for a new VM. */
+            after: components["schemas"]["VmView"] | null;
+            /** @description Unset if the VM is new. */
+            before: components["schemas"]["VmView"] | null;
+            /** @description The disks that become larger. */
+            growth: components["schemas"]["DiskGrowth"][];
+            /** @description Unset in a dry run, and below level 3. */
+            operation: components["schemas"]["OperationView"] | null;
+        };
+        /** @description Reply to Operations.VmBackupList. */
+        VmBackupListReply: {
+            backups: components["schemas"]["VmBackupView"][];
+            next_page: string;
+        };
+        /** @description A VM backup. */
+        VmBackupView: {
+            /** @description The space that its own files occupy. */
+            file_bytes: number;
+            /** @description Whether it needs no other backup. */
+            full: boolean;
+            /** @description With `backup`. */
+            manifest_json: string;
             name: string;
-            at: string | null;
+            /** @description Why it cannot be restored, as far as that is known without reading its data. */
+            problem: string;
+            /** @description Whether the guest's file systems were frozen. Unset if no freeze was attempted, as for a stopped VM. */
+            quiesced: boolean | null;
+            /** @description The schedule that created it, if any. */
+            schedule: string;
+            /** Format: date-time */
+            taken_at: string | null;
+            /** @description With `retention`: keep, needed (by a backup that is kept) or remove. */
+            verdict: string;
+            vm: string;
+        };
+        /** @description Changes to individual fields of a VmSpec. Unset fields keep their values. */
+        VmChangeInput: {
+            /** @description Confirms, after a cluster recovery, that the VM's disk files belong to it and to no other VM. */
+            accept_disks?: boolean;
+            cpu_model?: components["schemas"]["CpuModel"] | null;
+            downtime_max_ms?: number | null;
+            failover?: boolean | null;
+            /** @description USUAL keeps the current value. */
+            hot_guest?: components["schemas"]["HotGuest"];
+            memory_mib?: number | null;
+            /** @description USUAL keeps the current value. */
+            migration_transport?: components["schemas"]["Transport"];
+            on_crash?: components["schemas"]["OnEnd"] | null;
+            on_reboot?: components["schemas"]["OnEnd"] | null;
+            priority?: number | null;
+            vcpus?: number | null;
+        };
+        /** @description A VM as recorded beside its disks. Volumes have the names that this cluster uses. */
+        VmDefinition: {
+            name: string;
+            /** @description Why the VM cannot be created from it, and what to do. Empty if it can. */
+            problem: string;
+            spec: components["schemas"]["VmSpec"] | null;
+        };
+        /** @description Reply to Admin.VmList. */
+        VmListReply: {
+            next_page: string;
+            vms: components["schemas"]["VmView"][];
+        };
+        /** @description Reply to Monitoring.VmLoad. */
+        VmLoadReply: {
+            /** @description Oldest first. There are none for times at which the VM did not run. */
+            samples: components["schemas"]["LoadSample"][];
+            /** @description The interval between samples. */
+            step_s: number;
+        };
+        /** @description Reply to Remotes.VmMigrateRemote. */
+        VmMigrateRemoteReply: {
+            /** @description Unset for a dry run. */
+            migration: components["schemas"]["MigrationView"] | null;
+            plan: components["schemas"]["RemoteMove"] | null;
+        };
+        /** @description Reply to Admin.VmMigrate. */
+        VmMigrateReply: {
+            /** @description The preflight checks, in order. */
+            checks: components["schemas"]["Check"][];
+            /** @description The queued migration. Unset in a dry run. */
+            migration: components["schemas"]["MigrationView"] | null;
+            /** @description The downtime target that applies to this migration. It is not an estimate. */
+            predicted_blackout_ms: number;
+            /** @description The basis of `predicted_ms`, for display. */
+            predicted_from: string;
+            /** @description The estimated duration. */
+            predicted_ms: number;
+            /** @description Findings that do not prevent the migration, such as a requested option that cannot be honored. */
+            warnings: string[];
+        };
+        /** @description Request for Admin.VmMigrate. */
+        VmMigrateRequestInput: {
+            /** @description The bandwidth limit. 0: only the node's limit applies. */
+            bandwidth_max_bytes_s?: number;
+            /** @description The number of connections. 0: the cluster setting. */
+            channels?: number;
+            /** @description The downtime target. 0: the VM's setting, then the cluster's. */
+            downtime_max_ms?: number;
+            /** @description Only run the checks. */
+            dry_run?: boolean;
+            hot_guest?: components["schemas"]["HotGuest"];
+            name?: string;
+            /** @description The destination node. Empty: the most suitable node. */
+            to?: string;
+            /** @description Migrate all disks to this volume. */
+            to_volume?: string;
+            transport?: components["schemas"]["Transport"];
+            /** @description Also migrate the disks that the destination cannot access. */
+            with_storage?: boolean;
+        };
+        /** @description What a real or simulated failure does to one VM. */
+        VmOutcome: {
+            /** @description In a report: the time from the loss to its restart. */
+            after_ms: number;
+            /** @description Its new node. */
+            node: string;
+            /** @description For a VM of a lost node: `restarts`, `held`, `impossible` (no placement exists), `not-found` (the search gave up) or, in a report, `down`. For a VM that makes room: `migrates` or `preempted`. */
+            outcome: string;
+            /** @description Why it does not restart. */
+            reason: string;
+            vm: string;
+        };
+        /** @description A VM's configuration. docs/vm-spec.md is generated from the comments of this message and those that it contains. */
+        VmSpec: {
+            boot: {
+                /** @description Runs the self-checking test guest on the built-in VMM. It overwrites its disks. */
+                "self-check": components["schemas"]["SelfCheckBoot"];
+            } | {
+                /** @description Boots a Linux kernel directly on the built-in VMM. */
+                linux: components["schemas"]["LinuxBoot"];
+            } | {
+                /** @description Boots from a disk or CD through firmware, on QEMU. */
+                disk: components["schemas"]["DiskBoot"];
+            } | null;
+            /** @description The CPU features that the guest sees. */
+            cpu_model: components["schemas"]["CpuModel"];
+            /** @description The disks, starting with the boot disk: up to 8, or 32 on QEMU with hardware revision 2 or later. */
+            disks: components["schemas"]["DiskSpec"][];
+            /** @description The downtime target of its live migrations. Default: the cluster setting. */
+            downtime_max_ms: number | null;
+            /** @description Restart the VM on another node when its node is lost (high availability). Default: true. */
+            failover: boolean | null;
+            /** @description The convergence policy, for a guest that writes memory faster than a migration can copy it. */
+            hot_guest: components["schemas"]["HotGuest"];
+            /** @description The memory size: 16 MiB to 1 TiB. Required, unless `os_defaults` sets it. */
+            memory_mib: number;
+            /** @description How live migrations transfer its memory. */
+            migration_transport: components["schemas"]["Transport"];
+            /** @description The PCI slot of each of `nics` on QEMU, 0 to 7. Default: 0, 1, 2 and so on. Read only when a VM is created; after that, a NIC keeps its slot and a new one gets the lowest free slot. Needs format level 3. */
+            nic_slots: number[];
+            /** @description The network interfaces: up to 8. The built-in VMM allows 9 disks and NICs in total. */
+            nics: components["schemas"]["NicSpec"][];
+            /** @description The action when the guest or its VMM process crashes. */
+            on_crash: components["schemas"]["OnEnd"];
+            /** @description The action when the lease of the VM's node expires. */
+            on_isolation: components["schemas"]["OnIsolation"];
+            /** @description The action when the guest reboots. */
+            on_reboot: components["schemas"]["OnEnd"];
+            /** @description If present, fills unset fields from the profile of `boot.disk.os`, as `clusterctl vm create` does. Allowed only when a VM is created, and not stored. */
+            os_defaults: components["schemas"]["OsDefaults"] | null;
+            /** @description 0 to 1000. VMs with a higher priority are started, migrated and kept running first. Default: 500. */
+            priority: number | null;
+            /** @description How drains, the load balancer and failover treat the VM. Needs level 3. */
+            scheduling: components["schemas"]["SchedulingPolicy"] | null;
+            /** @description Labels that access tokens and backup schedules can select. */
+            tags: string[];
+            /** @description The SMBIOS UUID and cloud-init instance ID. It is unique in the cluster and never changes. Default: the VM's current one, or a random one for a new VM. Needs format level 3. */
+            uuid: string | null;
+            /** @description The number of vCPUs: 1 to 32, or up to 256 on QEMU with hardware revision 2 or later. Required, unless `os_defaults` sets it. */
+            vcpus: number;
+            /** @description For tests: a file on the host to which the test guest's flushed sequence numbers are appended. Needs the admin role. */
+            witness: string | null;
+        };
+        /** @description A VM's configuration. docs/vm-spec.md is generated from the comments of this message and those that it contains. */
+        VmSpecInput: {
+            boot?: {
+                /** @description Runs the self-checking test guest on the built-in VMM. It overwrites its disks. */
+                "self-check": components["schemas"]["SelfCheckBootInput"];
+            } | {
+                /** @description Boots a Linux kernel directly on the built-in VMM. */
+                linux: components["schemas"]["LinuxBootInput"];
+            } | {
+                /** @description Boots from a disk or CD through firmware, on QEMU. */
+                disk: components["schemas"]["DiskBootInput"];
+            } | null;
+            /** @description The CPU features that the guest sees. */
+            cpu_model?: components["schemas"]["CpuModel"];
+            /** @description The disks, starting with the boot disk: up to 8, or 32 on QEMU with hardware revision 2 or later. */
+            disks?: components["schemas"]["DiskSpecInput"][];
+            /** @description The downtime target of its live migrations. Default: the cluster setting. */
+            downtime_max_ms?: number | null;
+            /** @description Restart the VM on another node when its node is lost (high availability). Default: true. */
+            failover?: boolean | null;
+            /** @description The convergence policy, for a guest that writes memory faster than a migration can copy it. */
+            hot_guest?: components["schemas"]["HotGuest"];
+            /** @description The memory size: 16 MiB to 1 TiB. Required, unless `os_defaults` sets it. */
+            memory_mib?: number;
+            /** @description How live migrations transfer its memory. */
+            migration_transport?: components["schemas"]["Transport"];
+            /** @description The PCI slot of each of `nics` on QEMU, 0 to 7. Default: 0, 1, 2 and so on. Read only when a VM is created; after that, a NIC keeps its slot and a new one gets the lowest free slot. Needs format level 3. */
+            nic_slots?: number[];
+            /** @description The network interfaces: up to 8. The built-in VMM allows 9 disks and NICs in total. */
+            nics?: components["schemas"]["NicSpecInput"][];
+            /** @description The action when the guest or its VMM process crashes. */
+            on_crash?: components["schemas"]["OnEnd"];
+            /** @description The action when the lease of the VM's node expires. */
+            on_isolation?: components["schemas"]["OnIsolation"];
+            /** @description The action when the guest reboots. */
+            on_reboot?: components["schemas"]["OnEnd"];
+            /** @description If present, fills unset fields from the profile of `boot.disk.os`, as `clusterctl vm create` does. Allowed only when a VM is created, and not stored. */
+            os_defaults?: components["schemas"]["OsDefaultsInput"] | null;
+            /** @description 0 to 1000. VMs with a higher priority are started, migrated and kept running first. Default: 500. */
+            priority?: number | null;
+            /** @description How drains, the load balancer and failover treat the VM. Needs level 3. */
+            scheduling?: components["schemas"]["SchedulingPolicyInput"] | null;
+            /** @description Labels that access tokens and backup schedules can select. */
+            tags?: string[];
+            /** @description The SMBIOS UUID and cloud-init instance ID. It is unique in the cluster and never changes. Default: the VM's current one, or a random one for a new VM. Needs format level 3. */
+            uuid?: string | null;
+            /** @description The number of vCPUs: 1 to 32, or up to 256 on QEMU with hardware revision 2 or later. Required, unless `os_defaults` sets it. */
+            vcpus?: number;
+            /** @description For tests: a file on the host to which the test guest's flushed sequence numbers are appended. Needs the admin role. */
+            witness?: string | null;
+        };
+        /**
+         * @description The state of a VM.
+         * @enum {string}
+         */
+        VmState: "unknown" | "waiting" | "starting" | "running" | "migrating" | "frozen" | "refused" | "stopping" | "stopped" | "held" | "lost" | "failed" | "exported" | "paused";
+        /** @description A VM's configuration and state. */
+        VmView: {
+            /** @description The IP addresses that the guest agent reports. */
+            addresses: string[];
+            /** @description Whether a guest agent responds. */
+            agent: boolean;
+            /** @description The memory that the balloon should leave to the guest. 0: all of it. */
+            balloon_mib: number;
+            /** @description The reason for that change, such as "start" or "live migration". */
+            cause: string;
+            /** @description Why that action or change failed. Otherwise empty. */
+            could_not: string;
+            /** @description Its CPU demand, where 1 is one CPU: the time that it runs or waits to run, averaged over `balance_hold_s`. */
+            cpu_load: number;
+            /** @description The Raft log entry that last changed its configuration. Pass it to VmSet or VmApply to detect concurrent changes. */
+            defined: number;
+            /** @description The requested state: running or stopped. */
+            desired: string;
+            /** @description The lease of each disk, in the order of `spec.disks`. */
+            disks: components["schemas"]["LeaseView"][];
+            /** @description Identifies the current export of its disks. Unset below level 3. */
+            export: number | null;
+            failover: boolean;
+            /** @description The same for the file system freeze timeout. */
+            freeze_timeout_s: number;
+            /** @description The report of the self-checking test guest, if it runs that. */
+            guest: components["schemas"]["GuestView"] | null;
+            /** @description Why it is not restarted automatically. Otherwise empty. */
+            held: string;
+            /** @description Why a device could not be added while it runs. Otherwise empty. */
+            hotplug_failure: string;
+            /** @description The changes in `next` that are being applied while it runs, as "disk VOLUME:FILE" or "nic MAC". A removal is listed until the guest releases the device. */
+            hotplugging: string[];
+            id: number;
+            memory_mib: number;
+            /** @description The node that still holds part of its memory (post-copy). Otherwise empty. */
+            memory_on: string;
+            /** @description Its queued or active migration, if any. */
+            migration: components["schemas"]["MigrationView"] | null;
+            /** @description The process ID of its monitor on `node`. */
+            monitor_pid: number;
+            name: string;
+            /** @description Its configuration from the next start on, if that differs from `spec`. */
+            next: components["schemas"]["VmSpec"] | null;
+            /** @description The node that owns it. Empty if there is none. */
+            node: string;
+            /** @description The physical address width. 0: QEMU's default. */
+            phys_bits: number;
+            priority: number;
+            /** @description The QEMU CPU model of its last start. Empty: all features of its node. */
+            qemu_cpu: string;
+            /** @description The mitigation flags added to that model. */
+            qemu_cpu_flags: string[];
+            /** @description The snapshot whose memory it resumes from at the next start. */
+            resumes_from: string;
+            /** @description The last error of an operation that the VM's node keeps retrying, such as a start, resize or snapshot. Otherwise empty. */
+            retrying: string;
+            /** @description The snapshot that its disks revert to at the next start. */
+            reverts_to: string;
+            /** @description Its last run ended in a power-off because the guest did not shut down in time. */
+            shutdown_timed_out: boolean;
+            /** @description The shutdown timeout in effect, with the default applied. 0 unless it runs on QEMU. */
+            shutdown_timeout_s: number;
+            /** @description The Raft log entry that last changed its ownership. */
+            since_index: number;
+            /** @description Oldest first. */
+            snapshots: components["schemas"]["SnapshotView"][];
+            /** @description Its current configuration. */
+            spec: components["schemas"]["VmSpec"] | null;
+            /** @description For a QEMU guest: the Raft log entry that last started it. A migration does not count as a start. */
+            started: number;
+            state: components["schemas"]["VmState"];
+            /** @description Why the guest is waiting for storage, such as a full or read-only volume, and what to do. Otherwise empty. */
+            storage_says: string;
+            /** @description Its current fencing token. */
+            token: number;
+            vcpus: number;
+            /** @description Whether the last power action or CD change is still pending. */
+            wish_waits: boolean;
+        };
+        /** @description Request for Admin.VolumeAdd. */
+        VolumeAddRequestInput: {
+            /** @description Only probe the volume. */
+            dry_run?: boolean;
+            /** @description For a server without TLS for MOUNT: send one unencrypted MOUNT request now, and record the root file handle. */
+            mount_in_clear?: boolean;
+            name?: string;
+            /** @description The nodes that can access the volume. Empty: all nodes. */
+            nodes?: string[];
+            /** @description The CA certificates (PEM) for the server. If set, all connections require TLS. */
+            tls_ca?: string;
+            /** @description The location of an NFS export (`nfs:`), a directory (`dir:`) or a block device (`dev:`), as for `clusterctl volume add`. */
+            url?: string;
+        };
+        /** @description A file on a volume. */
+        VolumeFile: {
+            path: string;
             size_bytes: number;
-            volume: string;
-            not_on_volume: string;
+            state: components["schemas"]["FileState"];
+            /** @description The fencing token that is set on it. 0: none. */
+            token: number;
+            /** @description The VM that owns or owned it, or the image. */
+            vm: string;
         };
-        BackupReadReply: {
-            data: string;
+        /** @description Reply to Admin.VolumeFiles. */
+        VolumeFilesReply: {
+            definitions: components["schemas"]["VmDefinition"][];
+            files: components["schemas"]["VolumeFile"][];
+            next_page: string;
         };
-        BackupVerifyReply: {
-            cluster_id: string;
-            cluster_name: string;
-            applied_index: number;
-            nodes: number;
-            vms: number;
-            volumes: number;
+        /** @description Reply to Admin.VolumeList. */
+        VolumeListReply: {
+            /** @description The uid that must own the root directory of an NFS export. Set even if there are no volumes. */
+            owner_uid: number;
+            volumes: components["schemas"]["VolumeView"][];
+        };
+        /**
+         * @description The health of a volume.
+         * @enum {string}
+         */
+        VolumeState: "unknown" | "healthy" | "read-only" | "unreachable";
+        /** @description A volume's configuration and state. */
+        VolumeView: {
+            /** @description Whether it belongs to the cluster in `shared_with`. */
+            borrowed: boolean;
+            /** @description How a lost owner is kept from writing: `gid-token` (by the server), `time` (by timeouts and watchdogs) or `none`. */
+            fence_class: string;
+            free_bytes: number;
+            id: number;
+            /** @description The number of storage leases on it. */
+            leases: number;
+            name: string;
+            /** @description The nodes that can access it. Empty: all nodes. */
+            nodes: string[];
+            /** @description Nodes that have lost their storage path and use redirected I/O. */
+            redirected: components["schemas"]["RedirectedNode"][];
+            /** @description The result of the probe or fencing test, for display. */
+            report: string;
+            /** @description The wait after fencing for writes that the server had already accepted. */
+            settle_ms: number;
+            /** @description The other clusters that may use it. */
+            shared_with: string[];
+            size_bytes: number;
+            state: components["schemas"]["VolumeState"];
+            /** @description Whether all connections to its server use TLS. */
+            tls: boolean;
+            url: string;
+            uuid: string;
+        };
+        /** @description Reply to Admin.Why. */
+        WhyReply: {
+            /** @description The events that led to the current state. */
+            chain: components["schemas"]["EventView"][];
+            /** @description The candidates or conditions that were evaluated. */
+            considered: components["schemas"]["Check"][];
+            /** @description What happens next, or what to do. May be empty. */
+            next: string;
+            object: string;
+            summary: string;
         };
     };
-    responses: never;
-    parameters: never;
+    responses: {
+        /** @description The request was refused, or failed. */
+        Error: {
+            headers: {
+                [name: string]: unknown;
+            };
+            content: {
+                "application/json": components["schemas"]["Error"];
+            };
+        };
+    };
+    parameters: {
+        /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+        "Idempotency-Key": string;
+        /** @description The VM's ETag. The request fails with 412 if the VM has changed. */
+        "If-Match": string;
+        /** @description Resume after the event with this ID. */
+        "Last-Event-ID": string;
+        /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+        fields: string;
+        /** @description Why the change is made, for events and the audit log. */
+        reason: string;
+        /** @description Return the node's last known state without asking a quorum. */
+        stale_ok: boolean;
+        /** @description How long to wait. */
+        timeout_s: number;
+    };
     requestBodies: never;
     headers: never;
     pathItems: never;
 }
 export type $defs = Record<string, never>;
 export interface operations {
-    SessionGet: {
+    AuditList: {
         parameters: {
             query?: {
-                fields?: string;
-                stale_ok?: boolean;
+                since_ms?: number;
+                actor?: string;
+                object?: string;
+                limit?: number;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
             };
             header?: never;
             path?: never;
@@ -2720,1339 +3718,17 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["SessionView"];
+                    "application/json": components["schemas"]["AuditListReply"];
                 };
             };
-        };
-    };
-    Version: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VersionReply"];
-                };
-            };
-        };
-    };
-    ClusterStatus: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["ClusterStatusReply"];
-                };
-            };
-        };
-    };
-    Capacity: {
-        parameters: {
-            query?: {
-                vcpus?: number;
-                memory_mib?: number;
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["CapacityReply"];
-                };
-            };
-        };
-    };
-    PlanExport: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["PlanExportReply"];
-                };
-            };
-        };
-    };
-    UpgradeStatus: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["UpgradeStatusReply"];
-                };
-            };
-        };
-    };
-    UpgradeFinalize: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": Record<string, never>;
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["UpgradeStatusReply"];
-                };
-            };
-        };
-    };
-    SettingsGet: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Settings"];
-                };
-            };
-        };
-    };
-    SettingsSet: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": components["schemas"]["SettingsInput"];
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Settings"];
-                };
-            };
-        };
-    };
-    NodeList: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["NodeListReply"];
-                };
-            };
-        };
-    };
-    NodeGet: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path: {
-                node: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["NodeView"];
-                };
-            };
-        };
-    };
-    NodeRemove: {
-        parameters: {
-            query?: {
-                force?: boolean;
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                node: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Done"];
-                };
-            };
-        };
-    };
-    NodeCheck: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path: {
-                node: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["NodeCheckReply"];
-                };
-            };
-        };
-    };
-    NodeDrainStatus: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path: {
-                node: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["DrainStatus"];
-                };
-            };
-        };
-    };
-    NodeDrain: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                node: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    dry_run?: boolean;
-                    with_storage?: boolean;
-                    other_nodes?: string[];
-                    deadline_s?: number;
-                    shutdown_at_deadline?: boolean;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["DrainPlan"];
-                };
-            };
-        };
-    };
-    NodeDrainRemote: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                node: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    remote?: string;
-                    mapping?: components["schemas"]["RemoteMappingInput"] | null;
-                    dry_run?: boolean;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["RemotePlan"];
-                };
-            };
-        };
-    };
-    NodeUncordon: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                node: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    failback?: boolean;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["NodeUncordonReply"];
-                };
-            };
-        };
-    };
-    NodeConfirmOff: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                node: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": Record<string, never>;
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Done"];
-                };
-            };
-        };
-    };
-    NodeLabel: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                node: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    set?: {
-                        [key: string]: string;
-                    };
-                    remove?: string[];
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Done"];
-                };
-            };
-        };
-    };
-    JoinTokenList: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["JoinTokenListReply"];
-                };
-            };
-        };
-    };
-    NodeAdd: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    name?: string;
-                    role?: string;
-                    ttl_s?: number;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["NodeAddReply"];
-                };
-            };
-        };
-    };
-    JoinTokenRevoke: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                id: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Done"];
-                };
-            };
-        };
-    };
-    VmList: {
-        parameters: {
-            query?: {
-                page_size?: number;
-                page_token?: string;
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmListReply"];
-                };
-            };
-        };
-    };
-    VmCreate: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    name?: string;
-                    spec?: components["schemas"]["VmSpecInput"] | null;
-                    start?: boolean;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmView"];
-                };
-            };
-        };
-    };
-    VmGet: {
-        parameters: {
-            query?: {
-                page_size?: number;
-                page_token?: string;
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmView"];
-                };
-            };
-        };
-    };
-    VmApply: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    spec?: components["schemas"]["VmSpecInput"] | null;
-                    start?: boolean;
-                    dry_run?: boolean;
-                    defined?: number | null;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmApplyReply"];
-                };
-            };
-        };
-    };
-    VmDelete: {
-        parameters: {
-            query?: {
-                keep_disks?: boolean;
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Done"];
-                };
-            };
-        };
-    };
-    VmSet: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    vm?: components["schemas"]["VmChangeInput"] | null;
-                    spec?: components["schemas"]["VmSpecInput"] | null;
-                    defined?: number;
-                    rename?: string;
-                    dry_run?: boolean;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmView"];
-                };
-            };
-        };
-    };
-    VmStart: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    node?: string;
-                    skip_admission?: boolean;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmView"];
-                };
-            };
-        };
-    };
-    VmStop: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    force?: boolean;
-                    timeout_s?: number | null;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmView"];
-                };
-            };
-        };
-    };
-    VmShutdown: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    timeout_s?: number;
-                    force?: boolean;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["OperationView"];
-                };
-            };
-        };
-    };
-    VmPause: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": Record<string, never>;
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmView"];
-                };
-            };
-        };
-    };
-    VmResume: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": Record<string, never>;
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmView"];
-                };
-            };
-        };
-    };
-    VmReset: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": Record<string, never>;
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmView"];
-                };
-            };
-        };
-    };
-    VmReboot: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": Record<string, never>;
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmView"];
-                };
-            };
-        };
-    };
-    VmMigrate: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    to?: string;
-                    channels?: number;
-                    bandwidth_max_bytes_s?: number;
-                    downtime_max_ms?: number;
-                    dry_run?: boolean;
-                    hot_guest?: components["schemas"]["HotGuest"];
-                    transport?: components["schemas"]["Transport"];
-                    with_storage?: boolean;
-                    to_volume?: string;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmMigrateReply"];
-                };
-            };
-        };
-    };
-    VmMigrateRemote: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    migration?: components["schemas"]["VmMigrateRequestInput"] | null;
-                    remote?: string;
-                    mapping?: components["schemas"]["RemoteMappingInput"] | null;
-                    new_name?: string;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmMigrateRemoteReply"];
-                };
-            };
-        };
-    };
-    VmMoveDisks: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    volume?: string;
-                    dry_run?: boolean;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["OperationView"];
-                };
-            };
-        };
-    };
-    VmClone: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    name?: string;
-                    volume?: string;
-                    start?: boolean;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["OperationView"];
-                };
-            };
-        };
-    };
-    VmResize: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-                disk: number;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    size_bytes?: number;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmView"];
-                };
-            };
-        };
-    };
-    VmLoad: {
-        parameters: {
-            query?: {
-                range_s?: number;
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmLoadReply"];
-                };
-            };
-        };
-    };
-    VmConsole: {
-        parameters: {
-            query?: {
-                data?: string;
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmConsoleOutput"];
-                };
-            };
-        };
-    };
-    VmScreen: {
-        parameters: {
-            query?: {
-                data?: string;
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmDisksOutput"];
-                };
-            };
-        };
-    };
-    SnapshotCreate: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-                snapshot: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": Record<string, never>;
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmView"];
-                };
-            };
-        };
-    };
-    SnapshotDelete: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-                snapshot: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmView"];
-                };
-            };
-        };
-    };
-    SnapshotCreateWithMemory: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-                snapshot: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": Record<string, never>;
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmView"];
-                };
-            };
-        };
-    };
-    SnapshotRevert: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-                snapshot: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": Record<string, never>;
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmView"];
-                };
-            };
-        };
-    };
-    SnapshotResume: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-                snapshot: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": Record<string, never>;
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VmView"];
-                };
-            };
-        };
-    };
-    VmBackupCreate: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    volume?: string;
-                    full?: boolean;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["OperationView"];
-                };
-            };
-        };
-    };
-    VmBackupPrune: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                vm: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    volume?: string;
-                    retention?: components["schemas"]["RetentionInput"] | null;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["OperationView"];
-                };
-            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
     VmBackupList: {
@@ -4065,9 +3741,11 @@ export interface operations {
                 retention_daily?: number;
                 retention_weekly?: number;
                 retention_monthly?: number;
-                page?: string;
-                fields?: string;
-                stale_ok?: boolean;
+                page_token?: string;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
             };
             header?: never;
             path?: never;
@@ -4075,6 +3753,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4083,43 +3762,71 @@ export interface operations {
                     "application/json": components["schemas"]["VmBackupListReply"];
                 };
             };
-        };
-    };
-    VmBackupVerify: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                backup: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    from?: string;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["OperationView"];
-                };
-            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
     VmRestore: {
         parameters: {
             query?: {
-                reason?: string;
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
             };
-            header?: never;
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                backup: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description The volume that holds it or, for administrators, the URL of another cluster's volume. Empty for an upload. */
+                    from?: string;
+                    /** @description Default: the VM's name in the backup. Under another name, the VM gets a new UUID and MAC addresses. */
+                    name?: string;
+                    start?: boolean;
+                    /** @description The volume for all disks. Default: the volumes named in the backup. */
+                    volume?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            /** @description The operation has started. `Location` is its path. */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmBackupVerify: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
             path: {
                 backup: string;
             };
@@ -4129,13 +3836,11 @@ export interface operations {
             content: {
                 "application/json": {
                     from?: string;
-                    name?: string;
-                    volume?: string;
-                    start?: boolean;
                 };
             };
         };
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4144,277 +3849,8 @@ export interface operations {
                     "application/json": components["schemas"]["OperationView"];
                 };
             };
-        };
-    };
-    ScheduleList: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["ScheduleListReply"];
-                };
-            };
-        };
-    };
-    ScheduleSet: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                schedule: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": components["schemas"]["ScheduleSpecInput"];
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Done"];
-                };
-            };
-        };
-    };
-    ScheduleDelete: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                schedule: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Done"];
-                };
-            };
-        };
-    };
-    MigrationList: {
-        parameters: {
-            query?: {
-                all?: boolean;
-                vm?: string;
-                page_size?: number;
-                page_token?: string;
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["MigrationListReply"];
-                };
-            };
-        };
-    };
-    MigrationGet: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path: {
-                migration: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["MigrationView"];
-                };
-            };
-        };
-    };
-    MigrationWatch: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path: {
-                migration: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["MigrationView"];
-                };
-            };
-        };
-    };
-    MigrationCancel: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                migration: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": Record<string, never>;
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["MigrationView"];
-                };
-            };
-        };
-    };
-    MigrationLimit: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                migration: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    bandwidth_max_bytes_s?: number;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["MigrationView"];
-                };
-            };
-        };
-    };
-    MigrationResolve: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                migration: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    keep?: boolean;
-                    force?: boolean;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["MigrationView"];
-                };
-            };
-        };
-    };
-    OperationList: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["OperationListReply"];
-                };
-            };
-        };
-    };
-    OperationGet: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path: {
-                id: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
+            /** @description The operation has started. `Location` is its path. */
+            202: {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -4422,581 +3858,17 @@ export interface operations {
                     "application/json": components["schemas"]["OperationView"];
                 };
             };
-        };
-    };
-    OperationWait: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-                timeout_s?: number;
-            };
-            header?: never;
-            path: {
-                id: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["OperationView"];
-                };
-            };
-        };
-    };
-    OperationWatch: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path: {
-                id: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["OperationView"];
-                };
-            };
-        };
-    };
-    OperationCancel: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                id: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": Record<string, never>;
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["OperationView"];
-                };
-            };
-        };
-    };
-    VolumeList: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VolumeListReply"];
-                };
-            };
-        };
-    };
-    VolumeAdd: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    name?: string;
-                    url?: string;
-                    nodes?: string[];
-                    dry_run?: boolean;
-                    tls_ca?: string;
-                    mount_in_clear?: boolean;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VolumeView"];
-                };
-            };
-        };
-    };
-    VolumeGet: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path: {
-                volume: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VolumeView"];
-                };
-            };
-        };
-    };
-    VolumeRemove: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                volume: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Done"];
-                };
-            };
-        };
-    };
-    VolumeCheck: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                volume: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    thorough?: boolean;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VolumeView"];
-                };
-            };
-        };
-    };
-    VolumeShare: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                volume: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    remote?: string;
-                    unshare?: boolean;
-                    force?: boolean;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Done"];
-                };
-            };
-        };
-    };
-    VolumeFiles: {
-        parameters: {
-            query?: {
-                page_size?: number;
-                page_token?: string;
-                definitions?: boolean;
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path: {
-                volume: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["VolumeFilesReply"];
-                };
-            };
-        };
-    };
-    VolumeFileLeave: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                volume: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    path?: string;
-                    keep?: boolean;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Done"];
-                };
-            };
-        };
-    };
-    LeaseList: {
-        parameters: {
-            query?: {
-                vm?: string;
-                page_size?: number;
-                page_token?: string;
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["LeaseListReply"];
-                };
-            };
-        };
-    };
-    ImageList: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["ImageListReply"];
-                };
-            };
-        };
-    };
-    ImageUpload: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                image: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    begins?: components["schemas"]["ImageBeginsInput"] | null;
-                    offset?: number;
-                    data?: string;
-                    end?: boolean;
-                };
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["ImageProgress"];
-                };
-            };
-        };
-    };
-    ImageDelete: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                image: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Done"];
-                };
-            };
-        };
-    };
-    ImageVerify: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                image: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": Record<string, never>;
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["ImageProgress"];
-                };
-            };
-        };
-    };
-    NetworkList: {
-        parameters: {
-            query?: {
-                check?: string;
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["NetworkListReply"];
-                };
-            };
-        };
-    };
-    NetworkSet: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                network: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": components["schemas"]["NetworkInput"];
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Done"];
-                };
-            };
-        };
-    };
-    NetworkDelete: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                network: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Done"];
-                };
-            };
-        };
-    };
-    RuleList: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["RuleListReply"];
-                };
-            };
-        };
-    };
-    RuleSet: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                rule: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": components["schemas"]["RuleInput"];
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Done"];
-                };
-            };
-        };
-    };
-    RuleDelete: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                rule: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Done"];
-                };
-            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
     BalanceStatus: {
         parameters: {
             query?: {
-                fields?: string;
-                stale_ok?: boolean;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
             };
             header?: never;
             path?: never;
@@ -5004,6 +3876,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5012,25 +3885,33 @@ export interface operations {
                     "application/json": components["schemas"]["BalancePlan"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
     BalanceRun: {
         parameters: {
             query?: {
-                reason?: string;
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
             };
-            header?: never;
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
             path?: never;
             cookie?: never;
         };
         requestBody?: {
             content: {
                 "application/json": {
+                    /** @description Only return the plan. */
                     dry_run?: boolean;
                 };
             };
         };
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5039,27 +3920,35 @@ export interface operations {
                     "application/json": components["schemas"]["BalancePlan"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
     BalanceRemote: {
         parameters: {
             query?: {
-                reason?: string;
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
             };
-            header?: never;
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
             path?: never;
             cookie?: never;
         };
         requestBody?: {
             content: {
                 "application/json": {
+                    /** @description Remotes, by name or cluster ID. This cluster always takes part, and may be listed. */
                     clusters?: string[];
-                    mapping?: components["schemas"]["RemoteMappingInput"] | null;
                     dry_run?: boolean;
+                    mapping?: components["schemas"]["RemoteMappingInput"] | null;
                 };
             };
         };
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5068,13 +3957,17 @@ export interface operations {
                     "application/json": components["schemas"]["RemotePlan"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
-    HaStatus: {
+    CaShow: {
         parameters: {
             query?: {
-                fields?: string;
-                stale_ok?: boolean;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
             };
             header?: never;
             path?: never;
@@ -5082,72 +3975,115 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["HaStatusReply"];
+                    "application/json": components["schemas"]["CaShowReply"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
-    HaSimulate: {
+    CaRotate: {
         parameters: {
             query?: {
-                nodes?: string[];
-                domains?: string[];
-                fields?: string;
-                stale_ok?: boolean;
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
             };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["HaSimulateReply"];
-                };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
             };
-        };
-    };
-    HaDisarm: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
             path?: never;
             cookie?: never;
         };
         requestBody?: {
             content: {
                 "application/json": {
-                    duration_s?: number;
+                    /** @description Create the issuing key on this node without waiting for the Raft log. For use when expired certificates prevent a quorum. */
+                    recover?: boolean;
+                    /** @description The key from ClusterInit, or from the last root rotation. */
+                    recovery_key?: string;
+                    /** @description Also create a new root. All access tokens must then be recreated. */
+                    root?: boolean;
                 };
             };
         };
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["Done"];
+                    "application/json": components["schemas"]["CaRotateReply"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
-    HaArm: {
+    ClusterStatus: {
         parameters: {
             query?: {
-                reason?: string;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
             };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ClusterStatusReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    BackupList: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    BackupCreate: {
+        parameters: {
+            query?: never;
             header?: never;
             path?: never;
             cookie?: never;
@@ -5158,22 +4094,86 @@ export interface operations {
             };
         };
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["Done"];
+                    "application/json": components["schemas"]["BackupView"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
-    RemoteList: {
+    BackupRead: {
         parameters: {
             query?: {
-                local_only?: boolean;
-                fields?: string;
-                stale_ok?: boolean;
+                offset?: number;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupReadReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    BackupVerify: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": Record<string, never>;
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupVerifyReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    Capacity: {
+        parameters: {
+            query?: {
+                vcpus?: number;
+                memory_mib?: number;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
             };
             header?: never;
             path?: never;
@@ -5181,122 +4181,103 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["RemoteListReply"];
+                    "application/json": components["schemas"]["CapacityReply"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
-    RemoteAdd: {
+    PlanExport: {
         parameters: {
             query?: {
-                reason?: string;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
             };
             header?: never;
             path?: never;
             cookie?: never;
         };
-        requestBody?: {
-            content: {
-                "application/json": {
-                    name?: string;
-                    token?: string;
-                    allowance?: components["schemas"]["AllowanceInput"] | null;
-                    ttl_s?: number;
-                };
-            };
-        };
+        requestBody?: never;
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["RemoteAddReply"];
+                    "application/json": components["schemas"]["PlanExportReply"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
-    RemoteSet: {
+    UpgradeStatus: {
         parameters: {
             query?: {
-                reason?: string;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
             };
             header?: never;
-            path: {
-                remote: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: {
-            content: {
-                "application/json": components["schemas"]["AllowanceInput"];
-            };
-        };
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Done"];
-                };
-            };
-        };
-    };
-    RemoteRemove: {
-        parameters: {
-            query?: {
-                force?: boolean;
-                reason?: string;
-            };
-            header?: never;
-            path: {
-                remote: string;
-            };
+            path?: never;
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["Done"];
+                    "application/json": components["schemas"]["UpgradeStatusReply"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
-    VolumeAddShared: {
+    UpgradeFinalize: {
         parameters: {
             query?: {
-                reason?: string;
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
             };
-            header?: never;
-            path: {
-                remote: string;
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
             };
+            path?: never;
             cookie?: never;
         };
         requestBody?: {
             content: {
-                "application/json": components["schemas"]["VolumeAddRequestInput"];
+                "application/json": Record<string, never>;
             };
         };
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["VolumeView"];
+                    "application/json": components["schemas"]["UpgradeStatusReply"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
     EventList: {
@@ -5308,8 +4289,8 @@ export interface operations {
                 kind_prefix?: string;
                 after_index?: number;
                 after_sequence?: number;
-                fields?: string;
-                stale_ok?: boolean;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
             };
             header?: never;
             path?: never;
@@ -5317,6 +4298,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5327,6 +4309,8 @@ export interface operations {
                     };
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
     EventWatch: {
@@ -5338,8 +4322,38 @@ export interface operations {
                 kind_prefix?: string;
                 after_index?: number;
                 after_sequence?: number;
-                fields?: string;
-                stale_ok?: boolean;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+            };
+            header?: {
+                /** @description Resume after the event with this ID. */
+                "Last-Event-ID"?: components["parameters"]["Last-Event-ID"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Server-sent events, each with one EventView as its data. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "text/event-stream": string;
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    HaStatus: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
             };
             header?: never;
             path?: never;
@@ -5347,122 +4361,1025 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["EventView"];
+                    "application/json": components["schemas"]["HaStatusReply"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
-    Why: {
+    HaArm: {
         parameters: {
             query?: {
-                object?: string;
-                not_on?: string;
-                fields?: string;
-                stale_ok?: boolean;
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
             };
-            header?: never;
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
             path?: never;
             cookie?: never;
         };
-        requestBody?: never;
+        requestBody?: {
+            content: {
+                "application/json": Record<string, never>;
+            };
+        };
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["WhyReply"];
+                    "application/json": components["schemas"]["Done"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
-    AuditList: {
+    HaDisarm: {
         parameters: {
             query?: {
-                since_ms?: number;
-                actor?: string;
-                object?: string;
-                limit?: number;
-                fields?: string;
-                stale_ok?: boolean;
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
             };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["AuditListReply"];
-                };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
             };
-        };
-    };
-    TokenList: {
-        parameters: {
-            query?: {
-                fields?: string;
-                stale_ok?: boolean;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["TokenListReply"];
-                };
-            };
-        };
-    };
-    TokenCreate: {
-        parameters: {
-            query?: {
-                reason?: string;
-            };
-            header?: never;
             path?: never;
             cookie?: never;
         };
         requestBody?: {
             content: {
                 "application/json": {
-                    user?: string;
-                    role?: string;
-                    tags?: string[];
-                    ttl_s?: number;
+                    /** @description The time until failover arms itself again, at most a day. */
+                    duration_s?: number;
                 };
             };
         };
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["TokenCreateReply"];
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    HaSimulate: {
+        parameters: {
+            query?: {
+                nodes?: string[];
+                domains?: string[];
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["HaSimulateReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ImageList: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ImageListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ImageUpload: {
+        parameters: {
+            query?: {
+                volume?: string;
+                kind?: components["schemas"]["ImageKind"];
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                image: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/octet-stream": string;
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ImageView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ImageDelete: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                image: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ImageVerify: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                image: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": Record<string, never>;
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ImageProgress"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    JoinTokenList: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["JoinTokenListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    NodeAdd: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description The only node name that the token admits. */
+                    name?: string;
+                    /** @description voter, learner or witness. */
+                    role?: string;
+                    /** @description The token's lifetime. 0: the default. */
+                    ttl_s?: number;
                 };
             };
         };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["NodeAddReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
     };
-    TokenRevoke: {
+    JoinTokenRevoke: {
         parameters: {
             query?: {
-                reason?: string;
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    LeaseList: {
+        parameters: {
+            query?: {
+                vm?: string;
+                page_size?: number;
+                page_token?: string;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["LeaseListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    MigrationList: {
+        parameters: {
+            query?: {
+                all?: boolean;
+                vm?: string;
+                page_size?: number;
+                page_token?: string;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MigrationListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    MigrationGet: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                migration: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MigrationView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    MigrationCancel: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                migration: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": Record<string, never>;
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MigrationView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    MigrationLimit: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                migration: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description 0: only the node's limit applies. */
+                    bandwidth_max_bytes_s?: number;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MigrationView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    MigrationResolve: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                migration: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Keep it although its disks are not known to be complete. */
+                    force?: boolean;
+                    /** @description Whether this cluster keeps the VM. Otherwise it gives the VM up. */
+                    keep?: boolean;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MigrationView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    MigrationWatch: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+            };
+            header?: never;
+            path: {
+                migration: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Server-sent events, each with one MigrationView as its data. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "text/event-stream": string;
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    NetworkList: {
+        parameters: {
+            query?: {
+                check?: string;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["NetworkListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    NetworkSet: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                network: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["NetworkInput"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    NetworkDelete: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                network: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    NodeList: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["NodeListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    NodeGet: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["NodeView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    NodeRemove: {
+        parameters: {
+            query?: {
+                force?: boolean;
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    NodeCheck: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["NodeCheckReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    NodeConfirmOff: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": Record<string, never>;
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    NodeDrainStatus: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DrainStatus"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    NodeDrain: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description The time after which the drain stops waiting for migrations. 0: never. */
+                    deadline_s?: number;
+                    /** @description Only return the plan. */
+                    dry_run?: boolean;
+                    /** @description Further nodes to drain in the same plan. */
+                    other_nodes?: string[];
+                    /** @description At the deadline, shut the remaining VMs down and restart them elsewhere. Otherwise they stay. */
+                    shutdown_at_deadline?: boolean;
+                    /** @description Also migrate disks that no other node can access. */
+                    with_storage?: boolean;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DrainPlan"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    NodeDrainRemote: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    dry_run?: boolean;
+                    mapping?: components["schemas"]["RemoteMappingInput"] | null;
+                    remote?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RemotePlan"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    NodeLabel: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description The keys to remove. */
+                    remove?: string[];
+                    /** @description The labels to add or replace. */
+                    set?: {
+                        [key: string]: string;
+                    };
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    NodeUncordon: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Also migrate back the VMs that the node's last drain moved away. */
+                    failback?: boolean;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["NodeUncordonReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    OperationList: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    OperationGet: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
             };
             header?: never;
             path: {
@@ -5472,6 +5389,198 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    OperationCancel: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": Record<string, never>;
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    OperationWait: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+                /** @description How long to wait. */
+                timeout_s?: components["parameters"]["timeout_s"];
+            };
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    OperationWatch: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+            };
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Server-sent events, each with one OperationView as its data. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "text/event-stream": string;
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    RemoteList: {
+        parameters: {
+            query?: {
+                local_only?: boolean;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RemoteListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    RemoteAdd: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    allowance?: components["schemas"]["AllowanceInput"] | null;
+                    /** @description This cluster's name for the other one. */
+                    name?: string;
+                    /** @description The other cluster's pairing token. Empty to issue one. */
+                    token?: string;
+                    /** @description The lifetime of an issued token. 0: one hour. */
+                    ttl_s?: number;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RemoteAddReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    RemoteRemove: {
+        parameters: {
+            query?: {
+                force?: boolean;
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                remote: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5480,13 +5589,85 @@ export interface operations {
                     "application/json": components["schemas"]["Done"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
-    CaShow: {
+    RemoteSet: {
         parameters: {
             query?: {
-                fields?: string;
-                stale_ok?: boolean;
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                remote: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["AllowanceInput"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VolumeAddShared: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                remote: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["VolumeAddRequestInput"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VolumeView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    RuleList: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
             };
             header?: never;
             path?: never;
@@ -5494,50 +5675,440 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["CaShowReply"];
+                    "application/json": components["schemas"]["RuleListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    RuleSet: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                rule: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["RuleInput"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    RuleDelete: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                rule: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ScheduleList: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ScheduleListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ScheduleSet: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                schedule: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["ScheduleSpecInput"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ScheduleDelete: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                schedule: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    SessionGet: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SessionView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    SessionCreate: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": {
+                    token: string;
+                } | {
+                    code: string;
                 };
             };
         };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SessionView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
     };
-    CaRotate: {
+    SessionDelete: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The session has ended. */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    SessionMethods: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": {
+                        /** @description The name of the OIDC provider, if there is one. */
+                        oidc: string | null;
+                    };
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    SettingsGet: {
         parameters: {
             query?: {
-                reason?: string;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
             };
             header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Settings"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    SettingsSet: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["SettingsInput"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Settings"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    TokenList: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TokenListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    TokenCreate: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
             path?: never;
             cookie?: never;
         };
         requestBody?: {
             content: {
                 "application/json": {
-                    recovery_key?: string;
-                    root?: boolean;
-                    recover?: boolean;
+                    /** @description viewer, operator or admin. */
+                    role?: string;
+                    /** @description Limit the token to VMs with one of these tags. Empty: no limit. */
+                    tags?: string[];
+                    /** @description The token's lifetime. 0: the default. */
+                    ttl_s?: number;
+                    /** @description The person or program that will use the token. */
+                    user?: string;
                 };
             };
         };
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["CaRotateReply"];
+                    "application/json": components["schemas"]["TokenCreateReply"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    TokenRevoke: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
     TrustList: {
         parameters: {
             query?: {
-                fields?: string;
-                stale_ok?: boolean;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
             };
             header?: never;
             path?: never;
@@ -5545,6 +6116,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5553,14 +6125,20 @@ export interface operations {
                     "application/json": components["schemas"]["TrustListReply"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
     TrustAdd: {
         parameters: {
             query?: {
-                reason?: string;
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
             };
-            header?: never;
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
             path: {
                 name: string;
             };
@@ -5569,11 +6147,13 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
+                    /** @description Its root certificate. */
                     root_pem?: string;
                 };
             };
         };
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5582,14 +6162,20 @@ export interface operations {
                     "application/json": components["schemas"]["Done"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
     TrustRemove: {
         parameters: {
             query?: {
-                reason?: string;
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
             };
-            header?: never;
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
             path: {
                 name: string;
             };
@@ -5597,6 +6183,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5605,13 +6192,17 @@ export interface operations {
                     "application/json": components["schemas"]["Done"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
-    BackupList: {
+    Version: {
         parameters: {
             query?: {
-                fields?: string;
-                stale_ok?: boolean;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
             };
             header?: never;
             path?: never;
@@ -5619,23 +6210,344 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["BackupListReply"];
+                    "application/json": components["schemas"]["VersionReply"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
-    BackupCreate: {
+    VmList: {
         parameters: {
             query?: {
-                reason?: string;
+                page_size?: number;
+                page_token?: string;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
             };
             header?: never;
             path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmCreate: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    name?: string;
+                    spec?: components["schemas"]["VmSpecInput"] | null;
+                    /** @description Also start the VM. */
+                    start?: boolean;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmGet: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmApply: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+                /** @description The VM's ETag. The request fails with 412 if the VM has changed. */
+                "If-Match"?: components["parameters"]["If-Match"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description If set, the VM must still have this `VmView.defined`. */
+                    defined?: number | null;
+                    /** @description Only return the result. */
+                    dry_run?: boolean;
+                    /** @description Disks without a path and NICs without a MAC address match the VM's existing ones, in order. */
+                    spec?: components["schemas"]["VmSpecInput"] | null;
+                    /** @description Whether a new VM starts. */
+                    start?: boolean;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmApplyReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmDelete: {
+        parameters: {
+            query?: {
+                keep_disks?: boolean;
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmSet: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+                /** @description The VM's ETag. The request fails with 412 if the VM has changed. */
+                "If-Match"?: components["parameters"]["If-Match"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description With `spec`: the VmView.defined on which it is based. The request fails if the VM has changed since. */
+                    defined?: number;
+                    /** @description Only return the result. */
+                    dry_run?: boolean;
+                    /** @description The new name. Empty: unchanged. */
+                    rename?: string;
+                    /** @description Replaces the whole configuration, if set. The files of omitted disks are kept. */
+                    spec?: components["schemas"]["VmSpecInput"] | null;
+                    /** @description Individual changes, applied after `spec`. */
+                    vm?: components["schemas"]["VmChangeInput"] | null;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmBackupCreate: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Start a new chain. */
+                    full?: boolean;
+                    /** @description Empty if the caller writes the backup. */
+                    volume?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            /** @description The operation has started. `Location` is its path. */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmBackupPrune: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    retention?: components["schemas"]["RetentionInput"] | null;
+                    volume?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            /** @description The operation has started. `Location` is its path. */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    SnapshotCancelRevert: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+            };
             cookie?: never;
         };
         requestBody?: {
@@ -5644,49 +6556,309 @@ export interface operations {
             };
         };
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["BackupView"];
+                    "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmClone: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description The name of the copy. */
+                    name?: string;
+                    /** @description Also start the copy. */
+                    start?: boolean;
+                    /** @description The volume for all disks. Default: each disk's own. */
+                    volume?: string;
                 };
             };
         };
-    };
-    BackupRead: {
-        parameters: {
-            query?: {
-                offset?: number;
-                fields?: string;
-                stale_ok?: boolean;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
             };
+            /** @description The operation has started. `Location` is its path. */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmConsole: {
+        parameters: {
+            query?: never;
             header?: never;
             path: {
-                name: string;
+                vm: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description A WebSocket with binary messages. */
+            101: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmResize: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+                disk: number;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description The new size. Disks cannot shrink. */
+                    size_bytes?: number;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["BackupReadReply"];
+                    "application/json": components["schemas"]["VmView"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
-    BackupVerify: {
+    VmLoad: {
         parameters: {
             query?: {
-                reason?: string;
+                range_s?: number;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
             };
             header?: never;
             path: {
-                name: string;
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmLoadReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmMigrate: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description The bandwidth limit. 0: only the node's limit applies. */
+                    bandwidth_max_bytes_s?: number;
+                    /** @description The number of connections. 0: the cluster setting. */
+                    channels?: number;
+                    /** @description The downtime target. 0: the VM's setting, then the cluster's. */
+                    downtime_max_ms?: number;
+                    /** @description Only run the checks. */
+                    dry_run?: boolean;
+                    hot_guest?: components["schemas"]["HotGuest"];
+                    /** @description The destination node. Empty: the most suitable node. */
+                    to?: string;
+                    /** @description Migrate all disks to this volume. */
+                    to_volume?: string;
+                    transport?: components["schemas"]["Transport"];
+                    /** @description Also migrate the disks that the destination cannot access. */
+                    with_storage?: boolean;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmMigrateReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmMigrateRemote: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    mapping?: components["schemas"]["RemoteMappingInput"] | null;
+                    /** @description `to` and `to_volume` name a node and a volume of the remote. */
+                    migration?: components["schemas"]["VmMigrateRequestInput"] | null;
+                    /** @description The VM's name there. Empty: the same. */
+                    new_name?: string;
+                    remote?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmMigrateRemoteReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmMoveDisks: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    dry_run?: boolean;
+                    volume?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            /** @description The operation has started. `Location` is its path. */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmPause: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
             };
             cookie?: never;
         };
@@ -5696,14 +6868,745 @@ export interface operations {
             };
         };
         responses: {
+            /** @description Success. */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["BackupVerifyReply"];
+                    "application/json": components["schemas"]["VmView"];
                 };
             };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmReboot: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": Record<string, never>;
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmReset: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": Record<string, never>;
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmResume: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": Record<string, never>;
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmScreen: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A WebSocket with binary messages. */
+            101: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmShutdown: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description After the timeout, power the VM off instead of failing. */
+                    force?: boolean;
+                    /** @description 1 second to 1 day. */
+                    timeout_s?: number;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            /** @description The operation has started. `Location` is its path. */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    SnapshotCreate: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+                snapshot: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": Record<string, never>;
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    SnapshotDelete: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+                snapshot: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    SnapshotCreateWithMemory: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+                snapshot: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": Record<string, never>;
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    SnapshotResume: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+                snapshot: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": Record<string, never>;
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    SnapshotRevert: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+                snapshot: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": Record<string, never>;
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmStart: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Start the VM on this node, if the node can run it. Empty: the most suitable node. */
+                    node?: string;
+                    /** @description Start it even if that uses the capacity reserved for failover. Needs the admin role. */
+                    skip_admission?: boolean;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmStop: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Power off immediately, without waiting for the guest or its storage. */
+                    force?: boolean;
+                    /** @description Overrides the VM's shutdown timeout for this stop: 1 to 86400. Ignored below level 3. */
+                    timeout_s?: number | null;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VolumeList: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VolumeListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VolumeAdd: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Only probe the volume. */
+                    dry_run?: boolean;
+                    /** @description For a server without TLS for MOUNT: send one unencrypted MOUNT request now, and record the root file handle. */
+                    mount_in_clear?: boolean;
+                    name?: string;
+                    /** @description The nodes that can access the volume. Empty: all nodes. */
+                    nodes?: string[];
+                    /** @description The CA certificates (PEM) for the server. If set, all connections require TLS. */
+                    tls_ca?: string;
+                    /** @description The location of an NFS export (`nfs:`), a directory (`dir:`) or a block device (`dev:`), as for `clusterctl volume add`. */
+                    url?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VolumeView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VolumeGet: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                volume: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VolumeView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VolumeRemove: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                volume: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VolumeCheck: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                volume: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Run many takeovers under load, to detect rare failures. Takes about a minute. */
+                    thorough?: boolean;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VolumeView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VolumeFiles: {
+        parameters: {
+            query?: {
+                page_size?: number;
+                page_token?: string;
+                definitions?: boolean;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                volume: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VolumeFilesReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VolumeFileLeave: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                volume: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description True retains the file; false deletes it. */
+                    keep?: boolean;
+                    path?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VolumeShare: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                volume: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description End it without asking the remote. */
+                    force?: boolean;
+                    /** @description The remote's name, or the cluster ID of a former remote. */
+                    remote?: string;
+                    /** @description End the sharing. The remote must have removed the volume. */
+                    unshare?: boolean;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    Why: {
+        parameters: {
+            query?: {
+                object?: string;
+                not_on?: string;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["WhyReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
         };
     };
 }
