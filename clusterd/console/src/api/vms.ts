@@ -21,7 +21,18 @@ const SETTLING_EVERY_MS = 500;
 const SETTLING_MS_MAX = 10_000;
 const SETTLING: readonly string[] = ["waiting", "starting", "stopping", "migrating"];
 
-const FIELDS = ["name", "state", "node", "vcpus", "memory_mib", "cpu_load", "desired", "held", "addresses"] as const;
+const FIELDS = [
+  "id",
+  "name",
+  "state",
+  "node",
+  "vcpus",
+  "memory_mib",
+  "cpu_load",
+  "desired",
+  "held",
+  "addresses",
+] as const;
 const PATHS = [...FIELDS, "spec.tags"];
 
 export type VmSummary = Pick<Schema<"VmView">, (typeof FIELDS)[number]> & { spec: { tags: string[] } | null };
@@ -45,20 +56,23 @@ export function useVms(): Query<VmSummary[]> & { complete: boolean } {
   return { data, error, complete, reload: () => loader?.refresh() };
 }
 
+/** Events call a VM that no longer exists `vm-ID`. */
+const deletedId = (name: string) => (/^vm-\d+$/.test(name) ? Number(name.slice(3)) : undefined);
+
 function start() {
   /** The VMs to reload, each with the time of its last event. */
   const changed = new Map<string, number>();
   /** VMs that were reloaded singly since the list began to load. They are newer than the list's; `null` is deleted. */
-  const newer = new Map<string, VmSummary | null>();
+  const newer = new Map<number, VmSummary | null>();
   let listDueAt = 0;
 
   const publish = (vms: VmSummary[], complete: boolean) => {
-    const byName = new Map(vms.map((vm) => [vm.name, vm]));
-    for (const [name, vm] of newer) {
-      if (vm) byName.set(name, vm);
-      else byName.delete(name);
+    const byId = new Map(vms.map((vm) => [vm.id, vm]));
+    for (const [id, vm] of newer) {
+      if (vm) byId.set(id, vm);
+      else byId.delete(id);
     }
-    index.value = { data: [...byName.values()], complete };
+    index.value = { data: [...byId.values()], complete };
   };
 
   const loadList = async (signal: AbortSignal) => {
@@ -90,11 +104,13 @@ function start() {
   const loadOne = async (name: string, eventAt: number, signal: AbortSignal) => {
     try {
       const vm = await call("VmGet", { path: { vm: name }, query: { fields: PATHS.join() }, signal });
-      newer.set(name, vm);
+      newer.set(vm.id, vm);
       const settling = SETTLING.includes(vm.state) && performance.now() - eventAt < SETTLING_MS_MAX;
       if (settling && !changed.has(name)) changed.set(name, eventAt);
     } catch (error) {
-      if (error instanceof ApiError && error.status === 404) newer.set(name, null);
+      if (!(error instanceof ApiError) || error.status !== 404) return;
+      const id = index.peek().data?.find((vm) => vm.name === name)?.id ?? deletedId(name);
+      if (id !== undefined) newer.set(id, null);
     }
   };
   const loadChanged = async (signal: AbortSignal) => {
@@ -110,8 +126,13 @@ function start() {
   const singles = keepFresh(loadChanged, { on: ["vm/"], everyMs: SETTLING_EVERY_MS });
 
   const stopEvents = onEvent(({ kind, objects }) => {
-    if (kind === "events.gap" || kind.startsWith("node.") || kind.includes("renamed")) reloadList();
-    for (const object of objects) if (object.startsWith("vm/")) changed.set(object.slice(3), performance.now());
+    if (kind === "events.gap" || kind.startsWith("node.")) reloadList();
+    for (const name of objects.flatMap((object) => (object.startsWith("vm/") ? object.slice(3) : []))) {
+      // Another VM may be called `vm-ID`, so a reload alone would not notice the deletion.
+      const id = kind === "vm.deleted" ? deletedId(name) : undefined;
+      if (id !== undefined) newer.set(id, null);
+      changed.set(name, performance.now());
+    }
   });
   const stop = () => {
     list.stop();

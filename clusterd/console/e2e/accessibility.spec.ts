@@ -1,0 +1,80 @@
+// axe finds nothing serious on any page or in the main dialogs, in the light and the dark theme.
+
+import { AxeBuilder } from "@axe-core/playwright";
+import type { Page } from "@playwright/test";
+
+import { button, expect, field, openDialog, test } from "./support/test.ts";
+
+async function expectAccessible(page: Page): Promise<void> {
+  await expect(page.getByRole("heading", { level: 1 })).toBeVisible();
+  await expect(page.getByRole("status", { name: "Loading", exact: true })).toHaveCount(0);
+  await expect(page.getByText("Could not load this")).toHaveCount(0);
+  for (const colorScheme of ["light", "dark"] as const) {
+    await page.emulateMedia({ colorScheme, reducedMotion: "reduce" });
+    await expect(page.locator("html")).toHaveAttribute("data-theme", colorScheme);
+    // The pages have no frames, which is all that the slower default mode adds.
+    const axe = new AxeBuilder({ page }).setLegacyMode().options({ resultTypes: ["violations"] });
+    // A theme changes only colors.
+    if (colorScheme === "dark") axe.withRules(["color-contrast", "link-in-text-block"]);
+    const findings = (await axe.analyze()).violations
+      .filter(({ impact }) => impact === "serious" || impact === "critical")
+      .flatMap(({ id, nodes }) => nodes.map(({ html, failureSummary }) => `${id}: ${html} ${failureSummary ?? ""}`));
+    expect.soft(findings, `${page.url()} in the ${colorScheme} theme`).toEqual([]);
+  }
+}
+
+async function expectAccessibleWithTabs(page: Page, address: string): Promise<void> {
+  await page.goto(`/${address}`);
+  await expectAccessible(page);
+  const tabs = page.getByRole("navigation", { name: "Views" }).locator("a:not([aria-current])");
+  for (const target of await tabs.evaluateAll((links: HTMLAnchorElement[]) => links.map(({ hash }) => hash))) {
+    await page.goto(`/${target}`);
+    await expectAccessible(page);
+  }
+}
+
+test("the sign-in page", async ({ page }) => {
+  await page.goto("/#/sign-in?error=denied");
+  await expect(field(page, "Access token")).toBeVisible();
+  await expectAccessible(page);
+});
+
+test("every page", async ({ admin: page, cluster }) => {
+  await cluster.runVm("web", "n1", "--tag", "prod");
+  await cluster.ctl("vm", "create", "pc", "--firmware", "bios", "--memory", "64", "--disk", "vol-a:1MiB");
+  await cluster.ctl("vm", "snapshot", "create", "web", "before");
+  await cluster.ctl("migrate", "web");
+  await cluster.ctl("vm", "backup", "web", "--to-volume", "vol-a");
+  await cluster.ctl("backup", "schedule", "set", "yearly", "--tag", "none", "--to-volume", "vol-a", "--keep-last", "1");
+  const [migration] = await cluster.json<{ id: string }[]>("migration", "list", "--all", "--vm", "web");
+  const operations = await cluster.json<{ id: string; kind: string }[]>("operation", "list", "--all");
+
+  const sections = await page
+    .locator(".sidebar-group a")
+    .evaluateAll((links: HTMLAnchorElement[]) => links.map(({ hash }) => hash));
+  expect(sections.length).toBeGreaterThan(10);
+  const objects = [
+    "#/vms/web",
+    "#/nodes/n1",
+    "#/storage/volumes/vol-a",
+    `#/migrations/${migration?.id ?? ""}`,
+    `#/operations/${operations.find(({ kind }) => kind === "backup")?.id ?? ""}`,
+    "#/vms/missing",
+  ];
+  for (const address of [...sections, ...objects]) await expectAccessibleWithTabs(page, address);
+
+  await page.goto("/#/vms/pc/screen");
+  await expect(button(page, "Ctrl+Alt+Del")).toBeEnabled();
+  await expectAccessible(page);
+
+  const dialogs = { "vms/web/snapshots": ["Edit", "Migrate"], vms: ["Create VM"], "nodes/n2": ["Drain"] };
+  for (const [path, buttons] of Object.entries(dialogs)) {
+    await page.goto(`/#/${path}`);
+    for (const name of buttons) {
+      await openDialog(page, name);
+      await expectAccessible(page);
+      await page.keyboard.press("Escape");
+      await expect(button(page, name)).toBeFocused();
+    }
+  }
+});

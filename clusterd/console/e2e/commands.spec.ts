@@ -1,0 +1,112 @@
+// The command that a dialog shows has the same effect as the dialog.
+
+import type { Locator, Page } from "@playwright/test";
+
+import type { Cluster } from "./support/cluster.ts";
+import { button, commandOf, expect, field, openDialog, rowOf, submit, test } from "./support/test.ts";
+
+const SSH_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g ann's laptop";
+
+/** A VM's definition, without the values that are generated for each VM. */
+async function definitionOf(cluster: Cluster, name: string): Promise<unknown> {
+  const text = JSON.stringify((await cluster.vm(name)).spec)
+    .replace(/"(uuid|path)":"[^"]*"/g, '"$1":""')
+    .replace(/52:54(:\w\w){4}/g, "MAC")
+    .replaceAll(name, "NAME");
+  return JSON.parse(text);
+}
+
+/** Submits the dialog for the VM `clicked`, and runs its command for the VM `typed`. */
+async function applyBothWays(page: Page, cluster: Cluster, action: string): Promise<void> {
+  await expect(button(page.getByRole("dialog"), action)).toBeEnabled();
+  const command = await commandOf(page.getByRole("dialog"));
+  await submit(page, action);
+  await cluster.shell(command.replaceAll("clicked", "typed"));
+  expect(await definitionOf(cluster, "typed"), command).toEqual(await definitionOf(cluster, "clicked"));
+}
+
+async function fill(within: Locator, values: Record<string, string>): Promise<void> {
+  for (const [label, value] of Object.entries(values)) await field(within, label).fill(value);
+}
+
+async function upload(page: Page, file: string): Promise<void> {
+  await page.goto("/#/images");
+  const dialog = await openDialog(page, "Upload image");
+  await field(dialog, "File").setInputFiles({ name: file, mimeType: "", buffer: Buffer.alloc(1 << 20, 7) });
+  await submit(page, "Upload");
+}
+
+async function openCreate(page: Page, image: string): Promise<Locator> {
+  await expect(page.getByText(`Uploaded ${image}.`)).toBeVisible();
+  await button(rowOf(page, "Images", image), "Create VM").click();
+  const dialog = page.getByRole("dialog");
+  await field(dialog, "Name").fill("clicked");
+  await field(dialog, "Start the VM now").uncheck();
+  return dialog;
+}
+
+test("creating a VM from a cloud image, and changing it", async ({ admin: page, cluster }) => {
+  await upload(page, "Cloud Image.raw");
+  const dialog = await openCreate(page, "cloud-image");
+  await button(dialog, "Add interface").click();
+  await dialog.getByText("Cloud-init: SSH keys and IP address").click();
+  await fill(dialog, { Tags: "prod, web", vCPUs: "2", Size: "8M", "Network or bridge": "br0", VLAN: "7" });
+  await fill(dialog, { "SSH public keys": SSH_KEY, User: "ann", "IP address": "10.0.2.15/24", Gateway: "10.0.2.1" });
+  await applyBothWays(page, cluster, "Create VM");
+  expect(JSON.stringify(await cluster.vm("clicked"))).toMatch(/ann's laptop.*10\.0\.2\.15/);
+
+  await openDialog(page, "Edit");
+  for (const section of await dialog.locator("summary").all()) await section.click();
+  await fill(dialog, { Memory: "1.5G", Tags: "web db", Priority: "700", "Start order": "2" });
+  await field(dialog, "High availability").uncheck();
+  await field(dialog, "TPM 2.0").check();
+  await field(dialog, "When its node is drained").selectOption("Restart elsewhere");
+  await field(dialog, "First boot device").selectOption("CD");
+  await applyBothWays(page, cluster, "Save");
+
+  await page.getByRole("link", { name: "Hardware" }).click();
+  await fill(await openDialog(page, "Add disk"), { Size: "4M" });
+  await field(dialog, "Bus").selectOption("SCSI");
+  await applyBothWays(page, cluster, "Add disk");
+  await expect(rowOf(page, "Disks", "SCSI")).toBeVisible();
+  await fill(await openDialog(page, "Add interface"), { Network: "br1" });
+  await applyBothWays(page, cluster, "Add interface");
+});
+
+test("creating a Windows VM from an ISO, and ejecting it", async ({ admin: page, cluster }) => {
+  await upload(page, "installer.iso");
+  const dialog = await openCreate(page, "installer");
+  await field(dialog, "Operating system").selectOption("Windows 11");
+  await field(dialog, "Bus").selectOption("VirtIO");
+  await fill(dialog, { Memory: "1G", Size: "8M" });
+  await applyBothWays(page, cluster, "Create VM");
+  expect((await cluster.vm("clicked")).spec).toMatchObject({
+    vcpus: 2,
+    boot: { disk: { firmware: "uefi-secure", tpm: true, cdroms: ["installer"] } },
+  });
+
+  await page.getByRole("link", { name: "Hardware" }).click();
+  await field(await openDialog(page, "Change CDs"), "First drive").selectOption("Empty");
+  await applyBothWays(page, cluster, "Save");
+  expect((await cluster.vm("clicked")).spec).toMatchObject({ boot: { disk: { cdroms: [] } } });
+});
+
+test("setting a weekly backup schedule", async ({ admin: page, cluster }) => {
+  await page.goto("/#/backups");
+  const dialog = await openDialog(page, "Add schedule");
+  await fill(dialog, {
+    Name: "clicked",
+    "And all VMs with these tags": "archive",
+    Interval: "7d",
+    "Time (UTC)": "03:30",
+  });
+  await field(dialog, "Day").selectOption("Monday");
+  await expect(field(dialog, "Destination volume")).toHaveValue("vol-a");
+  await cluster.shell((await commandOf(dialog)).replace("clicked", "typed"));
+  await submit(page, "Save");
+
+  await expect(rowOf(page, "Schedules", "typed")).toContainText("Mondays at 03:30 UTC");
+  const schedules = await cluster.json<{ name: string; spec: unknown }[]>("backup", "schedule", "list");
+  const specOf = (wanted: string) => schedules.find(({ name }) => name === wanted)?.spec;
+  expect(specOf("clicked")).toEqual(specOf("typed"));
+});

@@ -1,0 +1,13 @@
+// The part of noVNC's interface that the console uses. The package has no types.
+
+declare module "@novnc/novnc" {
+  export default class RFB extends EventTarget {
+    constructor(target: HTMLElement, channel: WebSocket);
+    background: string;
+    scaleViewport: boolean;
+    showDotCursor: boolean;
+    disconnect(): void;
+    focus(options?: FocusOptions): void;
+    sendCtrlAltDel(): void;
+  }
+}

@@ -1,0 +1,170 @@
+// The dialog that creates a VM from a disk image, an ISO installer or the test guest.
+import { useState } from "preact/hooks";
+import { call } from "../../../api/client";
+import type { Schema } from "../../../api/types";
+import { href, navigate } from "../../../lib/router";
+import { FormDialog } from "../../../ui/dialog";
+import {
+  Advanced,
+  CheckField,
+  FieldRow,
+  NumberField,
+  SelectField,
+  SizeField,
+  TextField,
+  useForm,
+} from "../../../ui/form";
+import { toastError } from "../../../ui/toast";
+import { ImageField, useImages } from "../../images/field";
+import { NameField, NodeField, useNetworks, useVolumes } from "../fields";
+import { FIRMWARE_NAMES, optionsOf, OS_NAMES } from "../model";
+import "../vm.css";
+import { DiskList, NicList } from "./devices";
+import { commandOf, type Draft, imagesOf, isWindows, type NicDraft, type Source, specOf } from "./draft";
+
+const SOURCES: [Source, string, string][] = [
+  ["image", "Disk image", "A cloud image or an installed system"],
+  ["iso", "ISO installer", "Install a system on a blank disk"],
+  ["test", "Test guest", "Try migration and failover"],
+];
+
+/** What the form suggests until the user enters something else. */
+function suggested(draft: Draft) {
+  if (draft.source === "test") return { cpu: "1", memory: "128M", disk: "64M" };
+  const sizes = isWindows(draft) ? { cpu: "2", memory: "4G", disk: "80G" } : { cpu: "1", memory: "1G", disk: "32G" };
+  return draft.source === "image" ? { ...sizes, disk: "" } : sizes;
+}
+
+function initialDraft(image?: Schema<"ImageView">): Draft {
+  const iso = image?.kind === "iso";
+  const draft: Draft = {
+    ...{ source: iso ? "iso" : "image", image: iso ? "" : (image?.name ?? ""), iso: iso ? image.name : "" },
+    ...{ name: "", driverIso: "", os: "linux", firmware: "", cpu: "", memory: "", disks: [], nics: [] },
+    ...{ sshKeys: "", user: "", address: "", gateway: "", dns: "", tags: "", failover: true, start: true, node: "" },
+  };
+  const { cpu, memory, disk } = suggested(draft);
+  return { ...draft, cpu, memory, disks: [{ volume: "", size: disk, bus: "" }] };
+}
+
+export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
+  const images = useImages();
+  const volumes = useVolumes();
+  const networks = useNetworks() ?? [];
+  const { values, field, update } = useForm(initialDraft(image));
+  const [nics, setNics] = useState<NicDraft[]>();
+  const draft: Draft = {
+    ...values,
+    disks: values.disks.map((disk) => ({ ...disk, volume: disk.volume || volumes.first })),
+    nics: nics ?? (values.source === "test" ? [] : networks.slice(0, 1).map((network) => ({ network, vlan: "" }))),
+  };
+  const { source, name, start, node } = draft;
+  const imageBytes = images.all?.find((image) => image.name === draft.image)?.size_bytes ?? 0;
+
+  const changeGuest = (changed: Partial<Draft>) => {
+    const [old, now] = [suggested(values), suggested({ ...values, ...changed })];
+    update({
+      ...changed,
+      cpu: values.cpu === old.cpu ? now.cpu : values.cpu,
+      memory: values.memory === old.memory ? now.memory : values.memory,
+      disks: values.disks.map((disk, index) =>
+        index === 0 && disk.size === old.disk ? { ...disk, size: now.disk } : disk,
+      ),
+    });
+  };
+  const create = async () => {
+    await call("VmCreate", { body: { name, spec: specOf(draft, imageBytes), start: start && !node } });
+    // The VM exists now, so a refused start must not invite another attempt to create it.
+    if (start && node) await call("VmStart", { path: { vm: name }, body: { node } }).catch(toastError);
+    navigate(source === "iso" && start ? href("vms", name, "screen") : href("vms", name));
+  };
+
+  const picker = { images, volume: draft.disks[0]?.volume ?? "" };
+  return (
+    <FormDialog
+      wide
+      title="Create a virtual machine"
+      operation="VmCreate"
+      action="Create VM"
+      disabled={images.pending(imagesOf(draft))}
+      command={commandOf(draft, imageBytes)}
+      onSubmit={create}
+    >
+      <FieldRow>
+        <NameField label="Name" placeholder="web-1" {...field("name")} />
+        <TextField label="Tags" placeholder="Optional, such as prod, web" {...field("tags")} />
+      </FieldRow>
+      <div class="choices vm-sources" role="radiogroup" aria-label="Source">
+        {SOURCES.map(([value, title, detail]) => (
+          <label key={value}>
+            <input
+              type="radio"
+              name="source"
+              checked={source === value}
+              onChange={() => changeGuest({ source: value })}
+            />
+            <strong>{title}</strong>
+            <small>{detail}</small>
+          </label>
+        ))}
+      </div>
+      {source === "image" && <ImageField label="Image" kind="disk" {...picker} {...field("image")} />}
+      {source === "iso" && <ImageField label="ISO image" kind="iso" {...picker} {...field("iso")} />}
+      {source === "iso" && isWindows(draft) && (
+        <ImageField label="Driver CD" kind="iso" unset="None" {...picker} {...field("driverIso")} />
+      )}
+      <FieldRow>
+        {source !== "test" && (
+          <>
+            <SelectField
+              label="Operating system"
+              options={optionsOf(OS_NAMES)}
+              value={draft.os}
+              onChange={(os) => changeGuest({ os })}
+            />
+            <SelectField
+              label="Firmware"
+              options={[["", "Default"], ...optionsOf(FIRMWARE_NAMES)]}
+              {...field("firmware")}
+            />
+          </>
+        )}
+        <NumberField required label="vCPUs" min={1} max={256} {...field("cpu")} />
+        <SizeField required label="Memory" {...field("memory")} />
+      </FieldRow>
+      <DiskList source={source} volumes={volumes} {...field("disks")} value={draft.disks} />
+      <NicList networks={networks} value={draft.nics} onChange={setNics} />
+      {source === "image" && (
+        <div class="form-section">
+          <Advanced title="Cloud-init: SSH keys and IP address">
+            <TextField
+              label="SSH public keys"
+              rows={2}
+              placeholder="ssh-ed25519 AAAA… (one per line)"
+              {...field("sshKeys")}
+            />
+            <FieldRow>
+              <TextField label="User" placeholder="The image's user" disabled={!draft.sshKeys} {...field("user")} />
+              <TextField
+                label="IP address"
+                placeholder="DHCP, or 10.0.0.5/24"
+                disabled={draft.nics.length === 0}
+                {...field("address")}
+              />
+              <TextField label="Gateway" disabled={!draft.address} {...field("gateway")} />
+              <TextField label="DNS servers" disabled={!draft.address} {...field("dns")} />
+            </FieldRow>
+          </Advanced>
+        </div>
+      )}
+      <div class="form-section">
+        <FieldRow>
+          <div class="stack">
+            <CheckField label="Start the VM now" {...field("start")} />
+            <CheckField label="Restart it elsewhere if its node is lost" {...field("failover")} />
+          </div>
+          <NodeField label="Node" disabled={!start} {...field("node")} />
+        </FieldRow>
+      </div>
+    </FormDialog>
+  );
+}

@@ -1,0 +1,8 @@
+// The dialogs that take one VM. They are loaded together, when the first is opened.
+export { BackupDialog } from "../backups/dialogs";
+export { EditDialog } from "./edit";
+export { CloneDialog, DeleteDialog, RenameDialog } from "./lifecycle";
+export { MigrateDialog } from "./migrate";
+export { MoveDisksDialog, MoveRemoteDialog } from "./move";
+export { RebootDialog, ResetDialog, StartDialog, StopDialog } from "./power";
+export { SnapshotDialog } from "./snapshots";

@@ -1,0 +1,161 @@
+// The dialog that changes a VM's size, tags, policies and firmware.
+import type { Schema } from "../../api/types";
+import { clusterctl } from "../../lib/command";
+import { MIB } from "../../lib/format";
+import { parseList, sizeText } from "../../lib/parse";
+import { FormDialog } from "../../ui/dialog";
+import { Advanced, CheckField, FieldRow, NumberField, SelectField, SizeField, TextField, useForm } from "../../ui/form";
+import { CONVERGENCE_LABEL, CONVERGENCE_NAMES } from "./migrate";
+import { changeSpec, FIRMWARE_NAMES, optionsOf, parseMebibytes, pcOf, type Spec, type Vm, wantedSpec } from "./model";
+
+const END_ACTIONS = optionsOf({ restart: "Restart", stop: "Stop" });
+const BOOT_DEVICES = optionsOf({ disk: "Disk", cdrom: "CD" });
+const DRAIN_STRATEGIES = optionsOf<string>({
+  live: "Migrate",
+  "with-storage": "Migrate with its disks",
+  shutdown: "Restart elsewhere",
+  stay: "Stay on the node",
+});
+
+/** Except for `tags`, the keys are the options of `clusterctl vm set`. */
+function valuesOf(spec: Spec) {
+  const pc = pcOf(spec);
+  return {
+    cpu: String(spec.vcpus),
+    memory: sizeText(spec.memory_mib * MIB),
+    tags: spec.tags.join(", "),
+    priority: String(spec.priority ?? ""),
+    failover: spec.failover ?? true,
+    "on-crash": spec.on_crash,
+    "on-reboot": spec.on_reboot,
+    "start-order": String(spec.scheduling?.start_order ?? 0),
+    "drain-strategy": spec.scheduling?.drain ?? "live",
+    "auto-migrate": spec.scheduling?.auto_migrate ?? true,
+    "downtime-max-ms": String(spec.downtime_max_ms ?? ""),
+    "hot-guest": spec.hot_guest,
+    firmware: pc?.firmware ?? "bios",
+    boot: pc?.cdrom_first ? ("cdrom" as const) : ("disk" as const),
+    tpm: pc?.tpm ?? false,
+  };
+}
+
+type Values = ReturnType<typeof valuesOf>;
+
+function specOf(spec: Spec, values: Values, changed: (key: keyof Values) => boolean): Schema<"VmSpecInput"> {
+  const pc = pcOf(spec);
+  const scheduling = {
+    ...(changed("start-order") && { start_order: Number(values["start-order"]) }),
+    ...(changed("drain-strategy") && { drain: values["drain-strategy"] }),
+    ...(changed("auto-migrate") && { auto_migrate: values["auto-migrate"] }),
+  };
+  return {
+    vcpus: Number(values.cpu),
+    memory_mib: parseMebibytes(values.memory),
+    tags: parseList(values.tags),
+    priority: Number(values.priority),
+    failover: values.failover,
+    on_crash: values["on-crash"],
+    on_reboot: values["on-reboot"],
+    downtime_max_ms: Number(values["downtime-max-ms"]) || null,
+    hot_guest: values["hot-guest"],
+    // Older format levels refuse any scheduling policy.
+    ...(Object.keys(scheduling).length > 0 && { scheduling: { ...spec.scheduling, ...scheduling } }),
+    ...(pc && {
+      boot: { disk: { ...pc, firmware: values.firmware, tpm: values.tpm, cdrom_first: values.boot === "cdrom" } },
+    }),
+  };
+}
+
+function commandOf(name: string, spec: Spec, values: Values, changed: (key: keyof Values) => boolean): string {
+  const keys = (Object.keys(values) as (keyof Values)[]).filter(
+    (key) => changed(key) && key !== "tags" && key !== "tpm",
+  );
+  const tags = parseList(values.tags);
+  return clusterctl("vm set", [name], {
+    ...Object.fromEntries(keys.map((key) => [key, String(values[key])])),
+    [`tpm=${String(values.tpm)}`]: changed("tpm"),
+    "add-tag": tags.filter((tag) => !spec.tags.includes(tag)),
+    "remove-tag": spec.tags.filter((tag) => !tags.includes(tag)),
+  });
+}
+
+export function EditDialog({ vm }: { vm: Vm }) {
+  const spec = wantedSpec(vm);
+  const before = valuesOf(spec);
+  const { values, field } = useForm(before);
+  const changed = (key: keyof Values) => values[key] !== before[key];
+  // `vm set` cannot return the migration options to the cluster's defaults, so this dialog does not either.
+  const policies = optionsOf(CONVERGENCE_NAMES).filter(([word]) => word !== "usual" || spec.hot_guest === "usual");
+  return (
+    <FormDialog
+      title={`Edit ${vm.name}`}
+      operation="VmSet"
+      action="Save"
+      disabled={JSON.stringify(values) === JSON.stringify(before) && "Nothing has changed"}
+      command={commandOf(vm.name, spec, values, changed)}
+      onSubmit={() => changeSpec(vm, specOf(spec, values, changed))}
+    >
+      <FieldRow>
+        <NumberField
+          required
+          label="vCPUs"
+          min={1}
+          max={256}
+          hint={vm.node && "Applies at the next start."}
+          {...field("cpu")}
+        />
+        <SizeField
+          required
+          label="Memory"
+          hint={vm.node && "An increase applies at the next start."}
+          {...field("memory")}
+        />
+      </FieldRow>
+      <TextField label="Tags" hint="Rules, backup schedules and access tokens select VMs by tag." {...field("tags")} />
+      <CheckField
+        label="High availability"
+        hint="Restart the VM on another node if its node is lost."
+        {...field("failover")}
+      />
+      <Advanced title="Starts and restarts">
+        <FieldRow>
+          <NumberField required label="Priority" max={1000} hint="Higher goes first." {...field("priority")} />
+          <NumberField
+            required
+            label="Start order"
+            max={65535}
+            hint="Lower goes first; 0 is none."
+            {...field("start-order")}
+          />
+        </FieldRow>
+        <FieldRow>
+          <SelectField label="After a crash" options={END_ACTIONS} {...field("on-crash")} />
+          <SelectField label="When the guest reboots" options={END_ACTIONS} {...field("on-reboot")} />
+        </FieldRow>
+      </Advanced>
+      <Advanced title="Migration">
+        <FieldRow>
+          <SelectField label="When its node is drained" options={DRAIN_STRATEGIES} {...field("drain-strategy")} />
+          <NumberField
+            label="Downtime target (ms)"
+            placeholder="Cluster default"
+            min={1}
+            required={spec.downtime_max_ms !== null}
+            {...field("downtime-max-ms")}
+          />
+        </FieldRow>
+        <SelectField label={CONVERGENCE_LABEL} options={policies} {...field("hot-guest")} />
+        <CheckField label="Allow automatic migrations, such as for load balancing" {...field("auto-migrate")} />
+      </Advanced>
+      {pcOf(spec) && (
+        <Advanced title="Firmware and boot">
+          <FieldRow>
+            <SelectField label="Firmware" options={optionsOf(FIRMWARE_NAMES)} {...field("firmware")} />
+            <SelectField label="First boot device" options={BOOT_DEVICES} {...field("boot")} />
+          </FieldRow>
+          <CheckField label="TPM 2.0" {...field("tpm")} />
+        </Advanced>
+      )}
+    </FormDialog>
+  );
+}

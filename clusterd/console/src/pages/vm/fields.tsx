@@ -1,0 +1,47 @@
+// Form fields for the names of VMs, volumes, nodes and networks.
+import type { ComponentProps } from "preact";
+import { useQuery } from "../../api/query";
+import { bytes } from "../../lib/format";
+import { SelectField, TextField } from "../../ui/form";
+
+const NAME = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
+const NAME_RULE = "Use up to 63 lowercase letters, digits and hyphens, with no hyphen at either end.";
+
+type TextProps = ComponentProps<typeof TextField>;
+
+export function NameField(props: TextProps) {
+  return <TextField required problem={props.value !== "" && !NAME.test(props.value) && NAME_RULE} {...props} />;
+}
+
+/** The volumes that hold files. A token that is limited to tags cannot list them, and gets `error`. */
+export function useVolumes() {
+  const { data, error } = useQuery("VolumeList", {}, { on: ["volume."], everyMs: 0 });
+  const all = data?.volumes.filter((volume) => !volume.url.startsWith("dev:"));
+  const first = (all?.find((volume) => volume.state === "healthy") ?? all?.[0])?.name ?? "";
+  return { all, error, first };
+}
+
+export type Volumes = ReturnType<typeof useVolumes>;
+
+/** With `unset`, the field is optional, and that text describes its default. */
+export function VolumeField({ volumes, unset, ...props }: TextProps & { volumes: Volumes; unset?: string }) {
+  if (volumes.error) return <TextField required={!unset} placeholder={unset} {...props} />;
+  const options = (volumes.all ?? []).map(
+    ({ name, size_bytes, free_bytes }) => [name, size_bytes ? `${name} (${bytes(free_bytes)} free)` : name] as const,
+  );
+  const none = unset ?? (volumes.all?.length === 0 ? "Add a volume under Storage first" : undefined);
+  return <SelectField required={!unset} {...props} options={none ? [["", none], ...options] : options} />;
+}
+
+/** Selects a node that accepts VMs, or leaves the choice to the cluster. */
+export function NodeField({ except, ...props }: TextProps & { except?: string }) {
+  const nodes = useQuery("NodeList", {}, { on: ["node."], everyMs: 0 }).data?.nodes ?? [];
+  const options = nodes
+    .filter(({ name, state, role }) => state === "up" && role !== "witness" && name !== except)
+    .map(({ name }) => name);
+  return <SelectField {...props} options={[["", "Most suitable node"], ...options]} />;
+}
+
+export function useNetworks(): string[] | undefined {
+  return useQuery("NetworkList", {}, { on: ["network."], everyMs: 0 }).data?.networks.map(({ name }) => name);
+}

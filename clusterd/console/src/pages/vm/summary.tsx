@@ -1,0 +1,109 @@
+// The first tab of a VM: its key figures, its configuration and why it is where it is.
+import { useState } from "preact/hooks";
+import { useQuery } from "../../api/query";
+import { bytes, count, list, mebibytes, number, percent } from "../../lib/format";
+import { Meter, ObjectLink, Tags, Time } from "../../ui/badge";
+import { FilterSelect } from "../../ui/form";
+import { Card, Properties, Stat } from "../../ui/layout";
+import { Loaded, Notice } from "../../ui/states";
+import { Checks } from "./checks";
+import { cpuShare, FIRMWARE_NAMES, guestName, pcOf, type Vm } from "./model";
+
+/** The Activity tab has the earlier events. */
+const REASONS_SHOWN = 5;
+
+export function Summary({ vm }: { vm: Vm }) {
+  const pc = pcOf(vm.spec);
+  const disks = vm.spec?.disks.filter(({ bus }) => bus !== "nvram") ?? [];
+  const volumes = [...new Set(disks.map(({ volume }) => volume))];
+  const { guest } = vm;
+  return (
+    <>
+      <div class="stats">
+        <Stat label="Node" value={vm.node ? <ObjectLink kind="node" name={vm.node} /> : "None"}>
+          {vm.node ? `Fencing token t${vm.token}` : "Chosen at each start"}
+        </Stat>
+        <Stat label="CPU" value={vm.node ? percent(cpuShare(vm)) : count(vm.vcpus, "vCPU")}>
+          {vm.node ? (
+            <Meter label="CPU load" value={cpuShare(vm)} max={1} text={count(vm.vcpus, "vCPU")} />
+          ) : (
+            "Not running"
+          )}
+        </Stat>
+        <Stat label="Memory" value={mebibytes(vm.balloon_mib || vm.memory_mib)}>
+          {vm.node ? `Reserved on ${vm.node}` : "Not reserved"}
+        </Stat>
+        <Stat label="Storage" value={bytes(disks.reduce((sum, disk) => sum + disk.size_bytes, 0))}>
+          {disks.length > 0 ? `${count(disks.length, "disk")} on ${list(volumes)}` : "No disks"}
+        </Stat>
+      </div>
+      <div class="columns">
+        <Card title="Details">
+          <Properties
+            items={{
+              Guest: guestName(vm.spec),
+              Hypervisor: pc ? "QEMU" : "Built-in VMM",
+              Firmware: pc && FIRMWARE_NAMES[pc.firmware] + (pc.tpm ? ", TPM 2.0" : ""),
+              "Guest agent": pc && (vm.agent ? "Responding" : "Not detected"),
+              Networks: list(vm.spec?.nics.map(({ bridge }) => bridge) ?? [], "None"),
+              "IP addresses": vm.addresses.length > 0 && list(vm.addresses),
+              "High availability": vm.failover ? "Restarts on another node" : "Disabled",
+              Priority: vm.priority,
+              Tags: <Tags tags={vm.spec?.tags ?? []} />,
+              "Self-checks":
+                guest && `${number(guest.memory_checks + guest.disk_checks)}, ${count(guest.errors, "error")}`,
+              UUID: vm.spec?.uuid && <code>{vm.spec.uuid}</code>,
+            }}
+          />
+        </Card>
+        <Why vm={vm} />
+      </div>
+    </>
+  );
+}
+
+function Why({ vm }: { vm: Vm }) {
+  const [other, setOther] = useState("");
+  const object = `vm/${vm.name}`;
+  const nodes = useQuery("NodeList", {}, { on: ["node."], everyMs: 0 }).data?.nodes ?? [];
+  const others = nodes.map(({ name }) => name).filter((name) => name !== vm.node);
+  const notOn = others.includes(other) ? other : "";
+  const query = useQuery("Why", { query: { object, not_on: notOn } }, { on: [object, "node."] });
+  const choice = others.length > 0 && (
+    <FilterSelect
+      label="Compare with a node"
+      value={notOn}
+      onChange={setOther}
+      options={[["", "Why not on…"], ...others.map((name) => [name, `Why not on ${name}?`] as const)]}
+    />
+  );
+  return (
+    <Card title={vm.node ? "Why is it here?" : "Why is it not running?"} actions={choice}>
+      <Loaded query={query}>
+        {({ summary, considered, chain, next }) => (
+          <>
+            <p>{summary}</p>
+            {next && <Notice tone="info">{next}</Notice>}
+            {considered.length > 0 && <Checks label="Conditions" checks={considered} />}
+            {!notOn && chain.length > 0 && (
+              <ol class="reasons" aria-label="Events that led here">
+                {chain
+                  .slice(-REASONS_SHOWN)
+                  .reverse()
+                  .map((event) => (
+                    <li key={`${event.index}.${event.sequence}`}>
+                      <span>{event.detail}</span>
+                      {event.rule && <small>{event.rule}</small>}
+                      <small>
+                        <Time at={event.at} /> · {event.actor}
+                      </small>
+                    </li>
+                  ))}
+              </ol>
+            )}
+          </>
+        )}
+      </Loaded>
+    </Card>
+  );
+}
