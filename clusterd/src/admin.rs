@@ -3,6 +3,7 @@
 //! Requests are parsed into the model's types at this boundary. An error gives the cause and the next step, and carries
 //! a stable code in the metadata key `baton-code`.
 
+pub(crate) mod alerts;
 mod authority;
 mod backend;
 mod backups;
@@ -18,6 +19,7 @@ mod ha;
 mod images;
 mod mac_addresses;
 mod migrations;
+mod monitoring;
 mod networks;
 mod node_backend;
 mod nodes;

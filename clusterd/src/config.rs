@@ -19,6 +19,7 @@ use crate::fencing::FenceAgent;
 use crate::host::confine::UidRange;
 use crate::host::qemu::Accel;
 use crate::host::watchdog;
+use crate::webhook::WebhookConfig;
 
 pub use self::web::WebConfig;
 pub use cli::{Action, Cli, DEFAULT_FILE, Stop};
@@ -46,6 +47,8 @@ pub struct Config {
     pub web: WebConfig,
     /// Where metrics are served.
     pub metrics_listen: Option<SocketAddr>,
+    /// Where notifications about alerts are sent.
+    pub alert_webhook: Option<WebhookConfig>,
     /// The configured source address for connections to NFS servers.
     pub storage_address: Option<IpAddr>,
     /// Memory offered, MiB.
@@ -119,6 +122,9 @@ pub enum ConfigError {
     /// The table `[oidc]` is invalid.
     #[error("[oidc]: {0}")]
     Oidc(#[from] ::web::OidcConfigError),
+    /// The table `[alert-webhook]` is invalid.
+    #[error("[alert-webhook]: {0}")]
+    Webhook(String),
     /// A value cannot be.
     #[error("--{flag}: {problem}")]
     Value {
@@ -130,6 +136,16 @@ pub enum ConfigError {
 }
 
 impl Config {
+    /// Checks the settings that the daemon can run without, and only warns about.
+    ///
+    /// # Errors
+    /// The first problem.
+    pub fn check_optional(&self) -> Result<(), ConfigError> {
+        self.web.check()?;
+        let webhook = self.alert_webhook.as_ref();
+        (webhook.map_or(Ok(()), WebhookConfig::check)).map_err(ConfigError::Webhook)
+    }
+
     /// What this node says of itself to the cluster.
     pub fn facts(&self) -> NodeFacts {
         let (cpu_vendor, cpu_model) = host_cpu();

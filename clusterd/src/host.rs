@@ -17,7 +17,7 @@
 //!  watchdog            resets the host if its VMs could write to unfenced storage without a lease
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_model::VolumeId;
@@ -44,6 +44,7 @@ pub mod relays;
 pub mod reserved_ports;
 pub mod retries;
 pub mod storage_paths;
+pub mod taps;
 pub mod volumes;
 pub mod watchdog;
 
@@ -58,6 +59,17 @@ use watchdog::Watchdog;
 #[doc(hidden)]
 pub use {monitor_config as machine_file, storage_paths as ways};
 
+/// What a successful probe found out about a volume.
+#[derive(Clone, Copy, Debug)]
+pub struct VolumeProbe {
+    /// Its size.
+    pub size_bytes: u64,
+    /// Its free space.
+    pub free_bytes: u64,
+    /// The duration of the probe.
+    pub took: std::time::Duration,
+}
+
 /// A member's means on its host. Clones are the same.
 #[derive(Clone, Debug)]
 pub struct Host {
@@ -71,6 +83,8 @@ pub struct Host {
     pub retries: Retries,
     /// Volumes that it does not reach at the moment.
     pub volumes_down: Arc<watch::Sender<BTreeSet<VolumeId>>>,
+    /// The last successful probe of each volume.
+    pub volume_probes: Arc<watch::Sender<BTreeMap<VolumeId, VolumeProbe>>>,
     /// Whether it is on the migration networks.
     pub off_networks: Arc<OffNetworks>,
     /// Images that come through it.

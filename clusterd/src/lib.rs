@@ -14,6 +14,9 @@
 //!  ├ remote            communicates with paired clusters
 //!  ├ volume_files      private files on volumes, through the storage broker
 //!  ├ event_logger      writes events and audit records to the daemon log
+//!  ├ metrics, load     Prometheus metrics; the recent load of each VM
+//!  ├ telemetry         logging and traces
+//!  ├ webhook           notifications about alerts
 //!  ├ service           notifications to systemd
 //!  ├ https               connects the REST API and web console of the `web` crate
 //!  ├ peer_service      the API for other nodes
@@ -36,6 +39,7 @@ pub mod https;
 pub mod identity;
 pub mod join;
 pub mod lease;
+mod load;
 pub mod local_client;
 pub mod log;
 pub mod metrics;
@@ -49,6 +53,7 @@ pub mod service;
 pub mod telemetry;
 pub mod trust;
 pub mod volume_files;
+pub mod webhook;
 
 pub use raft;
 

@@ -44,7 +44,7 @@ async fn configured(cli: Cli) -> ExitCode {
             return ExitCode::from(EXIT_CONFIG);
         }
     };
-    if let Err(error) = config.web.check() {
+    if let Err(error) = config.check_optional() {
         eprintln!("clusterd: {error}");
         if matches!(cli.action, Some(Action::CheckConfig)) {
             return ExitCode::from(EXIT_CONFIG);

@@ -1,22 +1,29 @@
-//! Sets up logging, and one trace for each migration.
+//! Sets up logging, and exports traces of migrations, drains and failovers if a collector is configured.
 //!
-//! A trace's IDs derive from the cluster ID and the migration number, so both nodes and both monitors add spans to the
-//! same trace without coordination. The destination adds the root span when the migration completes. Tracing is
-//! disabled unless a collector is configured.
+//! A migration's trace IDs derive from the cluster ID and the migration number, so both nodes and both monitors add spans
+//! to the same trace without coordination. The destination adds the root span if the migration completes, and the leader
+//! if it is aborted.
 
+mod workflows;
+
+use std::cell::Cell;
 use std::io::IsTerminal;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
 
-use cluster_model::{Migration, MigrationId, MigrationSummary};
+use cluster_model::{ClusterState, Migration, MigrationId, MigrationSummary};
 use opentelemetry::trace::{
-    Span, SpanContext, SpanId, TraceContextExt, TraceFlags, TraceId, TraceState, Tracer,
-    TracerProvider,
+    Link, Span, SpanBuilder, SpanContext, SpanId, Status, TraceContextExt, TraceFlags, TraceId,
+    TraceState, Tracer, TracerProvider,
 };
 use opentelemetry::{Context, KeyValue};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{IdGenerator, RandomIdGenerator, SdkTracerProvider};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+
+use self::workflows::{Record, Workflows, migration_attributes};
+use crate::clock::Clock;
+use crate::log::Log;
 
 /// Set to a collector's address, it turns traces on (OpenTelemetry's own variable).
 const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
@@ -27,8 +34,10 @@ const GOODBYE_MAX: Duration = Duration::from_millis(500);
 
 static TRACES: OnceLock<SdkTracerProvider> = OnceLock::new();
 
-/// The ids that the next span gets, when it is a migration's root.
-static PLANNED: Mutex<Option<(TraceId, SpanId)>> = Mutex::new(None);
+thread_local! {
+    /// The IDs for the next span of this thread, if it is a migration's root. The SDK takes IDs only from its generator.
+    static PLANNED: Cell<Option<(TraceId, SpanId)>> = const { Cell::new(None) };
+}
 
 /// Sets up logging to stderr (`RUST_LOG` says what), and traces if a collector is configured. Needs a
 /// tokio runtime.
@@ -85,12 +94,12 @@ struct Ids {
 
 impl IdGenerator for Ids {
     fn new_trace_id(&self) -> TraceId {
-        let planned = *PLANNED.lock().unwrap_or_else(PoisonError::into_inner);
+        let planned = PLANNED.get();
         planned.map_or_else(|| self.random.new_trace_id(), |(trace, _)| trace)
     }
 
     fn new_span_id(&self) -> SpanId {
-        let planned = *PLANNED.lock().unwrap_or_else(PoisonError::into_inner);
+        let planned = PLANNED.get();
         planned.map_or_else(|| self.random.new_span_id(), |(_, span)| span)
     }
 }
@@ -105,6 +114,11 @@ fn ids(cluster: &str, migration: MigrationId) -> (TraceId, SpanId) {
         TraceId::from_bytes(trace.to_be_bytes()),
         SpanId::from_bytes(span.to_be_bytes()),
     )
+}
+
+fn root_context(cluster: &str, migration: MigrationId) -> SpanContext {
+    let (trace, span) = ids(cluster, migration);
+    SpanContext::new(trace, span, TraceFlags::SAMPLED, true, TraceState::NONE)
 }
 
 /// The W3C `traceparent` of a migration, for its monitors; empty while tracing is off.
@@ -126,8 +140,7 @@ pub fn step(
     took: Duration,
 ) {
     let Some(traces) = TRACES.get() else { return };
-    let (trace, span) = ids(cluster, migration);
-    let root = SpanContext::new(trace, span, TraceFlags::SAMPLED, true, TraceState::NONE);
+    let root = root_context(cluster, migration);
     let tracer = traces.tracer("clusterd");
     let builder = tracer
         .span_builder(name)
@@ -143,6 +156,7 @@ pub fn step(
 pub fn migration_ended(
     cluster: &str,
     node: &str,
+    state: &ClusterState,
     migration: &Migration,
     summary: &MigrationSummary,
     running_at: SystemTime,
@@ -164,7 +178,18 @@ pub fn migration_ended(
         step(cluster, migration.id, part_name(&part.name), node, at, took);
         at += took;
     }
-    root(cluster, migration, summary, running_at);
+    let names = migration_attributes(state, migration).into_iter();
+    let attributes = names.map(|(key, name)| KeyValue::new(key, name)).chain([
+        KeyValue::new("sent_bytes", summary.sent_bytes.cast_signed()),
+        KeyValue::new("blackout_us", summary.blackout_us.cast_signed()),
+    ]);
+    let builder = SpanBuilder::from_name("migration")
+        .with_start_time(time(migration.started_at_ms).min(running_at))
+        .with_attributes(attributes);
+    let planned = Some(ids(cluster, migration.id));
+    if let Some(mut root) = start(builder, &Context::new(), planned) {
+        root.end_with_timestamp(running_at);
+    }
 }
 
 /// Span names are of the program, not of the data.
@@ -179,28 +204,68 @@ fn part_name(name: &str) -> &'static str {
     }
 }
 
-fn root(cluster: &str, migration: &Migration, summary: &MigrationSummary, ended_at: SystemTime) {
-    let Some(traces) = TRACES.get() else { return };
-    let started_at = SystemTime::UNIX_EPOCH + Duration::from_millis(migration.started_at_ms);
-    let tracer = traces.tracer("clusterd");
-    let attributes = [
-        KeyValue::new("migration", migration.id.to_string()),
-        KeyValue::new("vm", migration.vm.to_string()),
-        KeyValue::new("from", migration.from.to_string()),
-        KeyValue::new("to", migration.to.to_string()),
-        KeyValue::new("sent_bytes", summary.sent_bytes.cast_signed()),
-        KeyValue::new("blackout_us", summary.blackout_us.cast_signed()),
-    ];
-    let builder = tracer
-        .span_builder("migration")
-        .with_start_time(started_at.min(ended_at))
-        .with_attributes(attributes);
-    let plan = |ids| *PLANNED.lock().unwrap_or_else(PoisonError::into_inner) = ids;
-    // A step that another thread adds meanwhile would get the root's id: its span would be lost, no more.
-    plan(Some(ids(cluster, migration.id)));
-    let mut span = tracer.build_with_context(builder, &Context::new());
-    plan(None);
-    span.end_with_timestamp(ended_at);
+fn time(at_ms: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(at_ms)
+}
+
+/// Starts a span, with the `planned` IDs or random ones.
+fn start(
+    builder: SpanBuilder,
+    parent: &Context,
+    planned: Option<(TraceId, SpanId)>,
+) -> Option<opentelemetry_sdk::trace::Span> {
+    let tracer = TRACES.get()?.tracer("clusterd");
+    PLANNED.set(planned);
+    let span = tracer.build_with_context(builder, parent);
+    PLANNED.set(None);
+    Some(span)
+}
+
+/// Exports the drains, failovers and aborted migrations that end while this node is the leader.
+pub async fn trace_workflows(log: Log, clock: Clock) {
+    if TRACES.get().is_none() {
+        return;
+    }
+    let mut states = log.raft.state();
+    let mut workflows = Workflows::new(clock.wall_ms());
+    loop {
+        let state = states.borrow_and_update().clone();
+        let ended = workflows.ended(&state);
+        drop(state);
+        for root in ended.into_iter().filter(|_| log.raft.is_leader()) {
+            export(log.cluster_id(), root, &Context::new());
+        }
+        if states.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn export(cluster: &str, record: Record, parent: &Context) {
+    let attributes = record.attributes.into_iter();
+    let mut builder = SpanBuilder::from_name(record.name)
+        // The two times may come from the clocks of different nodes.
+        .with_start_time(time(record.start_ms.min(record.end_ms)))
+        .with_attributes(attributes.map(|(key, value)| KeyValue::new(key, value)));
+    let mut planned = None;
+    match record.migration {
+        Some(id) if parent.has_active_span() => {
+            builder = builder.with_links(vec![Link::with_context(root_context(cluster, id))]);
+        }
+        Some(id) => planned = Some(ids(cluster, id)),
+        None => {}
+    }
+    let Some(mut span) = start(builder, parent, planned) else {
+        return;
+    };
+    if let Some(error) = record.error {
+        span.set_status(Status::error(error));
+    }
+    let context = Context::new().with_remote_span_context(span.span_context().clone());
+    span.end_with_timestamp(time(record.end_ms));
+    for child in record.children {
+        export(cluster, child, &context);
+    }
 }
 
 fn measure(summary: &MigrationSummary) {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use clusterctl::client::change;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -16,7 +17,10 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 use opentelemetry_proto::tonic::common::v1::KeyValue;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::trace::v1::Span;
-use proto::admin::{MigrationState, MigrationView};
+use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
+use proto::admin::{
+    MigrationCancelRequest, MigrationState, MigrationView, NodeDrainRequest, VmMigrateRequest,
+};
 use tests::cluster::{Machine, Setup, TestCluster};
 use tests::scrape::{Figures, at, figures};
 use tokio::net::TcpListener;
@@ -219,6 +223,15 @@ impl Collector {
             .collect()
     }
 
+    /// The root span with this name, and its first child that has no error.
+    fn workflow(&self, name: &str) -> Option<(Span, Span)> {
+        let spans = self.spans("clusterd");
+        let root = spans.iter().find(|span| span.name == name)?;
+        let mut children = spans.iter().filter(|it| it.parent_span_id == root.span_id);
+        let child = children.find(|span| error(span).is_none())?;
+        Some((root.clone(), child.clone()))
+    }
+
     /// The trace whose root is that migration's, root first; `None` until the root has come.
     fn trace_of(&self, migration: &str) -> Option<(Span, Vec<Span>)> {
         let spans = self.spans("clusterd");
@@ -243,8 +256,7 @@ fn text(attributes: &[KeyValue], key: &str) -> Option<String> {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_migration_is_one_trace_with_spans_of_both_nodes() -> anyhow::Result<()> {
+async fn traced_cluster() -> anyhow::Result<(TestCluster, Collector)> {
     let (collector, address) = Collector::listen().await?;
     let environment = [
         (ENDPOINT, format!("http://{address}")),
@@ -258,6 +270,88 @@ async fn a_migration_is_one_trace_with_spans_of_both_nodes() -> anyhow::Result<(
         ..Setup::default()
     })
     .await?;
+    Ok((cluster, collector))
+}
+
+fn attributes<const N: usize>(span: &Span, keys: [&str; N]) -> [String; N] {
+    keys.map(|key| text(&span.attributes, key).unwrap_or_default())
+}
+
+fn error(span: &Span) -> Option<&str> {
+    let status = span.status.as_ref()?;
+    (status.code() == StatusCode::Error).then_some(&status.message)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancelled_migration_a_drain_and_a_failover_are_traced() -> anyhow::Result<()> {
+    let (mut cluster, collector) = traced_cluster().await?;
+    let from = cluster.create(&Machine::small("vm-a")).await?.node;
+    let to = other(&cluster, &from);
+    let mut api = cluster.api().await?.api;
+    let change = || Some(change(None, "test"));
+
+    // The limit keeps the migration from completing first.
+    let slow = VmMigrateRequest {
+        change: change(),
+        name: "vm-a".into(),
+        to: to.clone(),
+        bandwidth_max_bytes_s: 1 << 16,
+        ..Default::default()
+    };
+    let reply = api.vm_migrate(slow).await?.into_inner();
+    let id = reply.migration.context("no migration")?.id;
+    api.migration_cancel(MigrationCancelRequest {
+        change: change(),
+        migration: id.clone(),
+    })
+    .await?;
+    let (root, _) = cluster
+        .wait(
+            "the migration's trace",
+            async || Ok(collector.trace_of(&id)),
+        )
+        .await?;
+    ensure!(attributes(&root, ["vm", "from", "to"]) == ["vm-a", &from, &to]);
+    ensure!(error(&root).is_some_and(|it| it.starts_with("cancelled by")));
+
+    api.node_drain(NodeDrainRequest {
+        change: change(),
+        node: from.clone(),
+        ..Default::default()
+    })
+    .await?;
+    let (root, child) = cluster
+        .wait(
+            "the drain's trace",
+            async || Ok(collector.workflow("drain")),
+        )
+        .await?;
+    ensure!(attributes(&root, ["node"]) == [from.as_str()] && error(&root).is_none());
+    let [id, vm, cause] = attributes(&child, ["migration", "vm", "cause"]);
+    ensure!(child.name == "migrate VM" && vm == "vm-a" && cause == "drain");
+    let (linked, _) = cluster
+        .wait("the linked trace", async || Ok(collector.trace_of(&id)))
+        .await?;
+    ensure!(child.links.len() == 1 && child.links[0].span_id == linked.span_id);
+
+    // The drained node takes no VM, so the third one restarts it.
+    let lost = cluster.wait_running("vm-a").await?.node;
+    let at = cluster.local.index_of(&lost)?;
+    cluster.local.kill_node(at);
+    let (root, child) = cluster
+        .wait("the failover's trace", async || {
+            Ok(collector.workflow("failover"))
+        })
+        .await?;
+    ensure!(attributes(&root, ["node", "cause"]) == [&lost, "lost"] && error(&root).is_none());
+    let now_on = cluster.wait_running("vm-a").await?.node;
+    ensure!(child.name == "restart VM" && attributes(&child, ["vm", "to"]) == ["vm-a", &now_on]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_migration_is_one_trace_with_spans_of_both_nodes() -> anyhow::Result<()> {
+    let (cluster, collector) = traced_cluster().await?;
     let vm = cluster.create(&Machine::small("vm-a")).await?;
     let to = other(&cluster, &vm.node);
     let mut traces = BTreeSet::new();
@@ -279,6 +373,7 @@ async fn a_migration_is_one_trace_with_spans_of_both_nodes() -> anyhow::Result<(
             root.trace_id.len() == 16 && root.parent_span_id.is_empty(),
             "{root:?}"
         );
+        ensure!(attributes(&root, ["vm", "from", "to"]) == ["vm-a", from, to]);
         ensure!(
             traces.insert(root.trace_id.clone()),
             "two migrations share a trace"

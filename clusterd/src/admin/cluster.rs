@@ -1,10 +1,6 @@
 //! API calls that create the cluster and report its status.
 
-use std::collections::BTreeMap;
-
-use cluster_model::{
-    Liveness, MigrationState, NodeId, NodeRole, cluster::alert, counted, scheduling::admission,
-};
+use cluster_model::{Liveness, MigrationState, NodeId, NodeRole, scheduling::admission};
 use proto::admin::{
     Alert, ClusterInitReply, ClusterInitRequest, ClusterStatusReply, ClusterStatusRequest,
     VersionReply, VersionRequest,
@@ -139,62 +135,14 @@ impl AdminService {
             false => Some("there is no quorum".to_owned()),
         };
         let suspect = |node: &NodeId| soft.nodes.get(node).is_some_and(|known| known.suspect);
-        let mut alerts: Vec<Alert> = Vec::new();
-        let say = |kind: &str, text: String| Alert {
-            kind: kind.into(),
-            text,
-            since_at_ms: 0,
-        };
-        if let Some(why) = &soft.unknown {
-            // First: what is shown of nodes and machines is only the log's half.
-            let text = format!("node reports are unavailable: {why}");
-            alerts.push(say("reports-unknown", text));
-        }
         let is_up = |node: &&cluster_model::Node| node.liveness == Liveness::Up;
-        for node in state.nodes.values().filter(is_up) {
-            if soft.nodes.get(&node.id).is_some_and(|it| it.cannot_renew) {
-                let text = format!(
-                    "node {} is suspect: it cannot renew its lease; check that the other nodes can connect to {}",
-                    node.name, node.address
-                );
-                alerts.push(say("node-suspect", text));
-            } else if suspect(&node.id) {
-                let mut text = format!("node {} is suspect: it is missing heartbeats", node.name);
-                if let count @ 1.. = state.owned_by(node.id).count()
-                    && state.scheduling.disarmed.is_none()
-                {
-                    let vms = counted(count, "VM");
-                    text += &format!("; its {vms} will restart elsewhere if it stays silent");
-                }
-                alerts.push(say("node-suspect", text));
-            }
-        }
-        let mut waiting: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-        for vm in owned() {
-            if let Some(says) = soft.storage_says(&state, vm) {
-                waiting.entry(says).or_default().push(vm.name.as_str());
-            }
-        }
-        for (says, names) in waiting {
-            let (first, more) = (names[0], names.len() - 1);
-            let who = match more {
-                0 => first.to_owned(),
-                _ => format!("{first} and {more} more"),
-            };
-            alerts.push(say("storage-refuses", format!("{says}; waiting: {who}")));
-        }
-        alerts.extend(alert::of_state(&state).into_iter().map(|shown| Alert {
-            kind: shown.kind.into(),
-            text: shown.says,
-            since_at_ms: shown.since_ms,
-        }));
-        for node in state.nodes.values().filter(is_up) {
-            alerts.extend(
-                soft.retry_alert(&state, node.id)
-                    .map(|text| say("operation-failing", text)),
-            );
-        }
-        alerts.truncate(ALERTS_MAX);
+        let alerts = super::alerts::current(&state, &soft).into_iter();
+        let alerts = alerts.take(ALERTS_MAX).map(|alert| Alert {
+            kind: alert.kind.into(),
+            text: alert.says,
+            since_at_ms: alert.since_ms,
+        });
+        let alerts = alerts.collect();
         Ok(ClusterStatusReply {
             cluster_id: cluster.id,
             name: cluster.name.to_string(),

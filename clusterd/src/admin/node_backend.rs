@@ -63,6 +63,12 @@ impl NodeBackend {
         }
     }
 
+    /// The nodes' soft state, after a quorum has confirmed the replicated state. `None` without a quorum.
+    pub(crate) async fn confirmed_soft_state(&self) -> Option<SoftState> {
+        self.confirm().await.ok()?;
+        Some(self.soft_of(&[]).await)
+    }
+
     fn soft_from(&self, reports: Result<Reports, String>) -> SoftState {
         let heartbeat_ms = self.node.state().settings.heartbeat_ms;
         let mut soft = SoftState::default();

@@ -31,6 +31,7 @@ pub fn serve(node: &NodeHandle, routes: Routes) -> Routes {
         node: node.clone(),
         uploads: Default::default(),
     };
+    let routes = super::monitoring::serve(node, routes);
     super::remotes::serve(node, routes)
         .add_service(AdminService::of(node.clone()))
         .add_service(OperationsServer::new(operations))

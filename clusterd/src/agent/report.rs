@@ -54,6 +54,7 @@ impl Executor {
         crate::telemetry::migration_ended(
             self.context.log.cluster_id(),
             self.context.me.config.name.as_str(),
+            &self.state,
             migration,
             &summary,
             running_at,

@@ -15,6 +15,7 @@ use crate::fencing::FenceAgent;
 use crate::host::confine::{MONITOR_UIDS, UidRange};
 use crate::host::qemu::Accel;
 use crate::host::watchdog;
+use crate::webhook::WebhookConfig;
 
 /// The usual port of a node.
 const PORT: u16 = 7440;
@@ -64,6 +65,9 @@ pub(super) struct Options {
     /// Serve Prometheus metrics on this address. Default: disabled.
     #[arg(long, value_name = "IP:PORT")]
     metrics_listen: Option<SocketAddr>,
+    /// The receiver of notifications about alerts. Available only in the configuration file.
+    #[arg(skip)]
+    alert_webhook: Option<WebhookConfig>,
     /// Source address for connections to NFS servers. Default: chosen by the kernel from the
     /// routing table.
     #[arg(long, value_name = "IP")]
@@ -155,6 +159,7 @@ impl Options {
             web_key: self.web_key.or(file.web_key),
             oidc: file.oidc,
             metrics_listen: self.metrics_listen.or(file.metrics_listen),
+            alert_webhook: file.alert_webhook,
             storage_address: self.storage_address.or(file.storage_address),
             memory_mib: self.memory_mib.or(file.memory_mib),
             cpus: self.cpus.or(file.cpus),
@@ -271,6 +276,7 @@ impl Options {
             tls_names: super::web::tls_names(self.tls_names.unwrap_or_default())?,
             web: WebConfig::new(self.web, (self.web_certificate, self.web_key), self.oidc)?,
             metrics_listen: self.metrics_listen,
+            alert_webhook: self.alert_webhook,
             storage_address: self.storage_address,
             memory_mib,
             memory_is_default: self.memory_mib.is_none(),

@@ -1,13 +1,13 @@
 //! Probes which volumes this node can reach, for the planners.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster_model::{ClusterState, NodeId, VolumeId};
 use proto::broker::ProbeVolumeRequest;
 use tokio::sync::watch;
 
-use super::Host;
+use super::{Host, VolumeProbe};
 use crate::log::Log;
 
 /// How often every volume is looked at; with what follows, a way that is cut is known within 5 s.
@@ -35,6 +35,9 @@ pub async fn watch(me: NodeId, log: Log, host: Host) {
             .filter(|volume| volume.reaches(me))
             .collect();
         failures.retain(|id, _| here.iter().any(|volume| volume.id == *id));
+        host.volume_probes.send_modify(|probes| {
+            probes.retain(|id, _| here.iter().any(|volume| volume.id == *id));
+        });
         for volumes in here.chunks(TOGETHER) {
             let looks = volumes.iter().map(|volume| {
                 let owner = state.volume_owner(volume.id);
@@ -47,14 +50,23 @@ pub async fn watch(me: NodeId, log: Log, host: Host) {
                 };
                 let broker = &host.broker;
                 async move {
+                    let begun = Instant::now();
                     let probe = tokio::time::timeout(PATIENCE, broker.probe_volume(request)).await;
-                    (volume.id, probe)
+                    (volume.id, probe, begun.elapsed())
                 }
             });
-            for (id, probe) in futures::future::join_all(looks).await {
+            for (id, probe, took) in futures::future::join_all(looks).await {
                 match probe {
                     Ok(Ok(probe)) if probe.reachable => {
                         failures.remove(&id);
+                        let probe = VolumeProbe {
+                            size_bytes: probe.size_bytes,
+                            free_bytes: probe.free_bytes,
+                            took,
+                        };
+                        host.volume_probes.send_modify(|probes| {
+                            probes.insert(id, probe);
+                        });
                     }
                     // What the broker cannot say is no news of the volume; that it waits for an answer is.
                     Ok(Err(error)) if !error.is_passing() => {

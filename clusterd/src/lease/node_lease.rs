@@ -138,7 +138,6 @@ impl Lease {
             let slack_ns = view.deadline_ns.saturating_sub(now_ns);
             if view.deadline_ns != 0 {
                 view.slack_ms = Some(slack_ns / 1_000_000);
-                metrics::gauge!("clusterd_lease_slack_seconds").set(slack_ns as f64 / 1e9);
                 if slack_ns == 0 {
                     tracing::warn!("the lease had expired and is now renewed");
                     metrics::counter!("clusterd_lease_expirations_total").increment(1);

@@ -106,8 +106,17 @@ impl Node {
             _lock: lock,
         };
         if let Some(address) = node.handle.shared.config.metrics_listen {
-            let served = crate::metrics::serve(address, node.handle.clone()).await?;
+            let listener = TcpListener::bind(address).await;
+            let listener = listener.map_err(|source| NodeError::Listen {
+                address: format!("{address} (metrics-listen)"),
+                source,
+            })?;
+            let served = crate::metrics::serve(listener, node.handle.clone())?;
             node.handle.spawn(served);
+        }
+        if let Some(webhook) = node.handle.shared.config.alert_webhook.clone() {
+            let notifier = crate::webhook::run(node.handle.clone(), webhook);
+            node.handle.spawn(notifier);
         }
         if let Some(identity) = identity {
             node.handle.become_member(identity).await?;
@@ -196,6 +205,7 @@ impl NodeHandle {
                 monitors,
                 retries: Default::default(),
                 volumes_down: Arc::new(watch::channel(Default::default()).0),
+                volume_probes: Arc::new(watch::channel(Default::default()).0),
                 off_networks: Arc::default(),
                 images: ImageImports::default(),
                 watchdog: Watchdog::new(config.watchdog.as_deref(), data_dir)?,
@@ -333,6 +343,10 @@ impl NodeHandle {
             host.clock.clone(),
         ));
         self.spawn(event_logger::write(log.clone()));
+        self.spawn(crate::telemetry::trace_workflows(
+            log.clone(),
+            host.clock.clone(),
+        ));
         self.spawn(reserve::keep(me.config.data_dir.clone()));
         self.spawn(rollback_detection::count(
             me.config.data_dir.clone(),

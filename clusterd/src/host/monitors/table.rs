@@ -1,9 +1,11 @@
 //! The table of monitors, which tracks each one from its first reply until its process exits.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use cluster_model::VmId;
 use proto::monitor as wire;
 use proto::monitor::monitor_client::MonitorClient;
 use tokio::task::JoinSet;
@@ -22,6 +24,17 @@ const WATCH_PAUSE: Duration = Duration::from_millis(50);
 const WATCH_SILENCE: Duration = Duration::from_secs(5);
 
 impl Monitors {
+    /// One monitor for each VM. If a VM has two, this is the one that runs it and not the one that receives it.
+    pub fn by_vm(&self) -> BTreeMap<VmId, Monitor> {
+        let mut monitors: Vec<Monitor> = self.inner.table.borrow().values().cloned().collect();
+        monitors.sort_by_key(|monitor| {
+            let phase = monitor.status.phase();
+            let is_arriving = matches!(phase, wire::Phase::Incoming | wire::Phase::Complete);
+            (!is_arriving, monitor.token())
+        });
+        monitors.into_iter().map(|it| (it.vm(), it)).collect()
+    }
+
     /// Enters a monitor into the table and follows it until its process is gone.
     pub(super) fn watch(
         &self,

@@ -57,6 +57,25 @@ async fn holds(cluster: &TestCluster, disk: &str, text: &str) -> anyhow::Result<
     guest_finds(cluster, &read).await.map(drop)
 }
 
+/// Waits until the metrics of n1 show the guest's disk and network traffic.
+async fn io_is_measured(cluster: &TestCluster) -> anyhow::Result<()> {
+    let families = [
+        "disk_read",
+        "disk_written",
+        "network_received",
+        "network_sent",
+    ];
+    let measured = async || {
+        let figures = tests::scrape::figures(cluster, "n1").await?;
+        let has_bytes = |family: &&str| {
+            let prefix = format!("clusterd_vm_{family}_bytes_total{{vm=\"{VM}\"");
+            (figures.iter()).any(|(series, bytes)| series.starts_with(&prefix) && *bytes > 0.0)
+        };
+        Ok(families.iter().all(has_bytes).then_some(()))
+    };
+    cluster.wait("the I/O metrics", measured).await
+}
+
 #[test]
 fn devices_come_and_go_and_the_vm_still_migrates_and_fails_over() -> anyhow::Result<()> {
     in_lab("qemu_hotplug", async |mut cluster| {
@@ -69,6 +88,7 @@ fn devices_come_and_go_and_the_vm_still_migrates_and_fails_over() -> anyhow::Res
         write(&cluster, "/dev/vdb", "virtio").await?;
         write(&cluster, "/dev/sda", "scsi").await?;
         guest_finds(&cluster, PING).await?;
+        io_is_measured(&cluster).await?;
         cluster.does("vm resize pc 16MiB --disk 1").await?;
         guest_finds(&cluster, "grep -x 32768 /sys/block/vdb/size").await?;
         migrate(&cluster).await?;

@@ -1,0 +1,121 @@
+//! Lists the cluster's current alerts, for its status, the metrics and the webhook.
+
+use std::collections::BTreeMap;
+
+use cluster_model::cluster::alert::{self, Shown};
+use cluster_model::{ClusterState, Liveness, Node, counted};
+
+use super::soft_state::SoftState;
+
+/// The alert that a node raises about itself when no quorum confirms its state.
+pub const NO_QUORUM: &str = "no-quorum";
+
+/// Every kind of alert.
+pub const KINDS: [&str; 23] = [
+    NO_QUORUM,
+    "backups-fail",
+    "disk-full",
+    "failover-capacity",
+    "ha-disarmed",
+    "machine-held",
+    "machine-waits",
+    "move-unfinished",
+    "node-lost",
+    "node-quarantined",
+    "node-suspect",
+    "off-migration-networks",
+    "operation-failing",
+    "path-lost",
+    "reports-unknown",
+    "root-ends",
+    "rule-violated",
+    "storage-refuses",
+    "token-ends",
+    "vm-backup-failed",
+    "vm-backup-overdue",
+    "volume-silent",
+    "votes-needed",
+];
+
+/// The messages of the active alerts, by kind.
+pub type ByKind = BTreeMap<&'static str, Vec<String>>;
+
+/// [`current`], grouped by kind.
+pub fn by_kind(state: &ClusterState, soft: &SoftState) -> ByKind {
+    let mut kinds = ByKind::new();
+    for alert in current(state, soft) {
+        debug_assert!(KINDS.contains(&alert.kind), "{}", alert.kind);
+        kinds.entry(alert.kind).or_default().push(alert.says);
+    }
+    kinds
+}
+
+/// The alerts that follow from the state and the nodes' reports, most urgent first.
+pub fn current(state: &ClusterState, soft: &SoftState) -> Vec<Shown> {
+    let new = |kind, says| Shown {
+        kind,
+        since_ms: 0,
+        says,
+    };
+    let up = || (state.nodes.values()).filter(|node| node.liveness == Liveness::Up);
+    let mut alerts = Vec::new();
+    if let Some(why) = &soft.unknown {
+        let text = format!("node reports are unavailable: {why}");
+        alerts.push(new("reports-unknown", text));
+    }
+    let suspects = up().filter_map(|node| suspicion(state, soft, node));
+    alerts.extend(suspects.map(|text| new("node-suspect", text)));
+    alerts.extend(storage_refusals(state, soft).map(|text| new("storage-refuses", text)));
+    alerts.extend(alert::of_state(state));
+    let retries = up().filter_map(|node| soft.retry_alert(state, node.id));
+    alerts.extend(retries.map(|text| new("operation-failing", text)));
+    alerts
+}
+
+fn suspicion(state: &ClusterState, soft: &SoftState, node: &Node) -> Option<String> {
+    let report = soft.nodes.get(&node.id)?;
+    if report.cannot_renew {
+        return Some(format!(
+            "node {} is suspect: it cannot renew its lease; check that the other nodes can connect to {}",
+            node.name, node.address
+        ));
+    }
+    if !report.suspect {
+        return None;
+    }
+    let mut text = format!("node {} is suspect: it is missing heartbeats", node.name);
+    if let count @ 1.. = state.owned_by(node.id).count()
+        && state.scheduling.disarmed.is_none()
+    {
+        let vms = counted(count, "VM");
+        text += &format!("; its {vms} will restart elsewhere if it stays silent");
+    }
+    Some(text)
+}
+
+fn storage_refusals(state: &ClusterState, soft: &SoftState) -> impl Iterator<Item = String> {
+    let mut waiting: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for vm in state.vms.values() {
+        if let Some(says) = soft.storage_says(state, vm) {
+            waiting.entry(says).or_default().push(vm.name.as_str());
+        }
+    }
+    waiting.into_iter().map(|(says, names)| match names.len() {
+        1 => format!("{says}; waiting: {}", names[0]),
+        count => format!("{says}; waiting: {} and {} more", names[0], count - 1),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::KINDS;
+
+    #[test]
+    fn the_manual_explains_every_kind_of_alert() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/monitoring.md");
+        let manual = std::fs::read_to_string(path).unwrap();
+        for kind in KINDS {
+            assert!(manual.contains(&format!("| `{kind}` |")), "{kind}");
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Computes the metrics that describe the whole cluster.
+//!
+//! A node without a quorum omits them. Its state may be outdated, and would show failed nodes as up.
+
+use cluster_model::scheduling::admission;
+use cluster_model::{ClusterState, Desired, Duty, Liveness, MigrationState, Node, Vm};
+
+use super::catalogue::*;
+use super::page::Page;
+use crate::admin::alerts;
+use crate::admin::soft_state::SoftState;
+
+const MIB: f64 = 1_048_576.0;
+
+/// Adds the metrics of a state that a quorum has confirmed.
+pub fn confirmed(page: &mut Page, state: &ClusterState, soft: &SoftState, now_ms: u64) {
+    no_alerts(page);
+    for (kind, messages) in alerts::by_kind(state, soft) {
+        page.set(ALERTS, &[kind], messages.len() as f64);
+    }
+    let problem = admission::assess(state, &soft.observed()).one_loss;
+    page.flag(TOLERATES_NODE_LOSS, &[], problem.is_none());
+    nodes(page, state, soft);
+    vms(page, state);
+    schedules(page, state, now_ms);
+}
+
+/// Adds all that a member without a quorum knows about the cluster.
+pub fn unconfirmed(page: &mut Page) {
+    page.set(ALERTS, &[alerts::NO_QUORUM], 1.0);
+    page.flag(TOLERATES_NODE_LOSS, &[], false);
+}
+
+/// Sets every kind of alert to 0.
+pub fn no_alerts(page: &mut Page) {
+    for kind in alerts::KINDS {
+        page.set(ALERTS, &[kind], 0.0);
+    }
+}
+
+fn nodes(page: &mut Page, state: &ClusterState, soft: &SoftState) {
+    let suspects = soft.suspect_nodes();
+    let state_of = |node: &Node| match node.liveness {
+        Liveness::Up if suspects.contains(&node.id) => "suspect",
+        Liveness::Up => "up",
+        Liveness::Joining => "joining",
+        Liveness::Lost => "lost",
+        Liveness::Quarantined => "quarantined",
+    };
+    for node in state.nodes.values() {
+        let name = node.name.as_str();
+        for word in ["up", "suspect", "joining", "lost", "quarantined"] {
+            page.flag(NODE_STATE, &[name, word], state_of(node) == word);
+        }
+        let (memory_mib, vcpus) = state.committed(node.id);
+        let capacity = node.facts.memory_mib as f64 * MIB;
+        page.set(NODE_MEMORY_CAPACITY, &[name], capacity);
+        page.set(NODE_MEMORY_RESERVED, &[name], memory_mib as f64 * MIB);
+        page.set(NODE_CPUS, &[name], node.facts.cpus.into());
+        page.set(NODE_VCPUS_RESERVED, &[name], vcpus as f64);
+        if node.duty == Duty::Draining {
+            let remaining = state.owned_by(node.id).count();
+            page.set(DRAIN_REMAINING, &[name], remaining as f64);
+        }
+    }
+    let voters = state.voters.iter().filter_map(|id| state.nodes.get(id));
+    let up = voters.filter(|node| state_of(node) == "up").count();
+    let majority = state.voters.len() / 2 + 1;
+    page.set(VOTERS, &[], state.voters.len() as f64);
+    page.set(QUORUM_MARGIN, &[], up.saturating_sub(majority) as f64);
+}
+
+fn vms(page: &mut Page, state: &ClusterState) {
+    let state_of = |vm: &Vm| match vm.ownership.owner {
+        _ if vm.held.is_some() => "held",
+        Some(_) if vm.ownership.activated => "running",
+        Some(_) => "starting",
+        None if vm.desired == Desired::Running => "waiting",
+        None => "stopped",
+    };
+    for word in ["running", "starting", "waiting", "held", "stopped"] {
+        let count = state.vms.values().filter(|vm| state_of(vm) == word).count();
+        page.set(VMS, &[word], count as f64);
+    }
+    let migrations = || state.migrations.values();
+    let queued = migrations().filter(|it| it.state == MigrationState::Queued);
+    page.set(MIGRATIONS, &["queued"], queued.count() as f64);
+    let active = migrations().filter(|it| it.is_active());
+    page.set(MIGRATIONS, &["active"], active.count() as f64);
+}
+
+/// These are per schedule and not per VM, because every node reports them.
+fn schedules(page: &mut Page, state: &ClusterState, now_ms: u64) {
+    for (name, schedule) in &state.operations.schedules {
+        let name = &[name.as_str()];
+        page.set(SCHEDULE_VMS, name, schedule.vms(state).count() as f64);
+        page.set(SCHEDULE_FAILED, name, schedule.failed(state).count() as f64);
+        let overdue = schedule.overdue(state, now_ms).count();
+        page.set(SCHEDULE_OVERDUE, name, overdue as f64);
+        let success_ms = |vm: &Vm| schedule.runs.get(&vm.id).map_or(0, |it| it.succeeded_at_ms);
+        if let Some(oldest_ms) = schedule.vms(state).map(success_ms).min() {
+            page.set(SCHEDULE_OLDEST, name, oldest_ms as f64 / 1e3);
+        }
+    }
+}

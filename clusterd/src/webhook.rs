@@ -1,0 +1,146 @@
+//! Sends notifications about alerts to a webhook.
+//!
+//! The leader reports the cluster's alerts, and a node without a quorum reports that itself. Nothing about deliveries is
+//! replicated. Instead every node tracks the alerts, so that a new leader can repeat what its predecessor may not have
+//! delivered.
+
+mod outbox;
+mod receiver;
+mod tracker;
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+
+use self::outbox::{Outbox, Outcome};
+pub use self::receiver::WebhookConfig;
+use self::tracker::{Notification, Role, Tracker};
+use crate::admin::{NodeBackend, alerts};
+use crate::node::NodeHandle;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Each check of a follower costs the leader two calls. This is still often enough to see every alert that is sent.
+const FOLLOWER_CHECK_INTERVAL: Duration = Duration::from_secs(4);
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// The outbox, and a signal that it has new entries.
+#[derive(Default)]
+struct Queue {
+    outbox: Mutex<Outbox>,
+    filled: Notify,
+}
+
+impl Queue {
+    fn update<T>(&self, change: impl FnOnce(&mut Outbox) -> T) -> T {
+        let mut outbox = self.outbox.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = change(&mut outbox);
+        if let dropped @ 1.. = outbox.take_dropped() {
+            tracing::warn!(dropped, "dropped alert notifications");
+            count("dropped", dropped);
+        }
+        result
+    }
+}
+
+fn count(result: &'static str, notifications: u64) {
+    metrics::counter!("clusterd_webhook_notifications_total", "result" => result)
+        .increment(notifications);
+}
+
+/// Sends notifications until it is dropped.
+pub async fn run(node: NodeHandle, config: WebhookConfig) {
+    let queue = Queue::default();
+    tokio::join!(watch(&node, &queue), deliver(&node, &config, &queue));
+}
+
+async fn watch(node: &NodeHandle, queue: &Queue) {
+    let backend = NodeBackend::new(node.clone());
+    let mut tracker = Tracker::default();
+    loop {
+        let Some(member) = node.member() else {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            continue;
+        };
+        let soft = backend.confirmed_soft_state().await;
+        let leadership = member.log.raft.leadership().borrow().clone();
+        let role = match soft {
+            None => Role::NoQuorum,
+            Some(_) if leadership.is_me => Role::Leader(leadership.term),
+            Some(_) => Role::Follower,
+        };
+        // Without the nodes' reports, some alerts would wrongly appear to have ended.
+        let complete = soft.filter(|soft| soft.unknown.is_none());
+        let active = complete.map(|soft| alerts::by_kind(&member.state(), &soft));
+        let now = Instant::now();
+        let due = tracker.observe(role, active, now, node.clock().wall_ms());
+        queue.update(|outbox| outbox.add(role, due, now));
+        queue.filled.notify_one();
+        let interval = match role {
+            Role::Follower => FOLLOWER_CHECK_INTERVAL,
+            Role::Leader(_) | Role::NoQuorum => CHECK_INTERVAL,
+        };
+        drop(member);
+        tokio::time::sleep(interval).await;
+    }
+}
+
+async fn deliver(node: &NodeHandle, config: &WebhookConfig, queue: &Queue) {
+    let mut pause = RETRY_PAUSE_MIN;
+    loop {
+        let Some((id, notification)) = queue.update(|outbox| outbox.oldest(Instant::now())) else {
+            queue.filled.notified().await;
+            continue;
+        };
+        let outcome = match config.post(body(node, id, &notification)).await {
+            Ok(()) => {
+                count("delivered", 1);
+                Outcome::Delivered
+            }
+            Err(error) => {
+                metrics::counter!("clusterd_webhook_failures_total").increment(1);
+                tracing::warn!(kind = notification.kind, %error, "cannot notify the alert webhook");
+                if error.is_temporary() {
+                    tokio::time::sleep(pause).await;
+                    pause = (pause * 2).min(RETRY_PAUSE_MAX);
+                    continue;
+                }
+                Outcome::Rejected
+            }
+        };
+        pause = RETRY_PAUSE_MIN;
+        queue.update(|outbox| outbox.finish(id, outcome));
+    }
+}
+
+fn body(node: &NodeHandle, id: uuid::Uuid, notification: &Notification) -> String {
+    let cluster = node.state().cluster.clone();
+    let (cluster_id, cluster) = cluster.map(|it| (it.id, it.name.to_string())).unzip();
+    let (cluster, node) = (cluster.unwrap_or_default(), node.config().name.as_str());
+    let (kind, messages) = (notification.kind, &notification.messages);
+    let status = match notification.is_firing {
+        true => "firing",
+        false => "resolved",
+    };
+    let (key, subject) = match notification.is_about_sender() {
+        true => (format!("{kind}/{node}"), format!("{kind} on {node}")),
+        false => (kind.to_owned(), kind.to_owned()),
+    };
+    let lines: String = messages.iter().map(|it| format!("\n{it}")).collect();
+    let body = serde_json::json!({
+        "id": id,
+        "status": status,
+        "key": key,
+        "kind": kind,
+        "count": notification.count,
+        "messages": messages,
+        "text": format!("{cluster}: {subject} is {status}{lines}"),
+        "cluster": cluster,
+        "cluster_id": cluster_id,
+        "node": node,
+        "started_at": proto::instant::utc(notification.started_at_ms),
+        "at": proto::instant::utc(notification.at_ms),
+    });
+    body.to_string()
+}
