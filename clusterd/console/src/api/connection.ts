@@ -26,5 +26,6 @@ export function connect(): () => void {
   return () => {
     status.stop();
     stopEvents?.();
+    cluster.value = undefined;
   };
 }

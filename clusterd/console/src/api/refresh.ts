@@ -39,8 +39,8 @@ export function keepFresh(load: (signal: AbortSignal) => Promise<void>, options:
     dueAt = performance.now() + delayMs;
     timer = window.setTimeout(() => {
       dueAt = Infinity;
-      // A hidden tab catches up when it becomes visible.
-      if (!document.hidden) void run();
+      // A hidden tab stops polling, and catches up when it becomes visible.
+      if (!document.hidden || everyMs === 0) void run();
     }, delayMs);
   };
   const run = async () => {

@@ -1,7 +1,7 @@
 // Signs in and out, and decides which operations the user can call.
 import { ApiError, send } from "./client";
 import { ROUTES } from "./routes.gen";
-import { cluster, quorumLost, reachable, session, sessionEnded } from "./state";
+import { quorumLost, reachable, session, sessionEnded } from "./state";
 import type { Operation, Schema } from "./types";
 
 const SESSION = "/v1/session";
@@ -27,7 +27,6 @@ export async function signOut() {
   await send(SESSION, { method: "DELETE" });
   session.value = null;
   sessionEnded.value = false;
-  cluster.value = undefined;
 }
 
 /** Returns the label of the OIDC provider, if one is configured. */

@@ -53,10 +53,16 @@ export function relative(at: string | null, now = Date.now()): string {
   return ahead > 0 ? `in ${text}` : `${text} ago`;
 }
 
-export const capitalize = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);
+const upperFirst = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);
+
+const OPENING_WORD =
+  /^(?:an?|the|this|that|these|there|its?|no|not|nothing|only|all|every|one|if|after|without|from|too|failover|cannot|could|\p{Ll}{3,}(?:ed|ing))[ ,:]/u;
+
+/** Capitalizes a sentence from the server, unless it may begin with a name: the node `n1` is not "N1". */
+export const capitalize = (text: string) => (OPENING_WORD.test(text) ? upperFirst(text) : text);
 
 /** Converts an API word such as `cut-over` to "Cut over". */
-export const label = (word: string) => capitalize(word.replace(/[-_]/g, " "));
+export const label = (word: string) => upperFirst(word.replace(/[-_]/g, " "));
 
 export const list = (items: readonly string[], empty = NONE) => items.join(", ") || empty;
 

@@ -20,7 +20,7 @@ const COLUMNS: Column<ClusterEvent>[] = [
   { title: "Severity", width: "96px", cell: ({ severity }) => <StateBadge state={severity} /> },
   { title: "Type", width: "180px", cell: ({ kind }) => <code>{kind}</code> },
   { title: "Object", width: "130px", cell: ({ objects }) => <EventObjects objects={objects.slice(0, 1)} /> },
-  { title: "Description", kind: "text", cell: ({ detail }) => <span title={detail}>{capitalize(detail)}</span> },
+  { title: "Description", kind: "text", width: "36%", cell: ({ detail }) => <span title={detail}>{detail}</span> },
   {
     title: "Actions",
     kind: "actions",

@@ -50,7 +50,7 @@ export default function HighAvailability() {
         {(status) => (
           <>
             <Tolerance status={status} />
-            <WhatIf />
+            <WhatIf armed={status.armed} />
             <div class="columns">
               <Failovers failovers={status.failovers} />
               <Capacity />

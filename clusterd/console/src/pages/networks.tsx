@@ -4,16 +4,16 @@ import { call } from "../api/client";
 import { useQuery } from "../api/query";
 import type { Schema } from "../api/types";
 import { clusterctl } from "../lib/command";
-import { capitalize, NONE, pairs } from "../lib/format";
+import { NONE, pairs } from "../lib/format";
 import { parsePairs } from "../lib/parse";
 import { Tags } from "../ui/badge";
 import { Button } from "../ui/button";
 import { confirm } from "../ui/confirm";
-import { FormDialog, openDialog } from "../ui/dialog";
+import { Dialog, FormDialog, openDialog } from "../ui/dialog";
 import { FieldRow, NumberField, PairsField, TextField, useForm } from "../ui/form";
 import { Card, Page } from "../ui/layout";
 import { Menu, MenuItem } from "../ui/menu";
-import { Empty, Loaded } from "../ui/states";
+import { Empty, Loaded, Notice } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 import { toast, toastError } from "../ui/toast";
 
@@ -68,8 +68,19 @@ export default function Networks() {
 
 async function check(name: string) {
   const { warnings } = await call("NetworkList", { query: { check: name } });
-  if (warnings.length === 0) toast(`Every node that is up has the bridge of ${name}`);
-  else toast(warnings.map(capitalize).join(" "), "warn");
+  if (warnings.length === 0) {
+    toast(`Every node that is up has the bridge of ${name}`);
+  } else {
+    openDialog(
+      <Dialog wide title={`Some nodes cannot use ${name}`}>
+        {warnings.map((warning) => (
+          <Notice key={warning} tone="warn">
+            {warning}
+          </Notice>
+        ))}
+      </Dialog>,
+    );
+  }
 }
 
 function Actions({ network }: { network: Network }) {
@@ -113,7 +124,7 @@ function NetworkDialog({ network, taken = [] }: { network?: Network; taken?: str
       path: { network: name },
       body: { bridge, vlan: vlan ? Number(vlan) : undefined, elsewhere },
     });
-    check(name).catch(toastError);
+    await check(name).catch(toastError);
   };
   return (
     <FormDialog

@@ -65,7 +65,7 @@ function Cancel({ operation, small }: { operation: Operation; small?: boolean })
 const COLUMNS: Column<Operation>[] = [
   { title: "ID", width: "110px", value: ({ id }) => id, cell: (row) => <a href={pageOf(row)}>{row.id}</a> },
   { title: "State", width: "130px", value: ({ state }) => state, cell: (row) => <State operation={row} /> },
-  { title: "Description", kind: "text", value: ({ description }) => capitalize(description) },
+  { title: "Description", kind: "text", value: ({ description }) => description },
   {
     title: "Result",
     kind: "text",
@@ -73,7 +73,7 @@ const COLUMNS: Column<Operation>[] = [
       isOpen(row) && row.total_bytes > 0 ? (
         <Progress operation={row} />
       ) : (
-        <span class="muted">{capitalize(row.error || row.summary)}</span>
+        <span class="muted">{row.error || row.summary}</span>
       ),
   },
   { title: "User", width: "110px", value: ({ actor }) => actor },

@@ -1,7 +1,7 @@
 // The first page: the cluster's health and capacity, a map of its nodes and VMs, and recent events.
-import { cluster } from "../api/state";
+import { cluster, reachable } from "../api/state";
 import type { Schema } from "../api/types";
-import { capitalize, count, mebibytes, number } from "../lib/format";
+import { count, label, mebibytes, number } from "../lib/format";
 import { href } from "../lib/router";
 import { Meter, Time } from "../ui/badge";
 import { Card, Page, Stat } from "../ui/layout";
@@ -9,6 +9,7 @@ import { Loading, Notice } from "../ui/states";
 import { EventFeed } from "./events/feed";
 import { ClusterMap } from "./overview/map";
 import "./overview/overview.css";
+import { Volumes } from "./overview/storage";
 
 /** Further alerts are folded, so that the map stays in view. */
 const ALERTS_SHOWN = 3;
@@ -24,9 +25,12 @@ export default function Overview() {
           <Figures status={status} />
           <Alerts alerts={status.alerts} />
           <div class="overview">
-            <ClusterMap />
+            <div class="stack">
+              <ClusterMap />
+              <Volumes />
+            </div>
             <Card flush title="Recent events" actions={<a href={href("events")}>All events</a>}>
-              <EventFeed limit={8} />
+              <EventFeed limit={9} />
             </Card>
           </div>
         </>
@@ -40,19 +44,26 @@ export default function Overview() {
 function Figures({ status }: { status: Status }) {
   const { quorum, tolerates_one_loss, memory_committed_mib, memory_mib, vcpus_committed, cpus } = status;
   const tolerates = quorum && tolerates_one_loss;
+  // The last reply of a node that has gone says nothing about the cluster's health now.
+  const unknown = !reachable.value && { value: "Unknown", tone: "neutral" as const };
   return (
     <div class="stats">
-      <Stat label="Quorum" value={quorum ? "Established" : "Lost"} tone={quorum ? "ok" : "bad"}>
+      <Stat label="Quorum" value={quorum ? "Established" : "Lost"} tone={quorum ? "ok" : "bad"} {...unknown}>
         {quorum
           ? `${status.nodes_up} of ${count(status.nodes_all, "node")} up, leader ${status.leader}`
           : `Needs ${Math.floor(status.voters.length / 2) + 1} of ${count(status.voters.length, "voter")}`}
       </Stat>
-      <Stat label="Failure tolerance" value={tolerates ? "Protected" : "At risk"} tone={tolerates ? "ok" : "warn"}>
+      <Stat
+        label="Failure tolerance"
+        value={tolerates ? "Protected" : "At risk"}
+        tone={tolerates ? "ok" : "warn"}
+        {...unknown}
+      >
         {tolerates ? (
           "Any one node can fail"
         ) : (
           <a href={href("ha")} title={status.tolerates_why_not}>
-            See what a node loss would do
+            See why
           </a>
         )}
       </Stat>
@@ -104,7 +115,7 @@ function Alerts({ alerts }: { alerts: Status["alerts"] }) {
         )
       }
     >
-      {capitalize(text)} <code>{kind}</code>
+      <strong class="toned">{label(kind)}:</strong> {text}
     </Notice>
   ));
   return (

@@ -65,7 +65,12 @@ function Remote({ remote }: { remote: Schema<"RemoteView"> }) {
     <>
       <StateBadge state={state} />
       <Menu small label={`Actions for ${name}`}>
-        <MenuItem icon={Pencil} operation="RemoteSet" onClick={() => openDialog(<AllowanceDialog remote={remote} />)}>
+        <MenuItem
+          icon={Pencil}
+          operation="RemoteSet"
+          disabled={state === "invited" && "The pairing is not complete"}
+          onClick={() => openDialog(<AllowanceDialog remote={remote} />)}
+        >
           Edit allowance
         </MenuItem>
         <MenuItem

@@ -11,8 +11,9 @@ import { Empty, Loaded } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 import { type Volume, VolumeActions } from "./storage/actions";
 import { AddVolumeDialog } from "./storage/add";
-import { Fencing, Usage, VolumePage } from "./storage/detail";
+import { Fencing, VolumePage } from "./storage/detail";
 import { Leases } from "./storage/leases";
+import { Usage } from "./storage/usage";
 
 const COLUMNS: Column<Volume>[] = [
   { title: "Name", value: ({ name }) => name, cell: ({ name }) => <ObjectLink kind="volume" name={name} /> },

@@ -69,6 +69,11 @@ export function SignIn() {
         {!error && sessionEnded.value && (
           <Notice tone="warn">Your session has expired or was revoked. Sign in again to continue.</Notice>
         )}
+        {session.value && !busy && (
+          <a class="button" href={href()}>
+            Continue as {session.value.user}
+          </a>
+        )}
         {provider && (
           <>
             <a class="button primary" href="/v1/session/oidc">

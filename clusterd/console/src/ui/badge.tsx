@@ -67,7 +67,7 @@ export function Meter({ label, value, max, text, progress }: MeterProps) {
       <span class="meter-track" role={progress ? "progressbar" : "meter"} {...values}>
         {bar}
       </span>
-      {shown && <span class="meter-text">{shown}</span>}
+      {shown && <span class={text ? "meter-text long" : "meter-text"}>{shown}</span>}
     </span>
   );
 }

@@ -120,13 +120,15 @@ export function FormDialog({ title, wide, command, action, danger, onSubmit, chi
   );
 }
 
-/** A command or secret, with a button that copies it. */
+/** A command or secret, with a button that copies it. Its flags are not broken at their hyphens. */
 export function CodeBlock({ label, text }: { label: string; text: string }) {
   return (
     <figure class="code-block" aria-label={label}>
       <figcaption>{label}</figcaption>
       <div>
-        <code tabIndex={0}>{text}</code>
+        <code tabIndex={0}>
+          {text.split(/(?<= )(--[\w-]+)/).map((part, index) => (index % 2 ? <span key={index}>{part}</span> : part))}
+        </code>
         <CopyButton text={text} label="Copy" />
       </div>
     </figure>

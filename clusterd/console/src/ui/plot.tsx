@@ -58,7 +58,14 @@ function options({ series, format, formatX, binary, max, height }: ChartProps, e
       y: { range: (_plot, _low, high) => [0, Math.max(high * 1.05, max ?? 0) || 1] },
     },
     axes: [
-      { ...axis, grid: { show: false }, space: 80, ...(formatX && { values: (_, ticks) => ticks.map(formatX) }) },
+      {
+        ...axis,
+        grid: { show: false },
+        space: 80,
+        size: 32,
+        gap: 8,
+        ...(formatX && { values: (_, ticks) => ticks.map(formatX) }),
+      },
       { ...axis, size: 76, values: (_, ticks) => ticks.map(format), ...(binary && { incrs: BINARY_STEPS }) },
     ],
     series: [

@@ -32,7 +32,8 @@ export function Notice({ tone, title, action, children }: NoticeProps) {
 export function ErrorNotice({ error }: { error: Error }) {
   return (
     <Notice tone="bad">
-      {capitalize(error.message)} {error instanceof ApiError && error.code && <code>{error.code}</code>}
+      {capitalize(error.message)}
+      {error instanceof ApiError && error.code && <code class="error-code">{error.code}</code>}
     </Notice>
   );
 }

@@ -11,6 +11,9 @@ const ROW_PX = 44;
 /** Rows beyond each edge, so that scrolling and the Tab key find them rendered. */
 const OVERSCAN_ROWS = 10;
 
+/** The average width below which a long table scrolls sideways. */
+const COLUMN_PX_MIN = 120;
+
 const collator = new Intl.Collator("en", { numeric: true });
 
 export interface Column<Row> {
@@ -79,7 +82,11 @@ export function Table<Row>({ label, rows, columns, rowKey, sortBy, descending = 
       tabIndex={0}
       onScroll={(event) => setTopRow(Math.floor(event.currentTarget.scrollTop / ROW_PX))}
     >
-      <table aria-label={label} aria-rowcount={rows.length + 1}>
+      <table
+        style={{ minWidth: virtual ? `${columns.length * COLUMN_PX_MIN}px` : undefined }}
+        aria-label={label}
+        aria-rowcount={rows.length + 1}
+      >
         <thead>
           <tr aria-rowindex={1}>{columns.map(header)}</tr>
         </thead>

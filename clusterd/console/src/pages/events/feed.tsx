@@ -5,7 +5,6 @@ import { call } from "../../api/client";
 import { type ClusterEvent, onEvent } from "../../api/events";
 import { type Query, useLoad } from "../../api/query";
 import { cluster, quorumLost } from "../../api/state";
-import { capitalize } from "../../lib/format";
 import { ObjectLink, Time, toneOf } from "../../ui/badge";
 import { Empty, Loaded } from "../../ui/states";
 import "./feed.css";
@@ -63,7 +62,7 @@ export function EventList({ events }: { events: readonly ClusterEvent[] }) {
         <li key={eventKey(event)} class={toneOf(event.severity)}>
           <p>
             {event.severity !== "info" && <span class="visually-hidden">{event.severity}: </span>}
-            {capitalize(event.detail)}
+            {event.detail}
           </p>
           <small>
             <EventObjects objects={event.objects.slice(0, 1)} />

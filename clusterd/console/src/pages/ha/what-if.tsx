@@ -34,7 +34,7 @@ export function Outcomes({ label, outcomes, past }: { label: string; outcomes: r
   return <Table label={label} rows={outcomes} columns={columns} rowKey={({ vm }) => vm} />;
 }
 
-export function WhatIf() {
+export function WhatIf({ armed }: { armed: boolean }) {
   const nodes = useQuery("NodeList", {}, { on: ["node."], everyMs: 0 }).data?.nodes ?? [];
   const domains = [...new Set(nodes.flatMap(({ labels }) => labels["fault-domain"] ?? []))].sort();
   const { values, field } = useForm({ nodes: [] as string[], domains: [] as string[] });
@@ -51,6 +51,9 @@ export function WhatIf() {
       </FieldRow>
       {chosen && (
         <>
+          {!armed && (
+            <Notice tone="warn">The simulation assumes that failover is armed. Until it is, no VM restarts.</Notice>
+          )}
           <Loaded query={query}>{(result) => <Result result={result} />}</Loaded>
           <CodeBlock
             label="Equivalent command"

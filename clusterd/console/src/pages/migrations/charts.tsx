@@ -1,7 +1,7 @@
 // Charts of a migration: the remaining memory over time, its rounds, and the parts of its downtime.
 import { ChartLine } from "lucide-preact";
 import type { Schema } from "../../api/types";
-import { bytes, capitalize, duration, microseconds, percent } from "../../lib/format";
+import { bytes, label, duration, microseconds, percent } from "../../lib/format";
 import { Chart } from "../../ui/chart";
 import { Card } from "../../ui/layout";
 import { Empty } from "../../ui/states";
@@ -12,6 +12,14 @@ import { isOpen, type Migration } from "./table";
 const PAGE_BYTES = 4096;
 /** The number of `--series-N` colors in the theme. */
 const COLORS = 6;
+
+const PART_HINTS = new Map([
+  ["drain", "Flush the guest's disk I/O"],
+  ["last copy", "Send the last memory and device state"],
+  ["claim", "Fence the disks for the destination"],
+  ["commit", "Record the cutover"],
+  ["resume", "Start the guest"],
+]);
 
 type Round = Schema<"RoundView">;
 
@@ -87,7 +95,9 @@ export function Downtime({ parts }: { parts: readonly Schema<"Part">[] }) {
         {parts.map(({ name, us }, index) => (
           <li key={name}>
             <i style={{ background: color(index) }} />
-            <span>{capitalize(name)}</span>
+            <span>
+              {label(name)} <small>{PART_HINTS.get(name)}</small>
+            </span>
             <strong>{microseconds(us)}</strong>
             <small>{percent(us / total)}</small>
           </li>

@@ -11,11 +11,13 @@ import { Card } from "../../ui/layout";
 import { Loaded } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 
+const URGENCY = ["failed", "warning", "unknown", "ok"];
+
 const CHECK_COLUMNS: Column<Schema<"Finding">>[] = [
   { title: "Check", value: ({ name }) => name },
   {
     title: "Result",
-    value: ({ state }) => state,
+    value: ({ state }) => URGENCY.indexOf(state),
     cell: ({ state }) => <StateBadge state={state === "ok" ? "passed" : state} tone={toneOf(state)} />,
   },
   {
@@ -69,6 +71,7 @@ export function Checks({ node }: { node: string }) {
               label="Host checks"
               rows={checks}
               columns={CHECK_COLUMNS}
+              sortBy="Result"
               rowKey={({ name, detail }) => name + detail}
             />
           )}

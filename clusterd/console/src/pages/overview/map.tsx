@@ -48,7 +48,7 @@ export function ClusterMap() {
     </small>
   ));
   return (
-    <div class="stack">
+    <>
       <Card title="Cluster map" actions={legend}>
         {vms.error && !vms.data && <ErrorNotice error={vms.error} />}
         <Loaded query={nodes}>
@@ -82,14 +82,14 @@ export function ClusterMap() {
               </a>
             }
           >
-            Add a volume, upload an image or ISO, and create a VM from it.
+            Upload a disk image or an ISO, and create a VM from it.
           </Empty>
         )}
       </Card>
       {migrations.length > 0 && (
         <InFlight migrations={[...active, ...migrations.filter((one) => !active.includes(one))]} />
       )}
-    </div>
+    </>
   );
 }
 
@@ -119,6 +119,7 @@ function NodeTile({ node, vms, migrations, squares }: NodeTileProps) {
           <Meter label={`Memory assigned on ${name}`} value={node.memory_committed_mib} max={node.memory_mib} />
         </div>
       )}
+      {vms.length + arriving.length === 0 && <small>{node.vms > 0 ? count(node.vms, "VM") : "No VMs"}</small>}
       <VmTiles
         vms={vms}
         arriving={arriving}
@@ -147,7 +148,8 @@ function VmTiles({
         : vms.toSorted((a, b) => URGENCY[toneOf(a.state)] - URGENCY[toneOf(b.state)]).slice(0, squares),
     [vms, squares],
   );
-  if (vms.length + arriving.length === 0) return <small>No VMs</small>;
+
+  if (vms.length + arriving.length === 0) return null;
   if (vms.length > NAMED_MAX) {
     // Squares are a shortcut for the mouse. The link below them leads to the same VMs.
     return (
@@ -194,7 +196,7 @@ function InFlight({ migrations }: { migrations: Migration[] }) {
   );
   return (
     <Card title="Migrations in flight" actions={link}>
-      <ul class="in-flight">
+      <ul class="gauges">
         {migrations.slice(0, MIGRATIONS_SHOWN).map((migration) => (
           <li key={migration.id}>
             <a href={href("migrations", migration.id)}>{migration.vm}</a>

@@ -4,12 +4,10 @@ import { call } from "../../api/client";
 import { useRemoteNames } from "../../api/names";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
-import { capitalize } from "../../lib/format";
 import { href, navigate } from "../../lib/router";
 import { confirm } from "../../ui/confirm";
 import { Dialog, FormDialog, openDialog } from "../../ui/dialog";
 import { CheckField, SelectField, useForm } from "../../ui/form";
-import { Properties } from "../../ui/layout";
 import { Menu, MenuItem } from "../../ui/menu";
 
 export type Volume = Schema<"VolumeView">;
@@ -66,8 +64,11 @@ function CheckDialog({ name }: { name: string }) {
   const submit = async () => {
     const { fence_class, report } = await call("VolumeCheck", { path: { volume: name }, body: values });
     openDialog(
-      <Dialog title={`Fencing of ${name}`}>
-        <Properties items={{ "Fence class": fence_class, Result: capitalize(report) }} />
+      <Dialog wide title={`Fencing of ${name}`}>
+        <p>
+          The fence class is <strong>{fence_class}</strong>.
+        </p>
+        <pre>{report}</pre>
       </Dialog>,
     );
   };

@@ -4,15 +4,16 @@ import { allPages, call } from "../../api/client";
 import { useLoad, useQuery } from "../../api/query";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
-import { bytes, capitalize, duration, label, list, NONE } from "../../lib/format";
+import { bytes, duration, label, list } from "../../lib/format";
 import { href } from "../../lib/router";
-import { Badge, Meter, ObjectLink, StateBadge, type Tone } from "../../ui/badge";
+import { Badge, ObjectLink, StateBadge, type Tone } from "../../ui/badge";
 import { Button } from "../../ui/button";
 import { confirm } from "../../ui/confirm";
 import { Card, Page, Properties } from "../../ui/layout";
 import { Empty, Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 import { type Volume, VolumeActions } from "./actions";
+import { Usage } from "./usage";
 
 /** Listing files reads the storage server's directory, so it is done less often than other reloads. */
 const FILES_EVERY_MS = 30_000;
@@ -26,19 +27,6 @@ const FENCING: Record<string, [Tone, string] | undefined> = {
 export function Fencing({ volume: { fence_class } }: { volume: Volume }) {
   const [tone, text] = FENCING[fence_class] ?? ["neutral", fence_class];
   return <Badge tone={tone}>{text}</Badge>;
-}
-
-export function Usage({ volume: { name, size_bytes, free_bytes } }: { volume: Volume }) {
-  if (size_bytes === 0) return <span class="muted">{NONE}</span>;
-  const used = size_bytes - free_bytes;
-  return (
-    <Meter
-      label={`Space used on ${name}`}
-      value={used}
-      max={size_bytes}
-      text={`${bytes(used)} of ${bytes(size_bytes)}`}
-    />
-  );
 }
 
 export function VolumePage({ name }: { name: string }) {
@@ -78,7 +66,7 @@ export function VolumePage({ name }: { name: string }) {
                     Method: <Fencing volume={volume} />,
                     "Settle time": duration(volume.settle_ms),
                     Leases: volume.leases,
-                    Report: capitalize(volume.report) || null,
+                    Report: volume.report !== "" && <pre>{volume.report}</pre>,
                   }}
                 />
               </Card>

@@ -1,0 +1,32 @@
+// The state and free space of each volume.
+import { useQuery } from "../../api/query";
+import { href } from "../../lib/router";
+import { ObjectLink, StateBadge } from "../../ui/badge";
+import { Card } from "../../ui/layout";
+import { Usage } from "../storage/usage";
+
+/** A cluster with a volume for each LUN can have hundreds. Those that are not healthy come first. */
+const VOLUMES_SHOWN = 5;
+
+export function Volumes() {
+  const volumes = useQuery("VolumeList", {}, { on: ["volume"] }).data?.volumes ?? [];
+  if (volumes.length === 0) return null;
+  const shown = volumes
+    .toSorted((a, b) => Number(a.state === "healthy") - Number(b.state === "healthy"))
+    .slice(0, VOLUMES_SHOWN);
+  return (
+    <Card title="Storage" actions={<a href={href("storage")}>All volumes</a>}>
+      <ul class="gauges">
+        {shown.map((volume) => (
+          <li key={volume.name}>
+            <ObjectLink kind="volume" name={volume.name} />
+            <span>
+              <StateBadge state={volume.state} />
+            </span>
+            <Usage volume={volume} />
+          </li>
+        ))}
+      </ul>
+    </Card>
+  );
+}
