@@ -1,0 +1,56 @@
+"""Converts and compares VM specifications."""
+
+from __future__ import annotations
+
+import copy
+import re
+from typing import Any
+
+from .client import BatonError, Json
+
+UNIT_BYTES = {"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40}
+
+
+def for_request(spec: Json) -> Json:
+    """Returns the specification with sizes such as `4GiB` converted to numbers."""
+    if spec.get("os_defaults") is not None:
+        # The cluster accepts the field only for a new VM, so the second run of the task would fail.
+        raise BatonError("spec.os_defaults is not supported; set vcpus, memory_mib, firmware and tpm explicitly")
+    spec = copy.deepcopy(spec)
+    _convert_size(spec, "memory_mib", UNIT_BYTES["MiB"])
+    for disk in spec.get("disks") or []:
+        _convert_size(disk, "size_bytes", 1)
+    return spec
+
+
+def configured(vm: Json) -> Json:
+    """Returns a VM's specification, including changes that wait for its next start."""
+    spec: Json = vm["next"] or vm["spec"]
+    return spec
+
+
+def planned(reply: Json) -> Json:
+    """Returns the specification that results from a dry run on an existing VM."""
+    spec = copy.deepcopy(configured(reply["after"]))
+    sizes = {growth["path"]: growth["to_bytes"] for growth in reply["growth"]}
+    for disk in spec["disks"]:
+        disk["size_bytes"] = sizes.get(disk["path"], disk["size_bytes"])
+    return spec
+
+
+def detached_disks(before: Json, after: Json) -> list[str]:
+    def names(spec: Json) -> set[str]:
+        return {f"{disk['volume']}:{disk['path']}" for disk in spec["disks"]}
+
+    return sorted(names(before) - names(after))
+
+
+def _convert_size(parent: Any, key: str, unit_bytes: int) -> None:
+    # The cluster reports values of other types, with their position.
+    if not isinstance(parent, dict) or not isinstance(parent.get(key), str):
+        return
+    match = re.fullmatch(r"([0-9]+) ?([KMGT]iB)?", parent[key])
+    size_bytes = int(match[1]) * UNIT_BYTES.get(match[2], unit_bytes) if match else None
+    if size_bytes is None or size_bytes % unit_bytes:
+        raise BatonError(f"{key} must be a whole number or a size such as 4GiB, but is {parent[key]!r}")
+    parent[key] = size_bytes // unit_bytes
