@@ -33,6 +33,10 @@ class Node:
         return self.address.rpartition(":")[0]
 
     @property
+    def port(self) -> int:
+        return int(self.address.rpartition(":")[2])
+
+    @property
     def url(self) -> str:
         return f"https://{self.address}"
 
@@ -58,10 +62,11 @@ class Cluster:
         self.config_file = directory / "clusterd.toml"
         """Additional configuration, which each node reads when it starts."""
         self._folder = directory / "c"
+        self.volume_directory = self._folder / "nfs/export"
         self._environment = {
             **{name: value for name, value in os.environ.items() if not name.startswith("CLUSTERCTL_")},
             "XDG_CONFIG_HOME": str(directory / "config"),
-            "BATON_DEV_CONFIG": str(self.config_file),
+            "BATON_CONFIG": str(self.config_file),
             **environment,
         }
 
@@ -74,6 +79,13 @@ class Cluster:
 
     def anonymous(self, node: str = "n1") -> Rest:
         return Rest(self.node(node).url, self.ca_file, None)
+
+    def browser(self, token: str | None = None, node: str = "n1") -> Rest:
+        """Signs in, and returns a client that sends the session cookie and an Origin header."""
+        client = self.anonymous(node)
+        client.session.headers["Origin"] = client.url
+        client.post("/v1/session", {"token": token or self.token})
+        return client
 
     def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Runs `clusterctl` as the administrator, and returns the result even if it failed."""
