@@ -30,7 +30,7 @@ export default function Overview() {
               <Volumes />
             </div>
             <Card flush title="Recent events" actions={<a href={href("events")}>All events</a>}>
-              <EventFeed limit={9} />
+              <EventFeed limit={10} />
             </Card>
           </div>
         </>

@@ -11,7 +11,7 @@ import { Card, Page, Properties, Stat } from "../../ui/layout";
 import { Loaded, Notice } from "../../ui/states";
 import { MigrationActions } from "./actions";
 import { Downtime, RemainingMemory, Rounds, type Sample } from "./charts";
-import { isOpen, type Migration, MigrationPath, MigrationProgress, MigrationState } from "./table";
+import { isOpen, knowsRemaining, type Migration, MigrationPath, MigrationProgress, MigrationState } from "./table";
 
 /** When there are more samples than this, every second one is dropped. */
 const SAMPLES_MAX = 2000;
@@ -27,7 +27,7 @@ function useLive(id: string, open: boolean) {
     let startedAt: number | undefined;
     const stop = watch<Migration>(url("MigrationWatch", { path: { migration: id } }), (next) => {
       setView(next);
-      if (next.state !== "active" || !next.started_at || next.sent_bytes === 0) return;
+      if (next.state !== "active" || !next.started_at || !knowsRemaining(next)) return;
       startedAt ??= Math.min(Date.parse(next.started_at), Date.now());
       const sample = { seconds: (Date.now() - startedAt) / 1000, bytes: next.remaining_bytes };
       setSamples((old) => [...(old.length < SAMPLES_MAX ? old : old.filter((_, index) => index % 2 === 0)), sample]);

@@ -10,6 +10,10 @@ export type Migration = Schema<"MigrationView">;
 
 export const isOpen = ({ state }: Migration) => state === "queued" || state === "active";
 
+/** Before the first round has reported, `remaining_bytes` is 0 although nothing has been copied. */
+export const knowsRemaining = ({ stage, remaining_bytes }: Migration) =>
+  remaining_bytes > 0 || !["setup", "storage copy", "memory copy"].includes(stage);
+
 export function MigrationState({ migration: { state, unfinished } }: { migration: Migration }) {
   if (unfinished && state !== "active") return <StateBadge state="unfinished" tone="warn" />;
   return state === "cut-over" ? <StateBadge state="completed" tone="ok" /> : <StateBadge state={state} />;
@@ -30,10 +34,10 @@ export function MigrationPath({ migration: { from, to, remote } }: { migration: 
 
 /** Disks are copied first, and then memory. The bar can move back when the guest writes. */
 export function MigrationProgress({ migration }: { migration: Migration }) {
-  const { id, state, stage, disks, memory_total_bytes, remaining_bytes, sent_bytes } = migration;
+  const { id, state, stage, disks, memory_total_bytes, remaining_bytes } = migration;
   const copiesDisks = disks && (!disks.mirrored || migration.in_place);
   const [total, left] = copiesDisks ? [disks.total_bytes, disks.left_bytes] : [memory_total_bytes, remaining_bytes];
-  const started = state === "active" && (copiesDisks ? total > 0 : sent_bytes > 0);
+  const started = state === "active" && (copiesDisks ? total > 0 : knowsRemaining(migration));
   const text = started ? `${bytes(left)} left` : label(state === "active" ? stage : state);
   return <Meter progress label={`Progress of ${id}`} value={started ? total - left : 0} max={total} text={text} />;
 }
