@@ -32,7 +32,10 @@ async function fill(within: Locator, values: Record<string, string>): Promise<vo
 async function upload(page: Page, file: string): Promise<void> {
   await page.goto("/#/images");
   const dialog = await openDialog(page, "Upload image");
-  await field(dialog, "File").setInputFiles({ name: file, mimeType: "", buffer: Buffer.alloc(1 << 20, 7) });
+  const buffer = Buffer.alloc(1 << 20, 7);
+  // The server looks for this signature in an ISO.
+  if (file.endsWith(".iso")) buffer.write("CD001", 0x8001);
+  await field(dialog, "File").setInputFiles({ name: file, mimeType: "", buffer });
   await submit(page, "Upload");
 }
 
@@ -42,15 +45,18 @@ async function openCreate(page: Page, image: string): Promise<Locator> {
   const dialog = page.getByRole("dialog");
   await field(dialog, "Name").fill("clicked");
   await field(dialog, "Start the VM now").uncheck();
+  await expect(field(dialog, "Volume")).toHaveValue("vol-a");
+  await expect(field(dialog, "Image").or(field(dialog, "ISO image"))).toContainText(`${image} (1 MiB)`);
   return dialog;
 }
 
 test("creating a VM from a cloud image, and changing it", async ({ admin: page, cluster }) => {
+  await cluster.ctl("network", "add", "lan", "--bridge", "br-absent");
   await upload(page, "Cloud Image.raw");
   const dialog = await openCreate(page, "cloud-image");
-  await button(dialog, "Add interface").click();
+  await expect(field(dialog, "Network or bridge")).toHaveValue("lan");
   await dialog.getByText("Cloud-init: SSH keys and IP address").click();
-  await fill(dialog, { Tags: "prod, web", vCPUs: "2", Size: "8M", "Network or bridge": "br0", VLAN: "7" });
+  await fill(dialog, { Tags: "prod, web", vCPUs: "2", Size: "8M", VLAN: "7" });
   await fill(dialog, { "SSH public keys": SSH_KEY, User: "ann", "IP address": "10.0.2.15/24", Gateway: "10.0.2.1" });
   await applyBothWays(page, cluster, "Create VM");
   expect(JSON.stringify(await cluster.vm("clicked"))).toMatch(/ann's laptop.*10\.0\.2\.15/);
@@ -69,8 +75,11 @@ test("creating a VM from a cloud image, and changing it", async ({ admin: page, 
   await field(dialog, "Bus").selectOption("SCSI");
   await applyBothWays(page, cluster, "Add disk");
   await expect(rowOf(page, "Disks", "SCSI")).toBeVisible();
-  await fill(await openDialog(page, "Add interface"), { Network: "br1" });
+  await fill(await openDialog(page, "Add interface"), { Network: "lan" });
   await applyBothWays(page, cluster, "Add interface");
+
+  await cluster.deleteVms();
+  await cluster.ctl("network", "remove", "lan", "--yes");
 });
 
 test("creating a Windows VM from an ISO, and ejecting it", async ({ admin: page, cluster }) => {

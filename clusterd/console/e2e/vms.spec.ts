@@ -86,17 +86,17 @@ test("a test guest is created, migrated, grown, reverted and cloned", async ({ a
 
 test("markup in text from users stays text", async ({ admin: page, cluster }) => {
   const markup = '<img src="/injected"><b id="injected">bold</b>';
-  await cluster.createVm("marked");
-  await cluster.ctl("vm", "start", "marked", "--reason", markup);
-  await cluster.ctl("vm", "set", "marked", "--priority", "1", "--reason", markup);
+  await cluster.ctl("drain", "n3", "--reason", markup, "--yes");
   const staysText = async () => {
     await expect(page.getByRole("main")).toContainText(markup);
     await expect(page.locator('#injected, img[src="/injected"]')).toHaveCount(0);
   };
-  for (const path of ["audit", "vms/marked/activity", `vms/${encodeURIComponent(markup)}`]) {
+  for (const path of ["audit", "events", `vms/${encodeURIComponent(markup)}`]) {
     await page.goto(`/#/${path}`);
     await staysText();
   }
+
+  await cluster.ctl("uncordon", "n3");
 
   // The server refuses such a label, and quotes it.
   await page.goto("/#/nodes/n1");

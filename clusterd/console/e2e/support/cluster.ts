@@ -131,7 +131,10 @@ export class Cluster {
   }
 
   async deleteVms(): Promise<void> {
-    for (const { name } of await this.json<Vm[]>("vm", "list")) await this.ctl("vm", "delete", name, "--yes");
+    for (const { name, state } of await this.json<Vm[]>("vm", "list")) {
+      if (state !== "stopped") await this.ctl("vm", "stop", name, "--force", "--yes");
+      await this.ctl("vm", "delete", name, "--yes");
+    }
   }
 
   async stop(): Promise<void> {

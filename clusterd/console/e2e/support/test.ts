@@ -104,7 +104,8 @@ export async function openDialog(page: Page, ...buttons: string[]): Promise<Loca
 /** Submits the open dialog, and waits until it has closed. */
 export async function submit(page: Page, action: string): Promise<void> {
   await button(page.getByRole("dialog"), action).click();
-  await expect(page.getByRole("dialog")).toBeHidden();
+  // Unlike `toBeHidden`, this reports the refusal that the dialog shows.
+  await expect.poll(() => page.getByRole("dialog").allInnerTexts(), { intervals: [100] }).toEqual([]);
 }
 
 /** Submits the open dialog, and waits until the operation that it starts has succeeded. */

@@ -102,8 +102,8 @@ export function PruneDialog({ backup: { vm, volume } }: { backup: Backup }) {
   const preview = useLoad(
     keepsNothing(retention) ? null : JSON.stringify(retention),
     (signal) =>
-      allPages(async (page) => {
-        const reply = await call("VmBackupList", { query: { from: volume, vm, page, ...rules }, signal });
+      allPages(async (page_token) => {
+        const reply = await call("VmBackupList", { query: { from: volume, vm, page_token, ...rules }, signal });
         return [reply.backups, reply.next_page];
       }),
     ONCE,

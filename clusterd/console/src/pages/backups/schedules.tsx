@@ -4,7 +4,7 @@ import { call } from "../../api/client";
 import { useQuery } from "../../api/query";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
-import { capitalize, count, duration } from "../../lib/format";
+import { count, duration, label } from "../../lib/format";
 import { durationText, parseDuration, parseList } from "../../lib/parse";
 import { Badge, ObjectLink, Tags, Time } from "../../ui/badge";
 import { Button } from "../../ui/button";
@@ -23,7 +23,7 @@ const DAY_S = 86_400;
 const WEEK_S = 7 * DAY_S;
 /** A schedule's offset counts from the Unix epoch, which was a Thursday. */
 const WEEKDAYS = ["thursday", "friday", "saturday", "sunday", "monday", "tuesday", "wednesday"];
-const WEEK = [...WEEKDAYS.slice(4), ...WEEKDAYS.slice(0, 4)].map((day) => [day, capitalize(day)] as const);
+const WEEK = [...WEEKDAYS.slice(4), ...WEEKDAYS.slice(0, 4)].map((day) => [day, label(day)] as const);
 /** More failures than this are summarized, because an unreachable volume fails every VM. */
 const FAILURES_SHOWN = 5;
 
@@ -33,7 +33,7 @@ const dayOf = (offsetS: number) => WEEKDAYS[Math.floor(offsetS / DAY_S) % WEEKDA
 function describeInterval({ every_s, offset_s }: Schema<"ScheduleSpec">): string {
   const time = `at ${timeOf(offset_s)} UTC`;
   if (every_s === DAY_S) return `Daily ${time}`;
-  if (every_s === WEEK_S) return `${capitalize(dayOf(offset_s))}s ${time}`;
+  if (every_s === WEEK_S) return `${label(dayOf(offset_s))}s ${time}`;
   return `Every ${duration(every_s * 1000)}`;
 }
 

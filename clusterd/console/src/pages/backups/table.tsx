@@ -62,7 +62,7 @@ export function AllBackups() {
 }
 
 export function VmBackups({ vm }: { vm: Vm }) {
-  const query = useBackups(vm);
+  const query = useBackups(vm.name);
   const backUp = (
     <Button small icon={Archive} operation="VmBackupCreate" onClick={() => openDialog(<BackupDialog vm={vm} />)}>
       Back up now

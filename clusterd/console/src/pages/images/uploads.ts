@@ -78,7 +78,7 @@ export function startUpload(file: File, { name, volume, kind }: { name: string; 
     toast(`Uploaded ${name}.`);
     changes.dispatchEvent(new Event("change"));
   };
-  request.open("PUT", `${url("ImageUpload", { path: { image: name } })}?${new URLSearchParams({ volume, kind })}`);
+  request.open("PUT", url("ImageUpload", { path: { image: name }, query: { volume, kind } }));
   request.setRequestHeader("Content-Type", "application/octet-stream");
   request.send(file);
 }

@@ -3,6 +3,7 @@ import type { ComponentProps } from "preact";
 import { useQuery } from "../../api/query";
 import { bytes } from "../../lib/format";
 import { SelectField, TextField } from "../../ui/form";
+import { ErrorNotice } from "../../ui/states";
 
 const NAME = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
 const NAME_RULE = "Use up to 63 lowercase letters, digits and hyphens, with no hyphen at either end.";
@@ -13,10 +14,12 @@ export function NameField(props: TextProps) {
   return <TextField required problem={props.value !== "" && !NAME.test(props.value) && NAME_RULE} {...props} />;
 }
 
-/** The volumes that hold files. A token that is limited to tags cannot list them, and gets `error`. */
+/** A block device is a single disk. */
+export const holdsFiles = ({ url }: { url: string }) => !url.startsWith("dev:");
+
 export function useVolumes() {
-  const { data, error } = useQuery("VolumeList", {}, { on: ["volume."], everyMs: 0 });
-  const all = data?.volumes.filter((volume) => !volume.url.startsWith("dev:"));
+  const { data, error } = useQuery("VolumeList", {}, { on: ["volume."] });
+  const all = data?.volumes.filter(holdsFiles);
   const first = (all?.find((volume) => volume.state === "healthy") ?? all?.[0])?.name ?? "";
   return { all, error, first };
 }
@@ -25,7 +28,7 @@ export type Volumes = ReturnType<typeof useVolumes>;
 
 /** With `unset`, the field is optional, and that text describes its default. */
 export function VolumeField({ volumes, unset, ...props }: TextProps & { volumes: Volumes; unset?: string }) {
-  if (volumes.error) return <TextField required={!unset} placeholder={unset} {...props} />;
+  if (volumes.error) return <ErrorNotice error={volumes.error} />;
   const options = (volumes.all ?? []).map(
     ({ name, size_bytes, free_bytes }) => [name, size_bytes ? `${name} (${bytes(free_bytes)} free)` : name] as const,
   );

@@ -5,6 +5,7 @@ import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
 import { capitalize, count, duration } from "../../lib/format";
 import { parseSize, sizeText } from "../../lib/parse";
+import { Tags } from "../../ui/badge";
 import { FormDialog } from "../../ui/dialog";
 import { Advanced, CheckField, FieldRow, NumberField, SelectField, SizeField, useForm } from "../../ui/form";
 import { ErrorNotice, Notice } from "../../ui/states";
@@ -99,7 +100,7 @@ export function Preflight({ check: { data, error } }: { check: Query<Schema<"VmM
       </Notice>
       <Warnings warnings={data.warnings} />
       <Advanced title="Show the checks">
-        <Checks label="Checks" checks={data.checks} />
+        <Tags tags={data.checks.map(({ name }) => name)} />
       </Advanced>
     </>
   );

@@ -5,8 +5,8 @@ import { Notice } from "../../ui/states";
 import { MigrationStatus } from "./follow";
 import type { Vm } from "./model";
 
-/** A console omits the migration, so that it does not move under the user's pointer. */
-export function Notices({ vm, showMigration }: { vm: Vm; showMigration: boolean }) {
+/** Above a console, only problems are shown, so that it keeps its size and does not move under the pointer. */
+export function Notices({ vm, problemsOnly }: { vm: Vm; problemsOnly: boolean }) {
   const notices = [
     ["bad", "Not restarted automatically", vm.held],
     ["bad", "Waiting for storage", vm.storage_says],
@@ -24,13 +24,14 @@ export function Notices({ vm, showMigration }: { vm: Vm; showMigration: boolean 
     <>
       {notices.map(
         ([tone, title, text]) =>
-          text && (
+          text &&
+          !(problemsOnly && tone === "info") && (
             <Notice key={title} tone={tone} title={title}>
               {capitalize(text)}
             </Notice>
           ),
       )}
-      {showMigration && vm.migration && (
+      {!problemsOnly && vm.migration && (
         <Card>
           <MigrationStatus migration={vm.migration} />
         </Card>

@@ -79,7 +79,7 @@ export default function VmPage({ name, tab }: { name: string; tab: string }) {
       actions={<PageActions vm={vm} />}
     >
       <Tabs tabs={tabs.map(([path, title]) => [title, target(path)])} current={target(current)} />
-      <Notices vm={vm} showMigration={current !== "screen" && current !== "serial"} />
+      <Notices vm={vm} problemsOnly={current === "screen" || current === "serial"} />
       <View vm={vm} />
     </Page>
   );

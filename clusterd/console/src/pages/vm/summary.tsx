@@ -1,7 +1,7 @@
 // The first tab of a VM: its key figures, its configuration and why it is where it is.
 import { useState } from "preact/hooks";
 import { useQuery } from "../../api/query";
-import { bytes, count, list, mebibytes, number, percent } from "../../lib/format";
+import { bytes, capitalize, count, list, mebibytes, number, percent } from "../../lib/format";
 import { Meter, ObjectLink, Tags, Time } from "../../ui/badge";
 import { FilterSelect } from "../../ui/form";
 import { Card, Properties, Stat } from "../../ui/layout";
@@ -11,6 +11,8 @@ import { cpuShare, FIRMWARE_NAMES, guestName, pcOf, type Vm } from "./model";
 
 /** The Activity tab has the earlier events. */
 const REASONS_SHOWN = 5;
+/** Events that say nothing about where a VM runs. */
+const UNRELATED = /^(operation\.|vm\.(snapshot|change|device|disk))/;
 
 export function Summary({ vm }: { vm: Vm }) {
   const pc = pcOf(vm.spec);
@@ -51,7 +53,7 @@ export function Summary({ vm }: { vm: Vm }) {
               Priority: vm.priority,
               Tags: <Tags tags={vm.spec?.tags ?? []} />,
               "Self-checks":
-                guest && `${number(guest.memory_checks + guest.disk_checks)}, ${count(guest.errors, "error")}`,
+                guest && `${number(guest.memory_checks + guest.disk_checks)} (${count(guest.errors, "error")})`,
               UUID: vm.spec?.uuid && <code>{vm.spec.uuid}</code>,
             }}
           />
@@ -83,11 +85,12 @@ function Why({ vm }: { vm: Vm }) {
         {({ summary, considered, chain, next }) => (
           <>
             <p>{summary}</p>
-            {next && <Notice tone="info">{next}</Notice>}
+            {next && <Notice tone="info">{capitalize(next)}</Notice>}
             {considered.length > 0 && <Checks label="Conditions" checks={considered} />}
             {!notOn && chain.length > 0 && (
               <ol class="reasons" aria-label="Events that led here">
                 {chain
+                  .filter(({ kind }) => !UNRELATED.test(kind))
                   .slice(-REASONS_SHOWN)
                   .reverse()
                   .map((event) => (

@@ -161,7 +161,14 @@ function columns(moving: Map<string, Schema<"MigrationView">>): Column<VmSummary
       cell: (vm) => mebibytes(vm.memory_mib),
     },
     { title: "Address", width: "130px", cell: (vm) => <span class="muted">{list(vm.addresses.slice(0, 1))}</span> },
-    { title: "Tags", cell: (vm) => <Tags tags={vm.spec?.tags ?? []} /> },
+    {
+      title: "Tags",
+      cell: (vm) => (
+        <span class="vm-tags">
+          <Tags tags={vm.spec?.tags ?? []} />
+        </span>
+      ),
+    },
     { title: "Actions", width: "92px", kind: "actions", cell: (vm) => <RowActions vm={vm} /> },
   ];
 }

@@ -12,6 +12,8 @@ import { strictDocument } from "./strict-document";
 /** At least as much as the server repeats at the start of a connection. */
 const REMEMBERED_BYTES_MAX = 64 * 1024;
 const SCROLLBACK_LINES = 5000;
+/** Must match `.vm-display` in vm.css. */
+const BACKGROUND = "#0b0e14";
 /** Output that the terminal has yet to draw. Beyond this, a guest that floods its port loses output, not the page. */
 const PENDING_BYTES_MAX = 8 * 1024 * 1024;
 
@@ -24,7 +26,8 @@ export class SerialSession implements Session {
     fontFamily: 'ui-monospace, "SF Mono", Menlo, Consolas, "DejaVu Sans Mono", monospace',
     fontSize: 14,
     scrollback: SCROLLBACK_LINES,
-    theme: { background: "#0b0e14", foreground: "#dde3ec" },
+    // UEFI firmware leaves black selected as the background, so black must match it.
+    theme: { background: BACKGROUND, black: BACKGROUND, foreground: "#dde3ec" },
   });
   private readonly resizes: ResizeObserver;
   private readonly retry = new Retry(() => {

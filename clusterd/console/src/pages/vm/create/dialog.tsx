@@ -1,6 +1,7 @@
 // The dialog that creates a VM from a disk image, an ISO installer or the test guest.
 import { useState } from "preact/hooks";
 import { call } from "../../../api/client";
+import { session } from "../../../api/state";
 import type { Schema } from "../../../api/types";
 import { href, navigate } from "../../../lib/router";
 import { FormDialog } from "../../../ui/dialog";
@@ -23,7 +24,7 @@ import { DiskList, NicList } from "./devices";
 import { commandOf, type Draft, imagesOf, isWindows, type NicDraft, type Source, specOf } from "./draft";
 
 const SOURCES: [Source, string, string][] = [
-  ["image", "Disk image", "A cloud image or an installed system"],
+  ["image", "Disk image", "A cloud image or a system disk"],
   ["iso", "ISO installer", "Install a system on a blank disk"],
   ["test", "Test guest", "Try migration and failover"],
 ];
@@ -37,10 +38,12 @@ function suggested(draft: Draft) {
 
 function initialDraft(image?: Schema<"ImageView">): Draft {
   const iso = image?.kind === "iso";
+  // A token that is limited to tags can create only VMs with one of them.
+  const tags = session.peek()?.tags[0] ?? "";
   const draft: Draft = {
     ...{ source: iso ? "iso" : "image", image: iso ? "" : (image?.name ?? ""), iso: iso ? image.name : "" },
     ...{ name: "", driverIso: "", os: "linux", firmware: "", cpu: "", memory: "", disks: [], nics: [] },
-    ...{ sshKeys: "", user: "", address: "", gateway: "", dns: "", tags: "", failover: true, start: true, node: "" },
+    ...{ sshKeys: "", user: "", address: "", gateway: "", dns: "", tags, failover: true, start: true, node: "" },
   };
   const { cpu, memory, disk } = suggested(draft);
   return { ...draft, cpu, memory, disks: [{ volume: "", size: disk, bus: "" }] };
@@ -91,7 +94,8 @@ export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
     >
       <FieldRow>
         <NameField label="Name" placeholder="web-1" {...field("name")} />
-        <TextField label="Tags" placeholder="Optional, such as prod, web" {...field("tags")} />
+        <TextField label="Tags" placeholder="Optional" {...field("tags")} />
+        <NodeField label="Node" disabled={!start} {...field("node")} />
       </FieldRow>
       <div class="choices vm-sources" role="radiogroup" aria-label="Source">
         {SOURCES.map(([value, title, detail]) => (
@@ -158,11 +162,8 @@ export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
       )}
       <div class="form-section">
         <FieldRow>
-          <div class="stack">
-            <CheckField label="Start the VM now" {...field("start")} />
-            <CheckField label="Restart it elsewhere if its node is lost" {...field("failover")} />
-          </div>
-          <NodeField label="Node" disabled={!start} {...field("node")} />
+          <CheckField label="Start the VM now" {...field("start")} />
+          <CheckField label="Restart it elsewhere if its node is lost" {...field("failover")} />
         </FieldRow>
       </div>
     </FormDialog>
