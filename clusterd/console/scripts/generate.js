@@ -11,13 +11,13 @@ const rows = Object.entries(document.paths).flatMap(([path, methods]) =>
   Object.entries(methods)
     .filter(([, operation]) => operation["x-role"])
     .map(([method, operation]) => {
-      const row = [method.toUpperCase(), path, operation["x-role"]];
+      const row = [method.toUpperCase(), path, operation["x-role"], operation["x-tagged-tokens"]];
       return `  ${operation.operationId}: ${JSON.stringify(row)},\n`;
     }),
 );
 writeFileSync(
   "src/api/routes.gen.ts",
-  `${HEADER}\n/** The method, path and least role of each operation. */\nexport const ROUTES = {\n${rows.join("")}} as const;\n`,
+  `${HEADER}\n/** The method, path and least role of each operation, and whether a token with tags may use it. */\nexport const ROUTES = {\n${rows.join("")}} as const;\n`,
 );
 
 const types = await openapiTS(document, { defaultNonNullable: false });

@@ -116,14 +116,14 @@ impl AdminService {
     ) -> Result<Done, Status> {
         let change = asked(principal, request.change)?;
         let certificates = proto::tls::certificates(&request.root_pem)
-            .map_err(|error| invalid(format!("--ca: {error}")))?;
+            .map_err(|error| invalid(format!("root certificate: {error}")))?;
         let [root] = certificates.as_slice() else {
             return Err(invalid(
-                "--ca: expected exactly one certificate, the other cluster's root; get it there with: clusterctl cluster ca show -o json",
+                "root certificate: expected exactly one certificate, the other cluster's root; get it there with: clusterctl cluster ca show -o json",
             ));
         };
         proto::tls::root_store([request.root_pem.as_str()])
-            .map_err(|error| invalid(format!("--ca: {error}")))?;
+            .map_err(|error| invalid(format!("root certificate: {error}")))?;
         let command = Command::TrustCluster {
             name: name(&request.name)?,
             cluster: TrustedCluster {

@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::error::invalid;
 use super::principal::Principal;
-use super::service::{AdminService, Answers, node_named};
+use super::service::{AdminService, Answers, EXPIRY_CHECK, node_named};
 use super::views;
 
 /// Events that wait for a slow reader at most.
@@ -109,9 +109,15 @@ impl AdminService {
         let (sender, receiver) = mpsc::channel(QUEUE);
         let mut seen = (request.after_index, request.after_sequence);
         let mut everything = request.after_index == 0;
+        let (principal, backend) = (principal.clone(), self.backend.clone());
         tokio::spawn(async move {
             loop {
                 let state = states.borrow_and_update().clone();
+                // Checked per batch here, because `while_authorized` would wake for every log entry.
+                if let Err(refusal) = principal.recheck(&state, None, backend.wall_ms()) {
+                    let _ = sender.send_timeout(Err(refusal), READER_PATIENCE).await;
+                    return;
+                }
                 let gap = (!everything).then(|| gap(&state, seen)).flatten();
                 if let Some(view) = gap
                     && sender
@@ -145,6 +151,7 @@ impl AdminService {
                 tokio::time::sleep(BATCH_INTERVAL).await;
                 tokio::select! {
                     changed = states.changed() => if changed.is_err() { return },
+                    () = tokio::time::sleep(EXPIRY_CHECK) => {}
                     () = sender.closed() => return,
                 }
             }

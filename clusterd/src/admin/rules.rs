@@ -52,16 +52,19 @@ impl AdminService {
 
     pub(super) async fn rule_list(
         &self,
-        _: &Principal,
+        principal: &Principal,
         _: RuleListRequest,
     ) -> Result<RuleListReply, Status> {
-        self.plan(|state| {
+        let principal = principal.clone();
+        self.plan(move |state| {
+            let sees = |vm: &VmId| principal.sees_what_is_of(state.vms.get(vm));
             let mut rules: BTreeMap<&Name, wire::Rule> = state
                 .rules
                 .iter()
-                .map(|(name, rule)| (name, view(state, name, rule)))
+                .map(|(name, rule)| (name, view(state, name, rule, sees)))
                 .collect();
-            for violation in violations(state) {
+            let visible = violations(state).into_iter();
+            for violation in visible.filter(|it| it.vms.iter().all(|(vm, _)| sees(vm))) {
                 if let Some(rule) = rules
                     .get_mut(&violation.rule)
                     .filter(|rule| rule.violations.len() < VIOLATIONS_MAX)
@@ -77,7 +80,12 @@ impl AdminService {
     }
 }
 
-fn view(state: &ClusterState, name: &Name, rule: &Rule) -> wire::Rule {
+fn view(
+    state: &ClusterState,
+    name: &Name,
+    rule: &Rule,
+    sees: impl Fn(&VmId) -> bool,
+) -> wire::Rule {
     let terms = rule.terms();
     let kind = match terms.effect {
         RuleEffect::Affinity => RuleKind::Affinity,
@@ -88,7 +96,11 @@ fn view(state: &ClusterState, name: &Name, rule: &Rule) -> wire::Rule {
     wire::Rule {
         name: name.to_string(),
         kind: kind.into(),
-        vms: terms.named_vms().map(|vm| state.vm_label(vm)).collect(),
+        vms: terms
+            .named_vms()
+            .filter(sees)
+            .map(|vm| state.vm_label(vm))
+            .collect(),
         nodes: terms
             .nodes
             .iter()

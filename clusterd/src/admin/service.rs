@@ -19,6 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tonic::{Request, Response, Status, Streaming};
 
+pub(super) use self::streams::EXPIRY_CHECK;
 use super::backend::{Backend, Served};
 pub(super) use super::error::name;
 use super::error::{invalid, not_found, rejected};
@@ -253,7 +254,7 @@ pub(super) fn asked(
     let fits = |text: &str, max: usize| text.len() <= max && !text.chars().any(char::is_control);
     if change.request_id.is_empty() || !fits(&change.request_id, REQUEST_ID_BYTES_MAX) {
         return Err(invalid(format!(
-            "--request-id: expected 1 to {REQUEST_ID_BYTES_MAX} printable characters"
+            "the request ID (--request-id, Idempotency-Key) must have 1 to {REQUEST_ID_BYTES_MAX} printable characters"
         )));
     }
     if !fits(&change.actor, ACTOR_BYTES_MAX) || !fits(&change.reason, 1_024) {
@@ -419,7 +420,7 @@ macro_rules! hand_on {
                 let principal = self.principal("Events", &request).await?;
                 let since = self.unconfirmed("Events", &request).await?;
                 let answers = AdminService::events(self, &principal, request.into_inner()).await?;
-                Ok(answer(self.while_authorized(&principal, None, answers), since))
+                Ok(answer(answers, since))
             }
         }
     };

@@ -1,12 +1,13 @@
 //! Reads JSON request bodies within limits, and compresses large responses.
 
 use std::io::Write;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, BodyDataStream, Bytes};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use futures::StreamExt;
+use futures::{Stream, StreamExt, stream};
 use serde_json::Value;
 
 use crate::error::ApiError;
@@ -15,6 +16,9 @@ use crate::error::ApiError;
 const JSON_BYTES_MAX: usize = 1 << 20;
 /// The time within which a JSON body must arrive.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// The most that is read of a refused request's body, and the longest that this may take.
+const DISCARDED_BYTES_MAX: usize = 16 << 20;
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Smaller responses are not worth compressing.
 const COMPRESSED_BYTES_MIN: usize = 8 << 10;
 
@@ -58,6 +62,41 @@ async fn read(body: Body) -> Result<Vec<u8>, ApiError> {
         }
     }
     Ok(bytes)
+}
+
+/// The part of a request body that its handler has not read.
+pub struct Unread(Arc<Mutex<stream::Fuse<BodyDataStream>>>);
+
+impl Unread {
+    /// Returns the body for the handler, and a handle on its rest.
+    pub fn share(body: Body) -> (Body, Unread) {
+        let unread = Unread(Arc::new(Mutex::new(body.into_data_stream().fuse())));
+        (Body::from_stream(unread.stream()), unread)
+    }
+
+    fn stream(&self) -> impl Stream<Item = Result<Bytes, axum::Error>> + use<> {
+        let shared = self.0.clone();
+        stream::poll_fn(move |context| {
+            let mut body = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            body.poll_next_unpin(context)
+        })
+    }
+
+    /// Discards the rest if it is small, and returns whether it has ended. Closing a connection with unread data resets
+    /// it, and many clients then report a broken pipe instead of the refusal.
+    pub async fn discard(self) -> bool {
+        let (mut chunks, mut length) = (self.stream(), 0);
+        let discard = async {
+            while let Some(Ok(chunk)) = chunks.next().await {
+                length += chunk.len();
+                if length > DISCARDED_BYTES_MAX {
+                    return false;
+                }
+            }
+            true
+        };
+        tokio::time::timeout(DISCARD_TIMEOUT, discard).await == Ok(true)
+    }
 }
 
 /// Whether the client accepts gzip.

@@ -65,13 +65,20 @@ impl From<Status> for ApiError {
             Code::Unavailable | Code::Cancelled => (StatusCode::SERVICE_UNAVAILABLE, "E-CONNECT"),
             Code::DeadlineExceeded => (StatusCode::SERVICE_UNAVAILABLE, "E-TIMEOUT"),
             Code::Unimplemented => (StatusCode::CONFLICT, "E-VERSION"),
-            Code::Ok | Code::Unknown | Code::Internal | Code::DataLoss => {
+            Code::DataLoss => (StatusCode::CONFLICT, "E-DAMAGED"),
+            Code::Ok | Code::Unknown | Code::Internal => {
                 (StatusCode::INTERNAL_SERVER_ERROR, "E-INTERNAL")
             }
         };
         let code = status.metadata().get("baton-code");
         let code = code.and_then(|code| code.to_str().ok()).unwrap_or(fallback);
-        ApiError::new(http, code, status.message())
+        let message = match status.code() {
+            Code::Unimplemented => {
+                "a node's release does not support this request; finish the upgrade"
+            }
+            _ => status.message(),
+        };
+        ApiError::new(http, code, message)
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use crate::backend::{Backend, Origin};
+use crate::body::Unread;
 use crate::error::{ApiError, quoted};
 use crate::rest::upload::Spool;
 use crate::session::Sessions;
@@ -168,11 +169,22 @@ impl Server {
             return response.await.map(Body::new);
         }
         request.extensions_mut().insert(Peer(peer));
+        let is_http1 = request.version() < Version::HTTP_2;
+        // Reading would invite a client that waits for `100 Continue` to send its body.
+        let may_discard = !request.headers().contains_key(header::EXPECT);
+        let (parts, body) = request.into_parts();
+        let (body, unread) = Unread::share(body);
+        let request = Request::from_parts(parts, body);
         let handled = AssertUnwindSafe(self.router.oneshot(request)).catch_unwind();
         let mut response = match handled.await {
             Ok(response) => response.into_response(),
             Err(_) => ApiError::internal("the request failed; see the daemon log").into_response(),
         };
+        let is_read = may_discard && unread.discard().await;
+        if is_http1 && !is_read && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            let close = HeaderValue::from_static("close");
+            response.headers_mut().insert(header::CONNECTION, close);
+        }
         headers::add_defaults(response.headers_mut());
         response
     }

@@ -83,6 +83,10 @@ fn node(tree: &Path, programs: &Path) -> anyhow::Result<()> {
             "usr/libexec/baton/package-hook",
         ),
         ("deploy/monitoring", "usr/share/doc/baton/deploy/monitoring"),
+        (
+            "clusterd/console/dist/third-party-licenses.txt",
+            "usr/share/doc/baton/clusterd/console/dist/third-party-licenses.txt",
+        ),
         ("docs", "usr/share/doc/baton/docs"),
         ("ARCHITECTURE.md", "usr/share/doc/baton/ARCHITECTURE.md"),
         ("CONTRIBUTING.md", "usr/share/doc/baton/CONTRIBUTING.md"),

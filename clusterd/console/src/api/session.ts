@@ -36,9 +36,10 @@ export async function oidcLabel() {
 
 /** Returns why the user cannot call an operation now, or `undefined` if they can. The server checks again. */
 export function whyNot(operation: Operation): string | undefined {
-  const [method, , role] = ROUTES[operation];
+  const [method, , role, allowsTags] = ROUTES[operation];
   const held = ROLES.findIndex((name) => name === session.value?.role);
   if (held < ROLES.indexOf(role)) return `Requires the ${role} role`;
+  if (!allowsTags && session.value?.tags.length) return "Requires a token that is not limited to tags";
   if (method === "GET") return undefined;
   if (!reachable.value) return "Unavailable while the node is unreachable";
   if (quorumLost.value) return "Unavailable without a quorum";

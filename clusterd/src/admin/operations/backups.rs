@@ -231,6 +231,9 @@ impl OperationsService {
         if let Some(operation) = self.started_before(&change)? {
             return Ok(operation);
         }
+        if request.from.is_empty() && request.manifest_json.is_empty() {
+            return Err(invalid("`from` must name the volume that holds the backup"));
+        }
         let (from, manifest) = if request.from.is_empty() {
             let manifest = Manifest::parse(&request.backup, request.manifest_json.as_bytes());
             (None, manifest.map_err(backup_status)?)

@@ -13,7 +13,7 @@ use super::{AdminService, Answers};
 use crate::admin::principal::Principal;
 
 /// How often expiry is checked. Changes of the state are noticed at once.
-const EXPIRY_CHECK: Duration = Duration::from_secs(1);
+pub(in crate::admin) const EXPIRY_CHECK: Duration = Duration::from_secs(1);
 
 impl AdminService {
     /// Resolves to the refusal when the caller may no longer make this call, on `vm` if it concerns one.

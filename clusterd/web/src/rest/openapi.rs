@@ -1,5 +1,7 @@
 //! Generates the OpenAPI 3.1 document from the route table and the gRPC contract.
 
+use cluster_model::access::{Bearer, Role, authorise};
+use cluster_model::{Call, Name, Who};
 use serde_json::{Map, Value, json};
 
 use super::contract;
@@ -32,7 +34,7 @@ pub fn document() -> Value {
         "info": {
             "title": "Baton",
             "version": "1",
-            "description": "Manages a Baton cluster. Any node accepts every request. `x-role` is the least role that an operation needs.",
+            "description": "Manages a Baton cluster. Any node accepts every request. `x-role` is the least role that an operation needs, and `x-tagged-tokens` says whether a token that is limited to tags may use it.",
         },
         "security": [{ "token": [] }, { "session": [] }],
         "paths": paths,
@@ -56,6 +58,7 @@ fn operation(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
         "tags": [route.template.split('/').nth(2)],
         "summary": route.summary.map(str::to_owned).or_else(comment),
         "x-role": endpoint.call.role().as_str(),
+        "x-tagged-tokens": allows_tagged_tokens(endpoint.call),
         "x-grpc-method": endpoint.grpc_path,
         "parameters": parameters(endpoint, schemas),
         "responses": responses(endpoint, schemas),
@@ -73,6 +76,18 @@ fn operation(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
             json!({ "content": { "application/json": { "schema": schema } } });
     }
     operation
+}
+
+fn allows_tagged_tokens(call: Call) -> bool {
+    let tagged = Name::new("any").map(|name| {
+        Who::Bearer(Bearer {
+            token: String::new(),
+            role: Role::Admin,
+            tags: [name.clone()].into(),
+            user: name,
+        })
+    });
+    call.concerns_machine() || tagged.is_ok_and(|who| authorise(&who, call, None).is_ok())
 }
 
 fn parameters(endpoint: &Endpoint, schemas: &mut Schemas) -> Vec<Value> {

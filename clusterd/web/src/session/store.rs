@@ -229,7 +229,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let sessions = Sessions::open(directory.path().into()).unwrap();
         let other = sessions.create(record("other", 50), "x").unwrap();
-        let sign_in = |number| {
+        let sign_in = |number: u64| {
             sessions.make_room("ada", 0);
             sessions.create(record("ada", 1_000 + number), "y").unwrap()
         };
