@@ -6,6 +6,8 @@ import type { Page } from "@playwright/test";
 import { button, expect, field, openDialog, test } from "./support/test.ts";
 
 async function expectAccessible(page: Page): Promise<void> {
+  // A new address is rendered by the next frame. Until then, the previous page would pass for it.
+  await page.evaluate(() => new Promise((resolve) => requestAnimationFrame(() => setTimeout(resolve))));
   await expect(page.getByRole("heading", { level: 1 })).toBeVisible();
   await expect(page.getByRole("status", { name: "Loading", exact: true })).toHaveCount(0);
   await expect(page.getByText("Could not load this")).toHaveCount(0);
@@ -40,6 +42,7 @@ test("the sign-in page", async ({ page }) => {
 });
 
 test("every page", async ({ admin: page, cluster }) => {
+  test.slow();
   await cluster.runVm("web", "n1", "--tag", "prod");
   await cluster.ctl("vm", "create", "pc", "--firmware", "bios", "--memory", "64", "--disk", "vol-a:1MiB");
   await cluster.ctl("vm", "snapshot", "create", "web", "before");
@@ -62,6 +65,11 @@ test("every page", async ({ admin: page, cluster }) => {
     "#/vms/missing",
   ];
   for (const address of [...sections, ...objects]) await expectAccessibleWithTabs(page, address);
+
+  // By now, the VM has run long enough to have graphs.
+  await page.goto("/#/vms/web/load");
+  await expect(page.getByRole("img", { name: "Resident memory" })).toContainText(/\d MiB/);
+  await expectAccessible(page);
 
   await page.goto("/#/vms/pc/screen");
   await expect(button(page, "Ctrl+Alt+Del")).toBeEnabled();

@@ -69,6 +69,7 @@ test("creating a VM from a cloud image, and changing it", async ({ admin: page, 
   await field(dialog, "When its node is drained").selectOption("Restart elsewhere");
   await field(dialog, "First boot device").selectOption("CD");
   await applyBothWays(page, cluster, "Save");
+  await expect(page.getByRole("group", { name: "Memory" })).toContainText("1.5 GiB");
 
   await page.getByRole("link", { name: "Hardware" }).click();
   await fill(await openDialog(page, "Add disk"), { Size: "4M" });

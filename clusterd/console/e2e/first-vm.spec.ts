@@ -41,10 +41,7 @@ test("a VM is created, used through a drain and a daemon restart, and restored",
   const serial = await context.newPage();
   const screen = await context.newPage();
   // After the first click, neither console is clicked again: they must keep the focus.
-  const typeOnBoth = async (word: string, key: string) => {
-    await expect(connected(serial)).toBeVisible();
-    await serial.keyboard.type(word);
-    await expect(terminal(serial)).toContainText(word.toUpperCase());
+  const typeOnBoth = async (key: string, word: string) => {
     let before = 0;
     await expect(async () => {
       await expect(connected(screen)).toBeVisible();
@@ -54,6 +51,8 @@ test("a VM is created, used through a drain and a daemon restart, and restored",
     await screen.keyboard.press(key);
     await expect(terminal(serial)).toContainText(`[${key}]`);
     await expect.poll(() => litPixels(screen)).toBeGreaterThan(before);
+    await serial.keyboard.type(word);
+    await expect(terminal(serial)).toContainText(word.toUpperCase());
   };
 
   await test.step("type on the serial console and on the screen", async () => {
@@ -63,30 +62,33 @@ test("a VM is created, used through a drain and a daemon restart, and restored",
     await screen.goto("/#/vms/first/screen");
     await expect(connected(screen)).toBeVisible();
     await screen.locator(".vm-display canvas").click();
-    await typeOnBoth("one", "x");
+    await typeOnBoth("x", "one");
   });
 
   await test.step("drain its node with both consoles open", async () => {
     await page.goto("/#/nodes/n2");
     await openDialog(page, "Drain");
     await expect(rowOf(page, "Drain plan", "first")).toContainText("Live migration");
-    await submit(page, "Start drain");
+    // A key pressed before the screen has reconnected would go to the old node.
+    await Promise.all([screen.waitForEvent("websocket"), submit(page, "Start drain")]);
     await expect(page.getByText("Safe to power off", { exact: true })).toBeVisible();
     expect((await cluster.vm("first")).node).not.toBe("n2");
-    await typeOnBoth("two", "y");
+    await typeOnBoth("y", "two");
     await openDialog(page, "Uncordon");
     await submit(page, "Uncordon");
   });
 
   await test.step("restart the daemon that serves the consoles", async () => {
+    // On n1, the VM would fail over if the restart were slow.
+    await cluster.ctl("migrate", "first", "--to", "n2");
     await cluster.killDaemon("n1");
     await expect(connected(serial)).toBeHidden();
     await expect(connected(screen)).toBeHidden();
     await cluster.restart("n1");
     await cluster.untilUp("n1");
-    await typeOnBoth("three", "z");
+    await typeOnBoth("z", "three");
     // No output is lost or repeated, and the guest has not rebooted.
-    await expect(terminal(serial)).toHaveText(/^echo guest ready\s*ONE\[x\]TWO\[y\]THREE\[z\]\s*$/);
+    await expect(terminal(serial)).toHaveText(/^echo guest ready\s*\[x\]ONE\[y\]TWO\[z\]THREE\s*$/);
   });
 
   await test.step("leave each console with the keyboard", async () => {
@@ -96,7 +98,7 @@ test("a VM is created, used through a drain and a daemon restart, and restored",
     await expect(button(screen, "Ctrl+Alt+Del")).toBeFocused();
     // The BIOS reboots on these keys.
     await screen.keyboard.press("Enter");
-    await expect(terminal(serial)).toHaveText(/\[z\].*echo guest ready/s);
+    await expect(terminal(serial)).toHaveText(/THREE.*echo guest ready/s);
     await screen.close();
     await serial.close();
   });

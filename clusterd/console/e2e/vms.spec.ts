@@ -82,18 +82,19 @@ test("a test guest is created, migrated, grown, reverted and cloned", async ({ a
   await submit(page, "Revert");
   await expect(snapshot).toContainText("Revert pending");
   expect(await cluster.vm("demo")).toMatchObject({ state: "stopped", reverts_to: "good" });
+  await button(snapshot, "Cancel revert").click();
+  await expect(snapshot).not.toContainText("Revert pending");
 });
 
 test("markup in text from users stays text", async ({ admin: page, cluster }) => {
   const markup = '<img src="/injected"><b id="injected">bold</b>';
   await cluster.ctl("drain", "n3", "--reason", markup, "--yes");
-  const staysText = async () => {
+  const titles = { audit: "Audit log", events: "Events", [`vms/${encodeURIComponent(markup)}`]: markup };
+  for (const [path, title] of Object.entries(titles)) {
+    await page.goto(`/#/${path}`);
+    await expect(page.getByRole("heading", { level: 1 })).toHaveText(title);
     await expect(page.getByRole("main")).toContainText(markup);
     await expect(page.locator('#injected, img[src="/injected"]')).toHaveCount(0);
-  };
-  for (const path of ["audit", "events", `vms/${encodeURIComponent(markup)}`]) {
-    await page.goto(`/#/${path}`);
-    await staysText();
   }
 
   await cluster.ctl("uncordon", "n3");

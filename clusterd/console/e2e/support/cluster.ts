@@ -35,8 +35,8 @@ export class Cluster {
       ...["dev", "up", "--folder", cluster.folder],
     );
     cluster.addresses = new Map(nodes.map((node) => [node.name, node.address]));
-    // Tests assert where VMs run.
-    await cluster.ctl("cluster", "set", "balance_auto=false");
+    // Tests assert where VMs run, and kill the same node several times.
+    await cluster.ctl("cluster", "set", "balance_auto=false", "losses_max=20");
     return cluster;
   }
 

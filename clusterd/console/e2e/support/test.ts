@@ -101,18 +101,23 @@ export async function openDialog(page: Page, ...buttons: string[]): Promise<Loca
   return page.getByRole("dialog");
 }
 
+/** A form is invalid until its lists, such as the volumes, have loaded. */
+async function press(page: Page, action: string): Promise<void> {
+  await expect(page.locator("dialog form :invalid")).toHaveCount(0);
+  await button(page.getByRole("dialog"), action).click();
+}
+
 /** Submits the open dialog, and waits until it has closed. */
 export async function submit(page: Page, action: string): Promise<void> {
-  await button(page.getByRole("dialog"), action).click();
+  await press(page, action);
   // Unlike `toBeHidden`, this reports the refusal that the dialog shows.
   await expect.poll(() => page.getByRole("dialog").allInnerTexts(), { intervals: [100] }).toEqual([]);
 }
 
 /** Submits the open dialog, and waits until the operation that it starts has succeeded. */
 export async function submitOperation(page: Page, action: string): Promise<void> {
-  const dialog = page.getByRole("dialog");
-  await button(dialog, action).click();
-  await expect(dialog).toContainText("Succeeded");
+  await press(page, action);
+  await expect(page.getByRole("dialog")).toContainText("Succeeded");
   await submit(page, "Close");
 }
 

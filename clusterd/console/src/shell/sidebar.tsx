@@ -1,9 +1,11 @@
 // The main navigation. In a narrow window, it is a drawer.
 import { cluster } from "../api/state";
-import { number } from "../lib/format";
 import { href } from "../lib/router";
 import logo from "./logo.svg?no-inline";
 import { GROUPS } from "./sections";
+
+/** A longer count would wrap the title beside it. */
+const COMPACT = new Intl.NumberFormat("en-US", { notation: "compact" });
 
 export const SIDEBAR_ID = "sidebar";
 
@@ -36,7 +38,7 @@ export function Sidebar({ current }: { current: string }) {
             <a key={path} href={href(path)} aria-current={path === current ? "page" : undefined}>
               <Icon />
               {title}
-              {!!counts[path] && <small aria-hidden="true">{number(counts[path])}</small>}
+              {!!counts[path] && <small aria-hidden="true">{COMPACT.format(counts[path])}</small>}
             </a>
           ))}
         </div>

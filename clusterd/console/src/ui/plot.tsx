@@ -11,6 +11,10 @@ const BINARY_STEPS = Array.from({ length: 50 }, (_, power) => 2 ** power);
 
 const dataOf = ({ x, series }: ChartProps): uPlot.AlignedData => [x, ...series.map(({ values }) => values)];
 
+/** One line, because uPlot's own labels have the date on a second one. */
+const clockTime = (stepS: number) => (seconds: number) =>
+  new Date(seconds * 1000).toLocaleTimeString(undefined, { timeStyle: stepS < 60 ? "medium" : "short" });
+
 export default function Plot(props: ChartProps) {
   const container = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | undefined>(undefined);
@@ -61,10 +65,10 @@ function options({ series, format, formatX, binary, max, height }: ChartProps, e
       {
         ...axis,
         grid: { show: false },
-        space: 80,
+        space: 100,
         size: 32,
         gap: 8,
-        ...(formatX && { values: (_, ticks) => ticks.map(formatX) }),
+        values: (_plot, ticks, _axis, _space, step) => ticks.map(formatX ?? clockTime(step)),
       },
       { ...axis, size: 76, values: (_, ticks) => ticks.map(format), ...(binary && { incrs: BINARY_STEPS }) },
     ],

@@ -75,14 +75,11 @@ export function followMigration(started: Schema<"MigrationView"> | null) {
 
 function MigrationDialog({ started }: { started: Schema<"MigrationView"> }) {
   const migration = useQuery("MigrationGet", { path: { migration: started.id } }, PROGRESS).data ?? started;
-  const { vm, state, to, remote, in_place, measured, blackout_us, total_us } = migration;
+  const { vm, state, to, in_place, measured, blackout_us, total_us } = migration;
   return (
     <Dialog title={`Migration of ${started.vm}`}>
       {state === "cut-over" && (
-        <Notice
-          tone="ok"
-          title={in_place ? `The disks of ${vm} have moved` : `${started.vm} is now on ${remote || to}`}
-        >
+        <Notice tone="ok" title={in_place ? `The disks of ${vm} have moved` : `${started.vm} is now on ${to}`}>
           {measured && `It took ${microseconds(total_us)}, with ${microseconds(blackout_us)} of downtime.`}
         </Notice>
       )}
@@ -108,7 +105,7 @@ export function MigrationStatus({ migration }: { migration: Schema<"MigrationVie
       <div class="row spread">
         <span>
           <strong>
-            {from} → {remote || to || "a suitable node"}
+            {from} → {to || remote || "a suitable node"}
           </strong>{" "}
           <span class="muted">
             {state === "queued" ? "queued" : stage}

@@ -41,14 +41,24 @@ export function Snapshots({ vm }: { vm: Vm }) {
       kind: "actions",
       cell: (snapshot) => (
         <>
-          <Button
-            small
-            operation="SnapshotRevert"
-            disabled={!canStart(vm) && "Stop the VM first"}
-            onClick={() => openDialog(<RevertDialog vm={vm} snapshot={snapshot} />)}
-          >
-            Revert
-          </Button>
+          {snapshot.name === vm.reverts_to ? (
+            <Button
+              small
+              operation="SnapshotCancelRevert"
+              onClick={() => call("SnapshotCancelRevert", { path: { vm: vm.name } })}
+            >
+              Cancel revert
+            </Button>
+          ) : (
+            <Button
+              small
+              operation="SnapshotRevert"
+              disabled={!canStart(vm) && "Stop the VM first"}
+              onClick={() => openDialog(<RevertDialog vm={vm} snapshot={snapshot} />)}
+            >
+              Revert
+            </Button>
+          )}
           <Button
             small
             operation="SnapshotDelete"

@@ -50,6 +50,8 @@ export function VmList() {
     () => ({
       states: distinct(all?.map((vm) => vm.state) ?? []),
       nodes: distinct(all?.map((vm) => vm.node) ?? []),
+      // Only a guest agent reports them.
+      addresses: all?.some((vm) => vm.addresses.length > 0),
       tags: distinct(all?.flatMap((vm) => vm.spec?.tags ?? []) ?? []),
     }),
     [all],
@@ -123,7 +125,7 @@ export function VmList() {
             <Table
               label="Virtual machines"
               rows={rows}
-              columns={columns(moving)}
+              columns={columns(moving).filter(({ title }) => title !== "Address" || present.addresses)}
               rowKey={(vm) => vm.id}
               sortBy="Name"
               empty={length === 0 ? none : noMatch}
@@ -138,10 +140,10 @@ export function VmList() {
 function columns(moving: Map<string, Schema<"MigrationView">>): Column<VmSummary>[] {
   return [
     { title: "Name", value: (vm) => vm.name, cell: (vm) => <ObjectLink kind="vm" name={vm.name} /> },
-    { title: "State", width: "130px", value: (vm) => vm.state, cell: (vm) => <StateBadge state={vm.state} /> },
+    { title: "State", width: "116px", value: (vm) => vm.state, cell: (vm) => <StateBadge state={vm.state} /> },
     {
       title: "Node",
-      width: "230px",
+      width: "220px",
       value: (vm) => vm.node,
       cell: (vm) => <Place vm={vm} migration={moving.get(vm.name)} />,
     },
@@ -178,7 +180,7 @@ function Place({ vm, migration }: { vm: VmSummary; migration: Schema<"MigrationV
   return (
     <span class="vm-moving">
       <a href={href("migrations", migration.id)}>
-        {migration.from} → {migration.remote || migration.to}
+        {migration.from} → {migration.to || migration.remote}
       </a>
       <MigrationProgress migration={migration} />
     </span>

@@ -1,6 +1,6 @@
 // Shows a VM's serial port with xterm.js, and reconnects when the daemon restarts. Loaded on demand.
 //
-// The server follows migrations itself. It starts every connection with the guest's recent output.
+// The server follows migrations itself.
 
 import { FitAddon } from "@xterm/addon-fit";
 import { Terminal } from "@xterm/xterm";
@@ -8,17 +8,15 @@ import "@xterm/xterm/css/xterm.css";
 
 import { afterClose, openSocket, Retry, type LinkState, type Session } from "./link";
 import { strictDocument } from "./strict-document";
+import { Transcript } from "./transcript";
 
-/** At least as much as the server repeats at the start of a connection. */
-const REMEMBERED_BYTES_MAX = 64 * 1024;
+/** Output that arrives this soon after the first message of a connection may be old. */
+const REPLAY_MS = 500;
 const SCROLLBACK_LINES = 5000;
 /** Must match `.vm-display` in vm.css. */
 const BACKGROUND = "#0b0e14";
 /** Output that the terminal has yet to draw. Beyond this, a guest that floods its port loses output, not the page. */
 const PENDING_BYTES_MAX = 8 * 1024 * 1024;
-
-/** Maps each byte to one character. */
-const byteText = new TextDecoder("latin1");
 
 export class SerialSession implements Session {
   private readonly terminal = new Terminal({
@@ -34,9 +32,9 @@ export class SerialSession implements Session {
     this.connect();
   });
   private socket: WebSocket | undefined;
-  private remembered = "";
+  private readonly transcript = new Transcript();
   private pendingBytes = 0;
-  private replaying = false;
+  private pendingOldWrites = 0;
 
   constructor(
     private readonly vm: string,
@@ -49,7 +47,7 @@ export class SerialSession implements Session {
     this.terminal.textarea?.setAttribute("aria-label", "Serial input");
     this.terminal.onData((text) => {
       // Old output may contain queries, such as for the cursor position. An answer now would be typed into a shell.
-      if (!(this.replaying && text.startsWith("\x1b"))) this.send(new TextEncoder().encode(text));
+      if (!(this.pendingOldWrites > 0 && text.startsWith("\x1b"))) this.send(new TextEncoder().encode(text));
     });
     this.terminal.onBinary((text) => {
       this.send(Uint8Array.from(text, (character) => character.charCodeAt(0)));
@@ -63,14 +61,15 @@ export class SerialSession implements Session {
 
   private connect(): void {
     const socket = (this.socket = openSocket("VmConsole", this.vm));
-    let first = true;
+    let firstAt: number | undefined;
+    this.transcript.reconnected();
     socket.onopen = () => {
       this.report({ phase: "connected" });
     };
     socket.onmessage = (event: MessageEvent<ArrayBuffer>) => {
       this.retry.succeeded();
-      this.show(new Uint8Array(event.data), first);
-      first = false;
+      firstAt ??= event.timeStamp;
+      this.show(this.transcript.add(new Uint8Array(event.data)), event.timeStamp - firstAt < REPLAY_MS);
     };
     socket.onclose = (event) => {
       this.report(afterClose(event));
@@ -78,18 +77,13 @@ export class SerialSession implements Session {
     };
   }
 
-  private show(received: Uint8Array, isReplay: boolean): void {
-    const bytes = isReplay ? received.subarray(overlap(this.remembered, byteText.decode(received))) : received;
+  private show(bytes: Uint8Array, mayBeOld: boolean): void {
     if (this.pendingBytes > PENDING_BYTES_MAX) return;
-    this.remembered += byteText.decode(bytes);
-    if (this.remembered.length > 2 * REMEMBERED_BYTES_MAX) {
-      this.remembered = this.remembered.slice(-REMEMBERED_BYTES_MAX);
-    }
     this.pendingBytes += bytes.length;
-    this.replaying ||= isReplay;
+    if (mayBeOld) this.pendingOldWrites++;
     this.terminal.write(bytes, () => {
       this.pendingBytes -= bytes.length;
-      if (isReplay) this.replaying = false;
+      if (mayBeOld) this.pendingOldWrites--;
     });
   }
 
@@ -108,12 +102,4 @@ export class SerialSession implements Session {
     this.resizes.disconnect();
     this.terminal.dispose();
   }
-}
-
-/** The length of the longest start of `next` with which `shown` ends. */
-function overlap(shown: string, next: string): number {
-  for (let length = Math.min(shown.length, next.length); length > 0; length--) {
-    if (shown[shown.length - length] === next[0] && shown.endsWith(next.slice(0, length))) return length;
-  }
-  return 0;
 }
