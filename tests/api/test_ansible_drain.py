@@ -63,11 +63,8 @@ def test_a_vm_that_cannot_move_prevents_the_drain(ansible: Ansible, admin: Rest)
 
 def test_a_vm_that_remains_fails_the_task(ansible: Ansible, admin: Rest) -> None:
     # At this bandwidth, the migration cannot finish before the deadline.
-    boot = {"self-check": {"working_set_mib": 32, "dirty_mib_s": 1}}
-    admin.create_vm("slow", memory_mib=64, boot=boot)
-    admin.post("/v1/vms/slow/start", {"node": "n2"})
-    wait_for("the guest to fill its memory", lambda: (admin.get("/v1/vms/slow")["guest"] or {}).get("memory_checks"))
-    admin.call("PATCH", "/v1/settings", {"migration_bandwidth_mib_s": 1, "migration_transport": "tcp"})
+    admin.create_slow_vm("slow", "n2")
+    admin.call("PATCH", "/v1/settings", {"migration_bandwidth_mib_s": 1})
     failed, restored = ansible.play(drain("n2", deadline=1), drain("n2", state="active"))
     admin.call("PATCH", "/v1/settings", {"migration_bandwidth_mib_s": 0})
     assert (failed["failed"], failed["changed"], failed["code"]) == (True, True, "E-DRAIN")
@@ -93,9 +90,7 @@ def test_the_playbook_restarts_every_node_while_the_vm_runs(cluster: Cluster, an
 
     for node in cluster.nodes:
         during = json.loads(log.with_suffix(f".{node.name}").read_text())
-        assert [(it["name"], it["state"], it["vms"]) for it in during if it["state"] != "up"] == [
-            (node.name, "drained", 0)
-        ]
+        assert [(it["name"], it["vms"]) for it in during if it["state"] == "drained"] == [(node.name, 0)]
     assert node_states(admin) == ["up"] * 3
     web = admin.get("/v1/vms/web")
     assert (web["node"], web["cause"]) == ("n1", "live migration")

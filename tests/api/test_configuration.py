@@ -10,6 +10,7 @@ import requests
 from harness.certificates import self_signed
 from harness.cluster import PROGRAMS, Cluster, dev_cluster
 from harness.forwarder import forwarded_port
+from harness.grpc_client import Stubs, open_channel
 from harness.programs import run_program
 from harness.rest import Rest
 from harness.waiting import wait_for
@@ -26,12 +27,14 @@ def served_certificate(port: int) -> str:
         return ssl.DER_cert_to_PEM_cert(tls.getpeercert(binary_form=True) or b"")
 
 
-def assert_cluster_works(cluster: Cluster, vm: str) -> None:
-    """clusterctl and the nodes must still get the cluster's certificate."""
+def assert_cluster_works(cluster: Cluster, stubs: Stubs, vm: str) -> None:
+    """clusterctl, other gRPC clients and the nodes must still get the cluster's certificate."""
     cluster.ctl("--server", cluster.node("n2").address, "--token", cluster.token, "vm", "create", vm, "--no-start")
+    with open_channel(cluster, cluster.node("n1").address, cluster.token) as channel:
+        assert stubs.AdminStub(channel).VmList(stubs.admin.VmListRequest(name=vm)).vms
 
 
-def test_an_own_certificate_is_served_and_reloaded(tmp_path: Path) -> None:
+def test_an_own_certificate_is_served_and_reloaded(stubs: Stubs, tmp_path: Path) -> None:
     certificate, key = tmp_path / "web.crt", tmp_path / "web.key"
 
     def install(pair: tuple[bytes, bytes]) -> None:
@@ -44,7 +47,7 @@ def test_an_own_certificate_is_served_and_reloaded(tmp_path: Path) -> None:
     with dev_cluster(nodes=2, config=config) as cluster, forwarded_port(cluster.node("n1")) as port:
         url = f"https://localhost:{port}"
         assert Rest(url, certificate, cluster.token).get("/v1/cluster")["quorum"]
-        assert_cluster_works(cluster, "first")
+        assert_cluster_works(cluster, stubs, "first")
 
         # A renewal writes one file after the other. Until both match, the old pair stays in use.
         certificate.write_bytes(second[0])
@@ -52,7 +55,7 @@ def test_an_own_certificate_is_served_and_reloaded(tmp_path: Path) -> None:
         install(second)
         wait_for("the new certificate", lambda: served_certificate(port) == second[0].decode())
         assert Rest(url, certificate, cluster.token).get("/v1/cluster")["quorum"]
-        assert_cluster_works(cluster, "second")
+        assert_cluster_works(cluster, stubs, "second")
 
 
 def test_without_web_only_grpc_is_served() -> None:

@@ -1,6 +1,6 @@
 """schemathesis finds no server error, and no response that contradicts /v1/openapi.json.
 
-BATON_FUZZ_EXAMPLES sets the number of requests for each route, and BATON_FUZZ_SEED the seed.
+Each route gets the boundary values of its fields, and BATON_FUZZ_EXAMPLES random requests from BATON_FUZZ_SEED.
 """
 
 import os
@@ -60,7 +60,16 @@ def test_generated_requests_conform(cluster: Cluster, admin: Rest, tmp_path: Pat
     command = [str(Path(sys.executable).with_name("schemathesis")), "run", f"{admin.url}/v1/openapi.json"]
     command += ["--tls-verify", str(cluster.ca_file), "--header", f"Authorization: Bearer {cluster.token}"]
     command += ["--checks", CHECKS, "--exclude-path-regex", EXCLUDED_PATHS, "--max-redirects", "0"]
-    command += ["--phases", "fuzzing", "--max-examples", EXAMPLES, "--seed", SEED, "--generation-database", "none"]
+    command += [
+        "--phases",
+        "coverage,fuzzing",
+        "--max-examples",
+        EXAMPLES,
+        "--seed",
+        SEED,
+        "--generation-database",
+        "none",
+    ]
     command += ["--suppress-health-check", "all", "--request-timeout", "120", "--no-shrink", "--no-color"]
     command += ["--warnings", "off"]
     result = subprocess.run(command, env=environment, cwd=tmp_path, capture_output=True, text=True)

@@ -110,9 +110,9 @@ def test_an_operation_can_be_followed_on_another_node(cluster: Cluster, admin: R
 
 
 def test_a_wait_times_out_and_an_operation_is_cancelled(admin: Rest) -> None:
-    # At this bandwidth, the migration would take more than a minute.
-    admin.create_vm("slow", start=True)
-    migration = admin.post("/v1/vms/slow/migrate", {"bandwidth_max_bytes_s": 1 << 14})["migration"]["id"]
+    # At this bandwidth, the migration would take minutes.
+    admin.create_slow_vm("slow", "n1")
+    migration = admin.post("/v1/vms/slow/migrate", {"bandwidth_max_bytes_s": 1 << 17})["migration"]["id"]
     assert admin.get(f"/v1/operations/{migration}/wait", timeout_s=1)["state"] in ("queued", "running")
     admin.post(f"/v1/operations/{migration}/cancel")
     assert admin.get(f"/v1/operations/{migration}/wait", timeout_s=60)["state"] == "cancelled"
@@ -141,3 +141,13 @@ def test_a_change_is_audited(cluster: Cluster, admin: Rest, node: str, credentia
     assert (record["actor"], record["method"], record["reason"]) == ("ann", "VmCreate", "ticket <42> & more")
     assert record["request"] == f"api/{name}"
     assert "127.0.0.1" in record["from"]
+
+
+def test_a_new_token_works_and_is_listed_on_every_node_at_once(cluster: Cluster, admin: Rest) -> None:
+    # Repeated, because a follower is only sometimes behind.
+    others = [cluster.anonymous(node) for node in ("n2", "n3")]
+    for number in range(20):
+        token = admin.create_token("admin", user=f"user-{number}")
+        for other in others:
+            listed = other.call("GET", "/v1/tokens", headers={"Authorization": f"Bearer {token['token']}"})["tokens"]
+            assert token["id"] in [it["id"] for it in listed]

@@ -7,6 +7,7 @@ import pytest
 
 from harness.cluster import VOLUME, Cluster, dev_cluster
 from harness.rest import Rest, error_of
+from harness.waiting import wait_for
 
 VM_NAMES = [f"vm-{number}" for number in range(5)]
 
@@ -91,7 +92,10 @@ def comparable(value: Any) -> Any:
     ],
 )
 def test_json_agrees_with_clusterctl(cluster: Cluster, admin: Rest, path: str, key: str | None, command: str) -> None:
-    reply = admin.get(path)
-    actual = reply[key] if key else reply
+    def read_while_unchanged() -> tuple[Any, Any] | None:
+        before, printed, after = admin.get(path), cluster.ctl(*command.split()), admin.get(path)
+        return (after[key] if key else after, printed) if comparable(before) == comparable(after) else None
+
+    actual, printed = wait_for("a stable reply", read_while_unchanged)
     assert actual
-    assert comparable(actual) == comparable(cluster.ctl(*command.split()))
+    assert comparable(actual) == comparable(printed)

@@ -72,8 +72,9 @@ def verdict(status: int) -> str:
     return {401: "unauthenticated", 403: "denied"}.get(status, "allowed" if status < 500 else f"status {status}")
 
 
-def test_the_document_names_the_least_role(routes: list[Route]) -> None:
-    assert {str(it): it.operation["x-role"] for it in routes} == {str(it): it.role for it in routes}
+def test_the_document_says_who_may_use_each_route(routes: list[Route]) -> None:
+    documented = {str(it): (it.operation["x-role"], it.operation["x-tagged-tokens"]) for it in routes}
+    assert documented == {str(it): (it.role, it.allows_tags) for it in routes}
 
 
 @pytest.mark.parametrize("token", [None, "BT1.invalid"])

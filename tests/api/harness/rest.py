@@ -56,6 +56,15 @@ class Rest:
 
         return wait_for(f"{name} to be {state}", probe)
 
+    def create_slow_vm(self, name: str, node: str) -> None:
+        """Starts a VM that has 32 MiB to transfer, so that a bandwidth limit makes its migration last."""
+        boot = {"self-check": {"working_set_mib": 32, "dirty_mib_s": 1}}
+        self.create_vm(name, memory_mib=64, boot=boot, migration_transport="tcp")
+        self.post(f"/v1/vms/{name}/start", {"node": node})
+        wait_for(
+            "the guest to fill its memory", lambda: (self.get(f"/v1/vms/{name}")["guest"] or {}).get("memory_checks")
+        )
+
     def delete_vm(self, name: str) -> None:
         self.post(f"/v1/vms/{name}/stop", {"force": True})
         self.wait_for_vm(name, "stopped")
