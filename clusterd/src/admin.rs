@@ -42,6 +42,7 @@ mod tests;
 mod tokens;
 mod upgrade;
 pub mod views;
+mod visibility;
 mod vms;
 mod volume_security;
 mod volumes;

@@ -10,6 +10,7 @@ use tonic::{Code, Status};
 use super::error::invalid;
 use super::principal::Principal;
 use super::service::{AdminService, asked, name};
+use super::visibility::Hidden;
 use super::volume_security::Security;
 use crate::node::OldVolume;
 
@@ -80,9 +81,15 @@ impl AdminService {
 
     pub(super) async fn cluster_status(
         &self,
-        _: &Principal,
+        principal: &Principal,
         _: ClusterStatusRequest,
     ) -> Result<ClusterStatusReply, Status> {
+        let mut status = self.status().await?;
+        Hidden::from(principal, &self.state()).filter_status(&mut status);
+        Ok(status)
+    }
+
+    async fn status(&self) -> Result<ClusterStatusReply, Status> {
         self.cluster_state()?;
         let quorum = self.backend.confirm().await.is_ok();
         let state = self.cluster_state()?;

@@ -20,6 +20,7 @@ use super::plans::stranded_warning;
 use super::principal::Principal;
 use super::service::{AdminService, asked, node_named};
 use super::views;
+use super::visibility::Hidden;
 
 /// How long a node with a vote may take to leave: another has to catch up and get it.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,16 +28,17 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 impl AdminService {
     pub(super) async fn node_list(
         &self,
-        _: &Principal,
+        principal: &Principal,
         _: NodeListRequest,
     ) -> Result<NodeListReply, Status> {
         let state = self.cluster_state()?;
         let soft = self.backend.soft_of(&[]).await;
         let leader = self.backend.raft().and_then(|raft| raft.leadership.leader);
+        let hidden = Hidden::from(principal, &state);
         let nodes = state
             .nodes
             .values()
-            .map(|node| views::node(&state, &soft, leader, node))
+            .map(|node| hidden.filter_node(views::node(&state, &soft, leader, node)))
             .collect();
         Ok(NodeListReply { nodes })
     }
@@ -136,9 +138,15 @@ impl AdminService {
 
     pub(super) async fn node_drain_status(
         &self,
-        _: &Principal,
+        principal: &Principal,
         request: NodeDrainStatusRequest,
     ) -> Result<DrainStatus, Status> {
+        let mut status = self.drain_status(request).await?;
+        Hidden::from(principal, &self.state()).filter_drain(&mut status);
+        Ok(status)
+    }
+
+    async fn drain_status(&self, request: NodeDrainStatusRequest) -> Result<DrainStatus, Status> {
         let state = self.cluster_state()?;
         let node = node_named(&state, &request.node)?;
         let mut status = DrainStatus {

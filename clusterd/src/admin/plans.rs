@@ -13,6 +13,7 @@ use tonic::Status;
 use super::error::{invalid, rejected};
 use super::principal::Principal;
 use super::service::{AdminService, asked, node_named};
+use super::visibility::Hidden;
 
 impl AdminService {
     pub(super) async fn node_drain(
@@ -88,10 +89,12 @@ impl AdminService {
 
     pub(super) async fn balance_status(
         &self,
-        _: &Principal,
+        principal: &Principal,
         _: BalanceStatusRequest,
     ) -> Result<BalancePlan, Status> {
-        Ok(self.balance().await?.1)
+        let (_, mut plan) = self.balance().await?;
+        Hidden::from(principal, &self.state()).filter_balance(&mut plan);
+        Ok(plan)
     }
 
     pub(super) async fn balance_run(

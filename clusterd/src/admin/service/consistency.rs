@@ -6,6 +6,7 @@ use tonic::{Code, Request, Status};
 
 use super::AdminService;
 use crate::admin::error::status;
+use crate::admin::principal::Principal;
 use crate::trust::{Caller, Credential};
 
 impl AdminService {
@@ -30,8 +31,13 @@ impl AdminService {
         let caller = request.extensions().get::<Caller>();
         let is_forwarded = caller.is_some_and(|it| matches!(it.shown, Credential::Node(_)));
         let is_exempt = !reads || is_about_this_node(call) || is_forwarded || has(STALE_OK);
-        if is_exempt || self.backend.confirm().await.is_ok() {
+        if is_exempt {
             return Ok(None);
+        }
+        if self.backend.confirm().await.is_ok() {
+            // Catching up may have applied the revocation of the caller's token.
+            return Principal::prove(name, request, &self.state(), self.backend.wall_ms())
+                .map(|_| None);
         }
         Err(status(
             Code::Unavailable,
