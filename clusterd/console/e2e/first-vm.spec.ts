@@ -127,4 +127,10 @@ test("a VM is created, used through a drain and a daemon restart, and restored",
     await page.keyboard.type("?");
     await expect(terminal(page)).toContainText("<onetwothree>");
   });
+
+  await test.step("the guest's colors are shown, and its markup is not", async () => {
+    await page.keyboard.insertText("\x1b[38;2;255;0;0m<b>red</b>?");
+    await expect(terminal(page).getByText("<b>red</b>").last()).toHaveCSS("color", "rgb(255, 0, 0)");
+    await expect(terminal(page).locator("b")).toHaveCount(0);
+  });
 });

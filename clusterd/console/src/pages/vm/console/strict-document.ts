@@ -2,6 +2,13 @@
 
 const nonce = document.querySelector<HTMLMetaElement>('meta[name="csp-nonce"]')?.content ?? "";
 
+// xterm.js writes 24-bit colors to the style attribute of spans, which it creates with the real document.
+// The policy allows the same through the CSSOM. No other code sets that attribute.
+HTMLSpanElement.prototype.setAttribute = function (name, value) {
+  if (name === "style") this.style.cssText = value;
+  else Element.prototype.setAttribute.call(this, name, value);
+};
+
 function createElement(tag: string): HTMLElement {
   const element = document.createElement(tag);
   if (tag === "div") {
@@ -10,12 +17,6 @@ function createElement(tag: string): HTMLElement {
       if (child instanceof HTMLStyleElement) child.nonce = nonce;
       element.append(child);
       return child;
-    };
-  } else if (tag === "span") {
-    // xterm.js writes 24-bit colors to the attribute. The policy allows the same through the CSSOM.
-    element.setAttribute = (name, value) => {
-      if (name === "style") element.style.cssText = value;
-      else Element.prototype.setAttribute.call(element, name, value);
     };
   }
   return element;
