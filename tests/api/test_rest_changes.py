@@ -143,7 +143,7 @@ def test_a_change_is_audited(cluster: Cluster, admin: Rest, node: str, credentia
     assert "127.0.0.1" in record["from"]
 
 
-def test_a_new_token_works_and_is_listed_on_every_node_at_once(cluster: Cluster, admin: Rest) -> None:
+def test_a_token_is_valid_and_then_revoked_on_every_node_at_once(cluster: Cluster, admin: Rest) -> None:
     # Repeated, because a follower is only sometimes behind.
     others = [cluster.anonymous(node) for node in ("n2", "n3")]
     for number in range(20):
@@ -151,3 +151,7 @@ def test_a_new_token_works_and_is_listed_on_every_node_at_once(cluster: Cluster,
         for other in others:
             listed = other.call("GET", "/v1/tokens", headers={"Authorization": f"Bearer {token['token']}"})["tokens"]
             assert token["id"] in [it["id"] for it in listed]
+        admin.call("DELETE", f"/v1/tokens/{token['id']}")
+        for other in others:
+            response = other.request("GET", "/v1/vms", headers={"Authorization": f"Bearer {token['token']}"})
+            assert response.status_code == 401
