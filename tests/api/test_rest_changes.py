@@ -57,6 +57,17 @@ def test_a_repeated_key_returns_the_first_result_on_any_node(cluster: Cluster) -
     assert error_of(other)[1] == "E-REQUEST"
 
 
+def test_a_key_cannot_be_reused_for_another_action(admin: Rest) -> None:
+    admin.create_vm("toggled")
+    key = {"Idempotency-Key": "toggle"}
+    admin.post("/v1/vms/toggled/stop", headers=key)
+    assert error_of(admin.request("POST", "/v1/vms/toggled/start", headers=key)) == (409, "E-REQUEST")
+
+
+def test_a_missing_backup_volume_is_named_in_the_error(admin: Rest) -> None:
+    assert "`from`" in admin.request("GET", "/v1/backups").json()["error"]["message"]
+
+
 def test_a_repeated_key_does_not_undo_a_later_change(admin: Rest) -> None:
     admin.create_vm("replayed")
     first = {"Idempotency-Key": "first-priority", "If-Match": admin.request("GET", "/v1/vms/replayed").headers["ETag"]}

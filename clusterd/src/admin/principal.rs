@@ -21,6 +21,10 @@ const FOR_LOCAL: &str = "baton-for-local";
 /// Images and kernels that a person who is no admin may name lie here, on every node.
 const IMAGE_FOLDER: &str = "/var/lib/baton/images/";
 
+/// From this format level, a request's digest covers its call, because a start and a stop have the same encoding. Below
+/// it, an older node must recognize a retry.
+const CALL_IN_DIGEST_LEVEL: u32 = 3;
+
 /// The authenticated caller of an API call. Handlers receive it as an argument, and
 /// only [`Principal::prove`] creates one.
 #[derive(Clone, Debug)]
@@ -57,7 +61,10 @@ impl Principal {
             call,
             from: caller.from,
             credential,
-            content: 0,
+            content: match state.level >= CALL_IN_DIGEST_LEVEL {
+                true => xxhash_rust::xxh3::xxh3_64(call.as_str().as_bytes()),
+                false => 0,
+            },
             warning: Arc::default(),
         };
         // What narrowed tokens may do to a machine is looked at where the machine is known.
@@ -83,7 +90,7 @@ impl Principal {
     /// The same who asks for that: a request that is repeated says the same again.
     pub(super) fn with_content(self, request: &impl Message) -> Principal {
         Principal {
-            content: xxhash_rust::xxh3::xxh3_64(&request.encode_to_vec()),
+            content: self.content ^ xxhash_rust::xxh3::xxh3_64(&request.encode_to_vec()),
             ..self
         }
     }

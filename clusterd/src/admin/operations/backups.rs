@@ -20,6 +20,8 @@ use crate::admin::{Principal, spec};
 use crate::operations::repository;
 use crate::volume_files::VolumeFiles;
 
+const NO_SOURCE: &str = "`from` must name the volume that holds the backups";
+
 /// A page of backups ends with the VM at which it reaches this many.
 const PAGE_MIN: usize = 1_000;
 
@@ -102,6 +104,9 @@ enum Place {
 
 impl OperationsService {
     async fn locate(&self, principal: &Principal, from: &str) -> Result<Place, Status> {
+        if from.is_empty() {
+            return Err(invalid(NO_SOURCE));
+        }
         let (member, state) = (self.member()?, self.admin.cluster_state()?);
         let me = member.me.node;
         let repository = if from.contains(':') {
@@ -232,7 +237,7 @@ impl OperationsService {
             return Ok(operation);
         }
         if request.from.is_empty() && request.manifest_json.is_empty() {
-            return Err(invalid("`from` must name the volume that holds the backup"));
+            return Err(invalid(NO_SOURCE));
         }
         let (from, manifest) = if request.from.is_empty() {
             let manifest = Manifest::parse(&request.backup, request.manifest_json.as_bytes());
