@@ -326,6 +326,12 @@ const SUITES: &[Suite] = &[
         figures: " run: ",
     },
     Suite {
+        name: "web",
+        tries: "the console in Chromium; REST, gRPC, monitoring and Ansible with stock clients",
+        chores: &["web browser", "web api"],
+        figures: " passed",
+    },
+    Suite {
         name: "upgrade",
         tries: "a cluster with running guests goes from the last level's programs to these, back, and up again",
         chores: &["upgrade"],

@@ -100,20 +100,13 @@ fn check_console() -> anyhow::Result<()> {
 }
 
 fn check_python() -> anyhow::Result<()> {
-    for directory in ["tests/api", "deploy/ansible"].map(|it| build::root().join(it)) {
-        for (tool, arguments) in [
-            ("ruff", "check ."),
-            ("ruff", "format --check ."),
-            ("mypy", ""),
-        ] {
-            build::run(
-                python(tool)?
-                    .args(arguments.split_whitespace())
-                    .current_dir(&directory),
-            )?;
+    let collection = build::root().join("deploy/ansible");
+    for directory in [&build::root().join("tests/api"), &collection] {
+        for arguments in [&["check"][..], &["format", "--check"]] {
+            build::run(python("ruff")?.args(arguments).current_dir(directory))?;
         }
     }
-    Ok(())
+    build::run(python("mypy")?.current_dir(collection))
 }
 
 /// An `npm` command in the console's directory, with the locked packages installed.

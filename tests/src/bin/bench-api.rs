@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Parser;
-use cli::client::change;
+use clusterctl::client::change;
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::admin::{CaShowRequest, ClusterStatusRequest, VmCreateRequest};
 use serde_json::json;
