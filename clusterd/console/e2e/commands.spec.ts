@@ -36,6 +36,7 @@ async function upload(page: Page, file: string): Promise<void> {
   // The server looks for this signature in an ISO.
   if (file.endsWith(".iso")) buffer.write("CD001", 0x8001);
   await field(dialog, "File").setInputFiles({ name: file, mimeType: "", buffer });
+  if (!file.endsWith(".iso")) await expect(dialog).toContainText("has no boot record");
   await submit(page, "Upload");
 }
 

@@ -14,6 +14,9 @@ test("the list shows a VM's failover after its node is killed", async ({ admin: 
   await expect(page.getByRole("region", { name: "Why is it here?" })).toContainText(/lost|failover/);
   await page.goto("/#/nodes/n3");
   await expect(stateOf(page)).toHaveText("Lost");
+  await expect(page.getByRole("alert")).toContainText("n3 stopped responding");
+  await expect(page.getByRole("group", { name: "CPU load" })).toContainText("Unknown");
+  await expect(button(page, "Drain")).toBeHidden();
 
   await cluster.restart("n3");
   await expect(stateOf(page)).toHaveText("Up");
@@ -24,7 +27,10 @@ test("without a quorum, the console says so and is read-only", async ({ admin: p
   await cluster.killDaemon("n2");
   await cluster.killDaemon("n3");
   const banner = page.getByRole("alert").filter({ hasText: "No quorum: the console is read-only" });
-  await expect(banner).toBeVisible();
+  await expect(banner).toContainText("pause until it returns");
+  await expect(page.getByRole("group", { name: "Node n2" }).locator(".badge")).toHaveText("Unknown");
+  await expect(page.getByText("leader", { exact: true })).toBeHidden();
+  await expect(page.getByText("Node suspect")).toBeHidden();
 
   await page.goto("/#/vms");
   await page.reload();

@@ -20,7 +20,7 @@ test("a token signs in to the page that was asked for, on any node", async ({ pa
   const { token } = await cluster.createToken("olga", "operator");
   await page.goto(`${cluster.origin("n2")}/#/images`);
   await signInWithToken(page, "BT1.wrong");
-  await expect(page.getByRole("alert")).toBeVisible();
+  await expect(page.getByRole("alert")).toContainText("Paste the whole token");
 
   await signInWithToken(page, token);
   await expect(page.getByRole("heading", { name: "Images" })).toBeVisible();
@@ -34,6 +34,9 @@ test("a viewer sees a VM, but cannot change it or open its console", async ({ pa
   await signInWithToken(page, (await cluster.createToken("vic", "viewer")).token);
   await expect(rowOf(page, "Virtual machines", "seen")).toContainText("Running");
   await expect(button(page, "Create VM")).toBeDisabled();
+
+  await page.goto("/#/audit");
+  await expect(page.getByText("Requires the admin role")).toBeVisible();
 
   await page.goto("/#/vms/seen/serial");
   await expect(page.getByText("Access denied")).toBeVisible();

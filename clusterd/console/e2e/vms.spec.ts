@@ -48,8 +48,11 @@ test("a test guest is created, migrated, grown, reverted and cloned", async ({ a
   const dialog = await openDialog(page, "Create VM");
   await field(dialog, "Name").fill("demo");
   await dialog.getByRole("radio", { name: "Test guest" }).check();
-  await field(dialog, "Memory").fill("32M");
+  await field(dialog, "Memory").fill("32");
   await field(dialog, "Size").fill("1M");
+  await expect(dialog).toContainText("Enter a size with a unit");
+  await expect(dialog).toContainText("--memory SIZE");
+  await field(dialog, "Memory").fill("32M");
   await field(dialog, "Node").selectOption("n1");
   await submit(page, "Create VM");
   await expect(stateOf(page)).toHaveText("Running");
@@ -71,6 +74,10 @@ test("a test guest is created, migrated, grown, reverted and cloned", async ({ a
   const snapshot = rowOf(page, "Snapshots", "good");
   await expect(snapshot).toContainText("Crash-consistent");
   await expect(snapshot).not.toContainText("Being taken");
+
+  await page.getByRole("link", { name: "Hardware" }).click();
+  await expect(button(page, "Grow")).toBeDisabled();
+  await page.getByRole("link", { name: "Snapshots" }).click();
 
   await openDialog(page, "More", "Clone");
   await submitOperation(page, "Clone");

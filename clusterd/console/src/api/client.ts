@@ -1,5 +1,6 @@
 // Sends typed requests to the REST API.
 import { toast } from "../ui/toast";
+import { whyDenied } from "./roles";
 import { ROUTES } from "./routes.gen";
 import { quorumLost, reachable, session, sessionEnded } from "./state";
 import type { Operation, Reply, RequestArgument } from "./types";
@@ -32,7 +33,12 @@ interface AnyRequest {
 /** Dispatches `change` after each successful change, so that visible data can be reloaded. */
 export const changes = new EventTarget();
 
-/** Calls an operation. Shows the server's warning, if any, and throws an `ApiError` on failure. */
+const warnings = new WeakMap<object, string>();
+
+/** Returns the server's warning about a reply. A page shows that of a read beside the data. */
+export const warningOf = (reply: unknown) => (reply instanceof Object ? warnings.get(reply) : undefined);
+
+/** Calls an operation. Shows the server's warning about a change, and throws an `ApiError` on failure. */
 export async function call<Op extends Operation>(operation: Op, ...[typed]: RequestArgument<Op>): Promise<Reply<Op>> {
   const request = (typed ?? {}) as AnyRequest;
   const method = ROUTES[operation][0];
@@ -46,6 +52,8 @@ export async function call<Op extends Operation>(operation: Op, ...[typed]: Requ
     try {
       const reply = await send(address(operation, request), { method, headers, body, signal: request.signal });
       if (!(request.body as { dry_run?: boolean } | undefined)?.dry_run) changes.dispatchEvent(new Event("change"));
+      const warning = warningOf(reply);
+      if (warning) toast(warning, "warn");
       return reply as Reply<Op>;
     } catch (error) {
       if (!(error instanceof ApiError) || error.status !== 0 || attempt === CHANGE_ATTEMPTS) throw error;
@@ -55,11 +63,18 @@ export async function call<Op extends Operation>(operation: Op, ...[typed]: Requ
 }
 
 /** Without a quorum, reads return the node's last known state. The shell then shows a banner that says so. */
-function read(operation: Operation, request: AnyRequest) {
+async function read(operation: Operation, request: AnyRequest) {
   // The cluster status must ask for a quorum, or the console would never learn that it is back.
   const stale = quorumLost.peek() && operation !== "ClusterStatus";
   const query = stale ? { ...request.query, stale_ok: true } : request.query;
-  return send(address(operation, { ...request, query }), { signal: request.signal });
+  try {
+    return await send(address(operation, { ...request, query }), { signal: request.signal });
+  } catch (error) {
+    // The server's refusal names an API call, which means nothing to someone who opened a page.
+    const denied = whyDenied(operation);
+    if (denied && error instanceof ApiError && error.status === 403) throw new ApiError(403, error.code, `${denied}.`);
+    throw error;
+  }
 }
 
 /** Returns an operation's URL, for event streams, WebSockets and uploads. */
@@ -97,8 +112,9 @@ export async function send(path: string, init?: RequestInit): Promise<unknown> {
   }
   if (!response.ok) throw parseError(response.status, text);
   const warning = response.headers.get("Baton-Warning");
-  if (warning) toast(warning, "warn");
-  return text ? JSON.parse(text) : undefined;
+  const reply: unknown = text ? JSON.parse(text) : undefined;
+  if (warning && reply instanceof Object) warnings.set(reply, warning);
+  return reply;
 }
 
 /** Converts the body of an error response. */

@@ -1,11 +1,11 @@
 // Signs in and out, and decides which operations the user can call.
 import { ApiError, send } from "./client";
+import { whyDenied } from "./roles";
 import { ROUTES } from "./routes.gen";
 import { quorumLost, reachable, session, sessionEnded } from "./state";
 import type { Operation, Schema } from "./types";
 
 const SESSION = "/v1/session";
-export const ROLES = ["viewer", "operator", "admin"] as const;
 
 /** Asks the server who is signed in. */
 export async function loadSession() {
@@ -36,11 +36,8 @@ export async function oidcLabel() {
 
 /** Returns why the user cannot call an operation now, or `undefined` if they can. The server checks again. */
 export function whyNot(operation: Operation): string | undefined {
-  const [method, , role, allowsTags] = ROUTES[operation];
-  const held = ROLES.findIndex((name) => name === session.value?.role);
-  if (held < ROLES.indexOf(role)) return `Requires the ${role} role`;
-  if (!allowsTags && session.value?.tags.length) return "Requires a token that is not limited to tags";
-  if (method === "GET") return undefined;
+  const denied = whyDenied(operation);
+  if (denied || ROUTES[operation][0] === "GET") return denied;
   if (!reachable.value) return "Unavailable while the node is unreachable";
   if (quorumLost.value) return "Unavailable without a quorum";
   return undefined;

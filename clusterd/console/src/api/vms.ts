@@ -2,10 +2,11 @@
 //
 // Loading 10,000 VMs takes twenty requests. The first page is shown at once, an event reloads only the VMs that it
 // names, and the interval between complete reloads grows with the number of VMs.
-import { signal } from "@preact/signals";
+import { computed, signal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import { ApiError, call } from "./client";
 import { onEvent } from "./events";
+import { knownVm } from "./known";
 import type { Query } from "./query";
 import { keepFresh } from "./refresh";
 import { session } from "./state";
@@ -38,6 +39,7 @@ const PATHS = [...FIELDS, "spec.tags"];
 export type VmSummary = Pick<Schema<"VmView">, (typeof FIELDS)[number]> & { spec: { tags: string[] } | null };
 
 const index = signal<{ data?: VmSummary[]; error?: Error; complete: boolean }>({ complete: false });
+const known = computed(() => index.value.data?.map(knownVm));
 let users = 0;
 let loader: { refresh: () => void; stop: () => void } | undefined;
 
@@ -52,8 +54,8 @@ export function useVms(): Query<VmSummary[]> & { complete: boolean } {
       if (--users === 0) loader?.stop();
     };
   }, []);
-  const { data, error, complete } = index.value;
-  return { data, error, complete, reload: () => loader?.refresh() };
+  const { error, complete } = index.value;
+  return { data: known.value, error, complete, reload: () => loader?.refresh() };
 }
 
 /** Events call a VM that no longer exists `vm-ID`. */

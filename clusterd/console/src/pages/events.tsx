@@ -9,6 +9,7 @@ import { Button } from "../ui/button";
 import { Dialog, openDialog } from "../ui/dialog";
 import { FilterInput, FilterSelect } from "../ui/form";
 import { Card, Page, Properties } from "../ui/layout";
+import { Message } from "../ui/message";
 import { Empty, Loaded } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 import { eventKey, EventObjects, EVENTS_MAX, useEvents } from "./events/feed";
@@ -20,7 +21,16 @@ const COLUMNS: Column<ClusterEvent>[] = [
   { title: "Severity", width: "96px", cell: ({ severity }) => <StateBadge state={severity} /> },
   { title: "Type", width: "180px", cell: ({ kind }) => <code>{kind}</code> },
   { title: "Object", width: "130px", cell: ({ objects }) => <EventObjects objects={objects.slice(0, 1)} /> },
-  { title: "Description", kind: "text", width: "36%", cell: ({ detail }) => <span title={detail}>{detail}</span> },
+  {
+    title: "Description",
+    kind: "text",
+    width: "36%",
+    cell: ({ detail }) => (
+      <span title={detail}>
+        <Message>{detail}</Message>
+      </span>
+    ),
+  },
   {
     title: "Actions",
     kind: "actions",
@@ -90,7 +100,9 @@ function EventDialog({ event }: { event: ClusterEvent }) {
   const inputs = Object.entries(event.inputs).map(([name, value]) => [`Input: ${label(name)}`, value] as const);
   return (
     <Dialog title={event.kind}>
-      <p>{capitalize(event.detail)}</p>
+      <p>
+        <Message>{capitalize(event.detail)}</Message>
+      </p>
       <Properties
         items={{
           Time: dateTime(event.at),

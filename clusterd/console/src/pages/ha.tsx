@@ -13,6 +13,7 @@ import { confirm } from "../ui/confirm";
 import { FormDialog, openDialog } from "../ui/dialog";
 import { Advanced, DurationField, TextField, useForm } from "../ui/form";
 import { Card, Page, Stat } from "../ui/layout";
+import { Message } from "../ui/message";
 import { Empty, Loaded, Notice } from "../ui/states";
 import { Capacity } from "./ha/capacity";
 import { Outcomes, WhatIf } from "./ha/what-if";
@@ -127,7 +128,9 @@ function Failovers({ failovers }: { failovers: Status["failovers"] }) {
             <span class="muted">{dateTime(at)}</span>
             {in_progress && <Badge tone="info">In progress</Badge>}
           </div>
-          <p>{capitalize(summary)}</p>
+          <p>
+            <Message>{capitalize(summary)}</Message>
+          </p>
           {vms.length > 0 && (
             <Advanced title={count(vms.length, "VM")}>
               <Outcomes label={`VMs of ${node}`} outcomes={vms} past />

@@ -1,9 +1,10 @@
 // The list of nodes, or one of them.
 import { Plus } from "lucide-preact";
+import { isNodeLoadKnown, knownNode } from "../api/known";
 import { useQuery } from "../api/query";
 import { mebibytes, NONE, pairs } from "../lib/format";
 import type { PageProps } from "../lib/router";
-import { Meter, ObjectLink, StateBadge, Tags } from "../ui/badge";
+import { Meter, ObjectLink, StateBadge, Tags, Unknown } from "../ui/badge";
 import { Button } from "../ui/button";
 import { openDialog } from "../ui/dialog";
 import { Card, Page } from "../ui/layout";
@@ -22,8 +23,14 @@ const COLUMNS: Column<Node>[] = [
     title: "CPU load",
     width: "14%",
     value: ({ cpu_load }) => cpu_load,
-    cell: ({ name, role, cpu_load }) =>
-      role === "witness" ? NONE : <Meter label={`CPU load of ${name}`} value={cpu_load} max={1} />,
+    cell: (node) => {
+      if (node.role === "witness") return NONE;
+      return isNodeLoadKnown(node) ? (
+        <Meter label={`CPU load of ${node.name}`} value={node.cpu_load} max={1} />
+      ) : (
+        <Unknown />
+      );
+    },
   },
   {
     title: "Memory assigned",
@@ -62,7 +69,13 @@ function NodeList() {
       <Card flush>
         <Loaded query={query}>
           {({ nodes }) => (
-            <Table label="Nodes" rows={nodes} columns={COLUMNS} rowKey={({ name }) => name} sortBy="Name" />
+            <Table
+              label="Nodes"
+              rows={nodes.map(knownNode)}
+              columns={COLUMNS}
+              rowKey={({ name }) => name}
+              sortBy="Name"
+            />
           )}
         </Loaded>
       </Card>

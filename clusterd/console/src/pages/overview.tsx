@@ -1,4 +1,5 @@
 // The first page: the cluster's health and capacity, a map of its nodes and VMs, and recent events.
+import { useQuery } from "../api/query";
 import { cluster, reachable } from "../api/state";
 import type { Schema } from "../api/types";
 import { count, label, mebibytes, number } from "../lib/format";
@@ -23,7 +24,8 @@ export default function Overview() {
       {status ? (
         <>
           <Figures status={status} />
-          <Alerts alerts={status.alerts} />
+          {/* Without a quorum, the other alerts are outdated, and promise restarts that cannot happen. */}
+          <Alerts alerts={status.alerts.filter(({ kind }) => status.quorum || kind === "no-quorum")} />
           <div class="overview">
             <div class="stack">
               <ClusterMap />
@@ -41,8 +43,25 @@ export default function Overview() {
   );
 }
 
+/** The totals in the cluster status include lost nodes. */
+function useCapacity() {
+  const nodes = useQuery("NodeList", {}).data?.nodes.filter(
+    ({ role, state }) => role !== "witness" && state !== "lost",
+  );
+  if (!nodes) return undefined;
+  const sum = (key: "memory_committed_mib" | "memory_mib" | "vcpus_committed" | "cpus") =>
+    nodes.reduce((total, node) => total + node[key], 0);
+  return {
+    memory_committed_mib: sum("memory_committed_mib"),
+    memory_mib: sum("memory_mib"),
+    vcpus_committed: sum("vcpus_committed"),
+    cpus: sum("cpus"),
+  };
+}
+
 function Figures({ status }: { status: Status }) {
-  const { quorum, tolerates_one_loss, memory_committed_mib, memory_mib, vcpus_committed, cpus } = status;
+  const { quorum, tolerates_one_loss } = status;
+  const { memory_committed_mib, memory_mib, vcpus_committed, cpus } = useCapacity() ?? status;
   const tolerates = quorum && tolerates_one_loss;
   // The last reply of a node that has gone says nothing about the cluster's health now.
   const unknown = !reachable.value && { value: "Unknown", tone: "neutral" as const };
@@ -70,12 +89,18 @@ function Figures({ status }: { status: Status }) {
       <Stat
         label="Virtual machines"
         value={
-          <>
-            {number(status.vms_running)} <small>of {number(status.vms_all)} running</small>
-          </>
+          quorum ? (
+            <>
+              {number(status.vms_running)} <small>of {number(status.vms_all)} running</small>
+            </>
+          ) : (
+            <>
+              {number(status.vms_all)} <small>in total</small>
+            </>
+          )
         }
       >
-        {status.migrations_active} migrating, {status.migrations_queued} queued
+        {quorum ? `${status.migrations_active} migrating, ${status.migrations_queued} queued` : "States unknown"}
       </Stat>
       <Stat
         label="Memory assigned"

@@ -2,7 +2,7 @@
 import { KeyRound, Plus } from "lucide-preact";
 import { call } from "../api/client";
 import { useQuery } from "../api/query";
-import { ROLES } from "../api/session";
+import { ROLES } from "../api/roles";
 import { session } from "../api/state";
 import type { Schema } from "../api/types";
 import { clusterctl } from "../lib/command";

@@ -20,8 +20,9 @@ export function Banners() {
     <p class="banner bad" role="alert">
       <OctagonAlert />
       <span>
-        <strong>No quorum: the console is read-only.</strong> Node {node} cannot reach a majority of the voters. This is
-        its last known state, which may be out of date.
+        <strong>No quorum: the console is read-only.</strong> Node {node} cannot reach a majority of the voters. VMs on
+        nodes without a quorum pause until it returns, unless failover is disarmed. The data shown is the last known
+        state.
       </span>
     </p>
   );

@@ -1,6 +1,7 @@
 // Finds a page, VM, node or volume by name, and a VM by tag or IP address too.
 import { Database, type LucideIcon, Monitor, Server } from "lucide-preact";
 import { useState } from "preact/hooks";
+import { knownNode } from "../api/known";
 import { ONCE, useQuery } from "../api/query";
 import { useVms } from "../api/vms";
 import { href, navigate } from "../lib/router";
@@ -25,7 +26,9 @@ function useResults(text: string): Result[] {
   const volumes = useQuery("VolumeList", {}, ONCE).data?.volumes ?? [];
   const all: Result[] = [
     ...SECTIONS.map(({ title, icon, path }) => ({ name: title, detail: "Page", icon, target: href(path) })),
-    ...nodes.map(({ name, state }) => ({ name, detail: `Node, ${state}`, icon: Server, target: href("nodes", name) })),
+    ...nodes
+      .map(knownNode)
+      .map(({ name, state }) => ({ name, detail: `Node, ${state}`, icon: Server, target: href("nodes", name) })),
     ...volumes.map(({ name }) => ({
       name,
       detail: "Volume",

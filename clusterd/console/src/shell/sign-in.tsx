@@ -1,5 +1,6 @@
 // The sign-in page: an access token, the code of a one-time link, or an OIDC provider.
 import { useEffect, useState } from "preact/hooks";
+import { ApiError } from "../api/client";
 import { ONCE, useLoad } from "../api/query";
 import { oidcLabel, signIn } from "../api/session";
 import { session, sessionEnded } from "../api/state";
@@ -18,6 +19,9 @@ const OIDC_ERRORS = new Map([
   ["unavailable", "The cluster cannot create a session now. It may have lost its quorum."],
 ]);
 
+const TOKEN_REFUSED =
+  "This access token is incomplete, has expired or was revoked. Paste the whole token, which begins with BT1.";
+
 /** At any other address, the page that the user wanted appears by itself. */
 function leave() {
   if (route.peek().segments[0] === "sign-in") navigate(href(), { replace: true });
@@ -35,7 +39,11 @@ export function SignIn() {
     setBusy(true);
     setError(undefined);
     void signIn(credential)
-      .then(leave, setError)
+      .then(leave, (error: unknown) => {
+        // The server's message is written for API clients.
+        const refused = "token" in credential && error instanceof ApiError && error.status === 401;
+        setError(refused ? new Error(TOKEN_REFUSED) : (error as Error));
+      })
       .finally(() => setBusy(false));
   };
 

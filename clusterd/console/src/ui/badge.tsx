@@ -23,9 +23,24 @@ export function Badge({ tone = "neutral", children }: { tone?: Tone; children: C
   return <span class={`badge ${tone}`}>{children}</span>;
 }
 
+export const FROZEN = "Paused because its node's lease expired.";
+
 /** The state of a VM, node, volume, migration or operation. */
 export function StateBadge({ state, tone = toneOf(state) }: { state: string; tone?: Tone }) {
   return <span class={`badge state ${tone}`}>{label(state)}</span>;
+}
+
+export function VmStateBadge({ state }: { state: string }) {
+  return (
+    <span title={state === "frozen" ? FROZEN : undefined}>
+      <StateBadge state={state} />
+    </span>
+  );
+}
+
+/** Shown in place of a measurement that is out of date. */
+export function Unknown() {
+  return <span class="muted">Unknown</span>;
 }
 
 export function Tags({ tags }: { tags: readonly string[] }) {

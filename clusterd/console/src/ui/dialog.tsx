@@ -5,7 +5,7 @@ import { type ComponentChildren, Fragment, type VNode } from "preact";
 import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import type { Operation } from "../api/types";
 import { Button, CopyButton } from "./button";
-import { ErrorNotice } from "./states";
+import { ErrorNotice, Notice } from "./states";
 import { toastError } from "./toast";
 
 const current = signal<{ content: VNode; key: number } | undefined>(undefined);
@@ -72,13 +72,28 @@ interface FormDialogProps extends DialogProps {
   /** The text of the submit button. */
   action: string;
   danger?: boolean;
+  /** Choices beside the buttons, which stay in view while the form scrolls. */
+  options?: ComponentChildren;
+  /** A consequence that the user may not intend. It stays in view too. */
+  warning?: string | false;
   /** Why the form cannot be submitted, if it cannot. */
   disabled?: string | false;
   /** The dialog closes when this resolves, unless it has opened another one. A rejection is shown in the dialog. */
   onSubmit: () => Promise<unknown>;
 }
 
-export function FormDialog({ title, wide, command, action, danger, onSubmit, children, ...props }: FormDialogProps) {
+export function FormDialog({
+  title,
+  wide,
+  command,
+  action,
+  danger,
+  options,
+  warning,
+  onSubmit,
+  children,
+  ...props
+}: FormDialogProps) {
   const [busy, setBusy] = useState(false);
   const [error, setError] = useState<Error>();
 
@@ -106,10 +121,12 @@ export function FormDialog({ title, wide, command, action, danger, onSubmit, chi
       >
         <div class="dialog-body">{children}</div>
         <div class="dialog-result">
+          {warning && <Notice tone="warn">{warning}</Notice>}
           {error && <ErrorNotice error={error} />}
           <CodeBlock label="Equivalent command" text={command} />
         </div>
         <footer>
+          {options && <div class="dialog-options">{options}</div>}
           <Button onClick={closeDialog}>Cancel</Button>
           <Button submit variant={danger ? "danger" : "primary"} busy={busy} {...props}>
             {action}

@@ -1,6 +1,6 @@
 // Labeled form fields. The browser validates them before a form is submitted.
 import type { ComponentChildren } from "preact";
-import { useEffect, useId, useRef, useState } from "preact/hooks";
+import { useEffect, useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { parseDuration, parsePairs, parseSize } from "../lib/parse";
 
 export interface Binding<Value> {
@@ -26,16 +26,39 @@ interface FieldProps {
   disabled?: boolean;
 }
 
-/** Labels any control. */
+/** Labels any control, and says what is wrong with its value once the user has left it. */
 export function Field(
   props: FieldProps & { children: (control: { id: string; "aria-describedby"?: string }) => ComponentChildren },
 ) {
   const id = useId();
+  const edited = useRef(false);
+  const [left, setLeft] = useState(false);
+  const [error, setError] = useState("");
+  useEffect(() => {
+    const control = document.getElementById(id) as HTMLInputElement | null;
+    setError(left ? (control?.validationMessage ?? "") : "");
+  }, [id, left, props]);
+  const leave = ({ relatedTarget }: FocusEvent) => {
+    // The text would move a dialog's buttons in the middle of a click.
+    const toFooter = relatedTarget instanceof Element && relatedTarget.matches("footer button:hover");
+    if (edited.current && !toFooter) setLeft(true);
+  };
   const hintId = props.hint ? `${id}-hint` : undefined;
+  const errorId = error ? `${id}-error` : undefined;
   return (
-    <div class="field">
+    <div
+      class="field"
+      onInput={() => (edited.current = true)}
+      onFocusOut={leave}
+      onInvalidCapture={() => setLeft(true)}
+    >
       <label for={id}>{props.label}</label>
-      {props.children({ id, "aria-describedby": hintId })}
+      {props.children({ id, "aria-describedby": errorId ?? hintId })}
+      {error && (
+        <small id={errorId} class="field-error">
+          {error}
+        </small>
+      )}
       {props.hint && <small id={hintId}>{props.hint}</small>}
     </div>
   );
@@ -54,7 +77,7 @@ interface TextProps extends FieldProps, Binding<string> {
 export function TextField({ label, hint, onChange, secret, rows, suggestions, problem, ...rest }: TextProps) {
   const control = useRef<HTMLInputElement & HTMLTextAreaElement>(null);
   const listId = useId();
-  useEffect(() => control.current?.setCustomValidity(problem || ""), [problem]);
+  useLayoutEffect(() => control.current?.setCustomValidity(problem || ""), [problem]);
   const shared = {
     ...rest,
     ref: control,

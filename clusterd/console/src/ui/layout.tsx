@@ -5,6 +5,7 @@ import { useEffect, useId } from "preact/hooks";
 import { cluster } from "../api/state";
 import { NONE } from "../lib/format";
 import type { Tone } from "./badge";
+import { Message } from "./message";
 
 interface PageProps {
   title: string;
@@ -113,7 +114,7 @@ export function Properties({ items }: { items: Record<string, ComponentChildren>
         .map(([name, value]) => (
           <div key={name}>
             <dt>{name}</dt>
-            <dd>{value === "" ? NONE : value}</dd>
+            <dd>{value === "" ? NONE : <Message>{value}</Message>}</dd>
           </div>
         ))}
     </dl>

@@ -5,6 +5,7 @@ import { ApiError } from "../api/client";
 import type { Query } from "../api/query";
 import { capitalize } from "../lib/format";
 import { Button } from "./button";
+import { Message } from "./message";
 
 const NOTICE_ICONS = { ok: CircleCheck, info: Info, warn: TriangleAlert, bad: CircleAlert };
 
@@ -22,7 +23,7 @@ export function Notice({ tone, title, action, children }: NoticeProps) {
       <Icon />
       <div>
         {title && <strong>{title}</strong>}
-        {children}
+        <Message>{children}</Message>
       </div>
       {action}
     </div>
@@ -52,7 +53,11 @@ export function Empty({ icon: Icon = Inbox, title, action, children }: EmptyProp
         <Icon />
       </span>
       <strong>{title}</strong>
-      {children && <p>{children}</p>}
+      {children && (
+        <p>
+          <Message>{children}</Message>
+        </p>
+      )}
       {action}
     </div>
   );

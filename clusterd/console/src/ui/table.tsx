@@ -2,6 +2,7 @@
 import { ArrowDown, ArrowUp } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useMemo, useRef, useState } from "preact/hooks";
+import { Message } from "./message";
 import { Empty } from "./states";
 
 /** Longer tables scroll by themselves, and all their rows have one height. */
@@ -96,7 +97,7 @@ export function Table<Row>({ label, rows, columns, rowKey, sortBy, descending = 
             <tr key={rowKey(row)} aria-rowindex={first + index + 2}>
               {columns.map(({ title, kind, cell, value }) => (
                 <td key={title} class={kind}>
-                  {(cell ?? value)?.(row)}
+                  <Message>{(cell ?? value)?.(row)}</Message>
                 </td>
               ))}
             </tr>

@@ -2,6 +2,7 @@
 import { signal } from "@preact/signals";
 import { CircleAlert, CircleCheck, TriangleAlert, X } from "lucide-preact";
 import { capitalize } from "../lib/format";
+import { Message } from "./message";
 
 const KINDS = {
   ok: { Icon: CircleCheck, shownMs: 5000 },
@@ -36,7 +37,9 @@ export function Toasts() {
         return (
           <div key={shown.text} class={`toast ${shown.tone}`}>
             <Icon />
-            <p>{shown.text}</p>
+            <p>
+              <Message>{shown.text}</Message>
+            </p>
             <button type="button" class="button ghost icon small" aria-label="Dismiss" onClick={() => dismiss(shown)}>
               <X />
             </button>

@@ -6,6 +6,7 @@ import { type ClusterEvent, onEvent } from "../../api/events";
 import { type Query, useLoad } from "../../api/query";
 import { cluster, quorumLost } from "../../api/state";
 import { ObjectLink, Time, toneOf } from "../../ui/badge";
+import { Message } from "../../ui/message";
 import { Empty, Loaded } from "../../ui/states";
 import "./feed.css";
 
@@ -62,7 +63,7 @@ export function EventList({ events }: { events: readonly ClusterEvent[] }) {
         <li key={eventKey(event)} class={toneOf(event.severity)}>
           <p>
             {event.severity !== "info" && <span class="visually-hidden">{event.severity}: </span>}
-            {event.detail}
+            <Message>{event.detail}</Message>
           </p>
           <small>
             <EventObjects objects={event.objects.slice(0, 1)} />

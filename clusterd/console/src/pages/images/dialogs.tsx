@@ -8,6 +8,7 @@ import { Field, FieldRow, SelectField, useForm } from "../../ui/form";
 import { toast } from "../../ui/toast";
 import { NameField, useVolumes, VolumeField } from "../vm/fields";
 import { optionsOf } from "../vm/model";
+import { SignatureWarning } from "./signature";
 import { type ImageKind, kindOf, nameOf, startUpload } from "./uploads";
 
 export const KIND_NAMES: Record<ImageKind, string> = { disk: "Disk image", iso: "ISO", firmware: "Firmware" };
@@ -39,6 +40,7 @@ export function UploadDialog({ taken }: { taken: string[] }) {
       <Field label="File" hint="An ISO, raw or qcow2 file. For VMDK, VHDX or VDI, use the command below.">
         {(ids) => <input {...ids} required type="file" onChange={(event) => choose(event.currentTarget.files?.[0])} />}
       </Field>
+      {file && kind === "disk" && <SignatureWarning file={file} />}
       <FieldRow>
         <NameField label="Name" {...field("name")} />
         <SelectField label="Type" options={optionsOf(KIND_NAMES)} {...field("kind")} />

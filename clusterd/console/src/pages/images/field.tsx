@@ -8,7 +8,8 @@ import { Button } from "../../ui/button";
 import { type Option, SelectField } from "../../ui/form";
 import { ErrorNotice } from "../../ui/states";
 import "../vm/vm.css";
-import { type ImageKind, nameOf, startUpload, type Upload, uploads } from "./uploads";
+import { SignatureWarning } from "./signature";
+import { type ImageKind, nameOf, startUpload, type Upload, uploadedFiles, uploads } from "./uploads";
 
 export function useImages() {
   const { data, error } = useQuery("ImageList", {}, { on: ["image."] });
@@ -38,6 +39,7 @@ export function ImageField({ label, kind, images, volume, unset, value, onChange
   const options = available.map(({ name, size_bytes }): Option<string> => [name, `${name} (${bytes(size_bytes)})`]);
   if (value && !available.some(({ name }) => name === value)) options.push(value);
   const upload = uploads.value.find(({ name }) => name === value);
+  const diskFile = kind === "disk" ? uploadedFiles.get(value) : undefined;
 
   const send = (file: File | undefined) => {
     if (!file) return;
@@ -69,6 +71,7 @@ export function ImageField({ label, kind, images, volume, unset, value, onChange
         <input ref={input} hidden type="file" onChange={(event) => send(event.currentTarget.files?.[0])} />
       </div>
       {images.error && <ErrorNotice error={images.error} />}
+      {diskFile && <SignatureWarning file={diskFile} />}
       {upload && <UploadProgress upload={upload} onDismiss={() => onChange("")} />}
     </>
   );

@@ -22,6 +22,9 @@ const STEM_LENGTH_MAX = 58;
 /** The uploads that are running or have failed. */
 export const uploads = signal<Upload[]>([]);
 
+/** The file of each image that this tab has uploaded. The server cannot tell whether an image boots. */
+export const uploadedFiles = new Map<string, File>();
+
 addEventListener("beforeunload", (event) => {
   if (uploads.peek().some(({ error }) => !error)) event.preventDefault();
 });
@@ -66,6 +69,7 @@ export function startUpload(file: File, { name, volume, kind }: { name: string; 
     .peek()
     .find((upload) => upload.name === name)
     ?.dismiss();
+  uploadedFiles.set(name, file);
   uploads.value = [...uploads.peek(), { name, sentBytes: 0, totalBytes: file.size, dismiss }];
   request.upload.onprogress = ({ loaded }) => update({ sentBytes: loaded });
   request.onerror = () => fail(new ApiError(0, "", "the connection to the node was lost"));

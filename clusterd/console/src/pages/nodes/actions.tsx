@@ -24,7 +24,7 @@ export function NodeActions({ node, small }: { node: Node; small?: boolean }) {
   const cordoned = CORDONED.includes(state);
   return (
     <>
-      {cordoned ? (
+      {cordoned && (
         <Button
           small={small}
           icon={Undo2}
@@ -33,7 +33,8 @@ export function NodeActions({ node, small }: { node: Node; small?: boolean }) {
         >
           Uncordon
         </Button>
-      ) : (
+      )}
+      {!cordoned && state !== "lost" && (
         <Button
           small={small}
           icon={LogOut}
@@ -48,6 +49,11 @@ export function NodeActions({ node, small }: { node: Node; small?: boolean }) {
         {state === "draining" && (
           <MenuItem icon={LogOut} operation="NodeDrain" onClick={drain}>
             Plan the drain again
+          </MenuItem>
+        )}
+        {state === "lost" && node.role !== "witness" && (
+          <MenuItem icon={LogOut} operation="NodeDrain" onClick={drain}>
+            Drain
           </MenuItem>
         )}
         {state === "lost" && (

@@ -8,6 +8,7 @@ import { capitalize } from "../../lib/format";
 import { Badge, ObjectLink, StateBadge, toneOf } from "../../ui/badge";
 import { Button } from "../../ui/button";
 import { Card } from "../../ui/layout";
+import { Message } from "../../ui/message";
 import { Loaded } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 
@@ -25,7 +26,7 @@ const CHECK_COLUMNS: Column<Schema<"Finding">>[] = [
     kind: "text",
     cell: (finding) => (
       <>
-        {finding.detail}
+        <Message>{finding.detail}</Message>
         {finding.try && <p class="muted">To fix it: {finding.try}</p>}
       </>
     ),

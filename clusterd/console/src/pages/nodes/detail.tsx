@@ -1,11 +1,12 @@
 // One node: its load, drain, VMs and events.
 import { Monitor } from "lucide-preact";
 import { useMemo } from "preact/hooks";
+import { isNodeLoadKnown, knownNode } from "../../api/known";
 import { useQuery } from "../../api/query";
 import { useVms, type VmSummary } from "../../api/vms";
 import { capitalize, count, duration, list, mebibytes, NONE, pairs, percent } from "../../lib/format";
 import { href } from "../../lib/router";
-import { Meter, ObjectLink, StateBadge, Tags } from "../../ui/badge";
+import { Meter, ObjectLink, StateBadge, Tags, VmStateBadge } from "../../ui/badge";
 import { Card, Page, Properties, Stat, Tabs } from "../../ui/layout";
 import { Empty, Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
@@ -16,7 +17,7 @@ import { DrainStatus } from "./drain-status";
 
 export function NodePage({ name, tab }: { name: string; tab: string | undefined }) {
   const query = useQuery("NodeGet", { path: { node: name } });
-  const node = query.data;
+  const node = query.data && knownNode(query.data);
   const [summary, checks] = [href("nodes", name), href("nodes", name, "checks")];
   return (
     <Page
@@ -35,7 +36,7 @@ export function NodePage({ name, tab }: { name: string; tab: string | undefined 
               ]}
               current={tab === "checks" ? checks : summary}
             />
-            {tab === "checks" ? <Checks node={name} /> : <Summary node={node} />}
+            {tab === "checks" ? <Checks node={name} /> : <Summary node={knownNode(node)} />}
           </>
         )}
       </Loaded>
@@ -47,7 +48,8 @@ function Summary({ node }: { node: Node }) {
   const { name, note, serves, memory_committed_mib, memory_mib } = node;
   return (
     <>
-      {note && <Notice tone={node.state === "lost" ? "bad" : "info"}>{capitalize(note)}</Notice>}
+      {node.state === "lost" && <LostNotice name={name} />}
+      {note && node.state !== "unknown" && <Notice tone="info">{capitalize(note)}</Notice>}
       {serves.length > 0 && (
         <Notice tone="warn">
           These VMs still fetch memory from {name}, and fail if it does: {list(serves)}
@@ -58,8 +60,12 @@ function Summary({ node }: { node: Node }) {
         <Stat label="Virtual machines" value={node.vms}>
           {node.migrations_in} arriving, {node.migrations_out} leaving
         </Stat>
-        <Stat label="CPU load" value={percent(node.cpu_load)}>
-          <Meter label="CPU load" value={node.cpu_load} max={1} text="" />
+        <Stat label="CPU load" value={isNodeLoadKnown(node) ? percent(node.cpu_load) : "Unknown"}>
+          {isNodeLoadKnown(node) ? (
+            <Meter label="CPU load" value={node.cpu_load} max={1} text="" />
+          ) : (
+            "No current report"
+          )}
         </Stat>
         <Stat
           label="Memory assigned"
@@ -87,7 +93,8 @@ function Summary({ node }: { node: Node }) {
                 CPU: node.cpu_model,
                 Version: node.version,
                 QEMU: node.qemu || "Not available",
-                "Lease margin": node.lease_slack_ms < 0 ? NONE : duration(node.lease_slack_ms),
+                "Lease margin":
+                  node.lease_slack_ms < 0 || !isNodeLoadKnown(node) ? NONE : duration(node.lease_slack_ms),
               }}
             />
           </Card>
@@ -104,9 +111,24 @@ function Summary({ node }: { node: Node }) {
   );
 }
 
+function LostNotice({ name }: { name: string }) {
+  return (
+    <Notice tone="bad" title={`${name} stopped responding, and its lease expired`}>
+      <p>
+        Its VMs restart on other nodes if they can. <a href={href("ha")}>High availability</a> reports what happened to
+        each.
+      </p>
+      <p>
+        Check the host's power, network and <code>clusterd</code> service; the node rejoins by itself. If it cannot be
+        repaired, power it off, and then choose Confirm power-off and Remove from the menu above.
+      </p>
+    </Notice>
+  );
+}
+
 const VM_COLUMNS: Column<VmSummary>[] = [
   { title: "Name", value: ({ name }) => name, cell: ({ name }) => <ObjectLink kind="vm" name={name} /> },
-  { title: "State", value: ({ state }) => state, cell: ({ state }) => <StateBadge state={state} /> },
+  { title: "State", value: ({ state }) => state, cell: ({ state }) => <VmStateBadge state={state} /> },
   { title: "vCPUs", kind: "number", value: ({ vcpus }) => vcpus },
   {
     title: "Memory",

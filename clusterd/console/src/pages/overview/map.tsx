@@ -1,12 +1,14 @@
 // A map of the nodes and their VMs, with the migrations in flight.
 import { ArrowRight, Monitor, Server } from "lucide-preact";
 import { useMemo } from "preact/hooks";
+import { isNodeLoadKnown, knownNode } from "../../api/known";
 import { useQuery } from "../../api/query";
+import { quorumLost } from "../../api/state";
 import type { Schema } from "../../api/types";
 import { useVms, type VmSummary } from "../../api/vms";
 import { count, number } from "../../lib/format";
 import { href } from "../../lib/router";
-import { Meter, StateBadge, toneOf } from "../../ui/badge";
+import { FROZEN, Meter, StateBadge, toneOf } from "../../ui/badge";
 import { Card } from "../../ui/layout";
 import { Empty, ErrorNotice, Loaded } from "../../ui/states";
 import { useMigrations } from "../migrations/list";
@@ -22,6 +24,8 @@ const MIGRATIONS_SHOWN = 6;
 const LEGEND = { ok: "Running", info: "In transition", warn: "Paused or waiting", bad: "Failed", neutral: "Stopped" };
 /** If not all VMs fit, those that need attention come first. */
 const URGENCY = { bad: 0, warn: 1, info: 2, ok: 3, neutral: 4 };
+
+const tooltip = (name: string, state: string) => `${name}: ${state}${state === "frozen" ? `. ${FROZEN}` : ""}`;
 
 function groupByNode(vms: readonly VmSummary[]) {
   const groups = new Map<string, VmSummary[]>();
@@ -44,7 +48,7 @@ export function ClusterMap() {
 
   const legend = Object.entries(LEGEND).map(([tone, text]) => (
     <small key={tone} class={`legend ${tone}`}>
-      {text}
+      {tone === "neutral" && quorumLost.value ? "Stopped or unknown" : text}
     </small>
   ));
   return (
@@ -57,7 +61,7 @@ export function ClusterMap() {
               {nodes.map((node) => (
                 <NodeTile
                   key={node.name}
-                  node={node}
+                  node={knownNode(node)}
                   vms={groups.get(node.name) ?? []}
                   migrations={active}
                   squares={squares}
@@ -114,7 +118,11 @@ function NodeTile({ node, vms, migrations, squares }: NodeTileProps) {
       {role !== "witness" && (
         <div class="map-load">
           <small>CPU</small>
-          <Meter label={`CPU load of ${name}`} value={node.cpu_load} max={1} />
+          {isNodeLoadKnown(node) ? (
+            <Meter label={`CPU load of ${name}`} value={node.cpu_load} max={1} />
+          ) : (
+            <small>Unknown</small>
+          )}
           <small>Memory</small>
           <Meter label={`Memory assigned on ${name}`} value={node.memory_committed_mib} max={node.memory_mib} />
         </div>
@@ -156,7 +164,7 @@ function VmTiles({
       <>
         <div class="map-squares" aria-hidden="true">
           {shown.map(({ name, state }) => (
-            <a key={name} class={toneOf(state)} href={href("vms", name)} title={`${name}: ${state}`} tabIndex={-1} />
+            <a key={name} class={toneOf(state)} href={href("vms", name)} title={tooltip(name, state)} tabIndex={-1} />
           ))}
         </div>
         <a class="map-all" href={all}>
@@ -169,7 +177,7 @@ function VmTiles({
   return (
     <div class="map-vms">
       {shown.map(({ name, state }) => (
-        <a key={name} class={`map-vm ${toneOf(state)}`} href={href("vms", name)} title={`${name}: ${state}`}>
+        <a key={name} class={`map-vm ${toneOf(state)}`} href={href("vms", name)} title={tooltip(name, state)}>
           <span>{name}</span>
         </a>
       ))}

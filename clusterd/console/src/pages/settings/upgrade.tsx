@@ -1,5 +1,6 @@
 // The version of each node, and the last step of a rolling upgrade.
 import { call } from "../../api/client";
+import { isOutOfTouch } from "../../api/known";
 import { useQuery } from "../../api/query";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
@@ -12,7 +13,11 @@ import { type Column, Table } from "../../ui/table";
 
 const COLUMNS: Column<Schema<"NodeLevels">>[] = [
   { title: "Node", value: ({ node }) => node, cell: ({ node }) => <ObjectLink kind="node" name={node} /> },
-  { title: "State", value: ({ state }) => state, cell: ({ state }) => <StateBadge state={state} /> },
+  {
+    title: "State",
+    value: ({ state }) => state,
+    cell: ({ node, state }) => <StateBadge state={isOutOfTouch(node) ? "unknown" : state} />,
+  },
   { title: "Version", value: ({ version }) => version },
   { title: "Supported levels", cell: ({ oldest, newest }) => `${oldest} to ${newest}` },
 ];

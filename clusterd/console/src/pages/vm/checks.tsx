@@ -1,6 +1,7 @@
 // The results of migration and placement checks.
 import { CircleCheck, CircleX } from "lucide-preact";
 import type { Schema } from "../../api/types";
+import { Message } from "../../ui/message";
 
 export function Checks({ label, checks }: { label: string; checks: readonly Schema<"Check">[] }) {
   return (
@@ -12,7 +13,9 @@ export function Checks({ label, checks }: { label: string; checks: readonly Sche
             <span class="visually-hidden">{passed ? "Passed: " : "Failed: "}</span>
             {name}
           </strong>
-          <span class="muted">{detail}</span>
+          <span class="muted">
+            <Message>{detail}</Message>
+          </span>
         </li>
       ))}
     </ul>

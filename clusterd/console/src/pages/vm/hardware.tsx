@@ -89,6 +89,7 @@ export function Hardware({ vm }: { vm: Vm }) {
 }
 
 function Disks({ vm }: { vm: Vm }) {
+  const hasSnapshots = vm.snapshots.some(({ changes_only }) => !changes_only);
   const key = ({ volume, path }: Schema<"DiskSpec">) => `${volume}:${path}`;
   const columns: Column<Row<Schema<"DiskSpec">>>[] = [
     {
@@ -117,6 +118,7 @@ function Disks({ vm }: { vm: Vm }) {
               <Button
                 small
                 operation="VmResize"
+                disabled={hasSnapshots && "A disk cannot grow while the VM has snapshots. Delete them first"}
                 onClick={() => openDialog(<GrowDiskDialog vm={vm} disk={device} number={number} />)}
               >
                 Grow

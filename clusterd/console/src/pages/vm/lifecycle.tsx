@@ -65,7 +65,7 @@ export function RenameDialog({ vm }: { vm: Vm }) {
 
 export function DeleteDialog({ vm }: { vm: Vm }) {
   const [keep, setKeep] = useState(false);
-  const disks = vm.spec?.disks.filter(({ bus }) => bus !== "nvram") ?? [];
+  const disks = vm.spec?.disks ?? [];
   const size = bytes(disks.reduce((sum, disk) => sum + disk.size_bytes, 0));
   const remove = async () => {
     await call("VmDelete", { path: { vm: vm.name }, query: { keep_disks: keep } });

@@ -1,13 +1,14 @@
 // Graphs of a VM's recent CPU, memory, disk and network usage.
 import { Activity } from "lucide-preact";
+import { warningOf } from "../../api/client";
 import { useQuery } from "../../api/query";
 import type { Schema } from "../../api/types";
-import { bytes, duration, list, MIB, percent, rate } from "../../lib/format";
+import { bytes, capitalize, duration, list, MIB, percent, rate } from "../../lib/format";
 import { queryParameter } from "../../lib/router";
 import { Chart } from "../../ui/chart";
 import { FilterSelect } from "../../ui/form";
 import { Card } from "../../ui/layout";
-import { Empty, Loaded } from "../../ui/states";
+import { Empty, Loaded, Notice } from "../../ui/states";
 import type { Vm } from "./model";
 
 type Sample = Schema<"LoadSample">;
@@ -29,6 +30,7 @@ export function Load({ vm }: { vm: Vm }) {
   const range = RANGES.find(([seconds]) => seconds === chosen)?.[0] ?? DEFAULT_RANGE;
   const query = useQuery("VmLoad", { path: { vm: vm.name }, query: { range_s: Number(range) } }, { on: [] });
   const { samples = [], step_s = 0 } = query.data ?? {};
+  const warning = warningOf(query.data);
   const nodes = [...new Set(samples.map(({ node }) => node))];
   return (
     <>
@@ -40,6 +42,7 @@ export function Load({ vm }: { vm: Vm }) {
           </span>
         )}
       </div>
+      {warning && <Notice tone="warn">{capitalize(warning)}</Notice>}
       {samples.length > 1 ? (
         <Graphs vm={vm} samples={samples} stepS={step_s} />
       ) : (

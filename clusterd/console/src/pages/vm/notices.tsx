@@ -1,5 +1,7 @@
 // What needs attention about a VM, and its migration in progress.
+import { knownVm } from "../../api/known";
 import { capitalize, count, mebibytes } from "../../lib/format";
+import { FROZEN } from "../../ui/badge";
 import { Card } from "../../ui/layout";
 import { Notice } from "../../ui/states";
 import { MigrationStatus } from "./follow";
@@ -11,6 +13,7 @@ export function Notices({ vm, problemsOnly }: { vm: Vm; problemsOnly: boolean })
     ["bad", "Not restarted automatically", vm.held],
     ["bad", "Waiting for storage", vm.storage_says],
     ["bad", "The test guest found an error", vm.guest?.error],
+    ["warn", "Frozen", knownVm(vm).state === "frozen" && `${FROZEN} It resumes if the node renews the lease.`],
     ["warn", "Retrying", vm.retrying],
     ["warn", "The last request failed", vm.could_not],
     ["warn", "A device could not be added", vm.hotplug_failure],

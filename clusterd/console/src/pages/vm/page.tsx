@@ -1,10 +1,11 @@
 // The page of one VM: its state, its actions and its tabs.
 import type { FunctionComponent } from "preact";
 import { useState } from "preact/hooks";
+import { knownVm } from "../../api/known";
 import { useQuery } from "../../api/query";
 import { count, mebibytes } from "../../lib/format";
 import { href } from "../../lib/router";
-import { ObjectLink, StateBadge } from "../../ui/badge";
+import { ObjectLink, VmStateBadge } from "../../ui/badge";
 import { Card, Page, Tabs } from "../../ui/layout";
 import { Loaded } from "../../ui/states";
 import { VmBackups } from "../backups/table";
@@ -74,7 +75,7 @@ export default function VmPage({ name, tab }: { name: string; tab: string }) {
     <Page
       title={vm.name}
       parent={parent}
-      badge={<StateBadge state={vm.state} />}
+      badge={<VmStateBadge state={knownVm(vm).state} />}
       description={description}
       actions={<PageActions vm={vm} />}
     >

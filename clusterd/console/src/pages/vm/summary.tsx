@@ -1,10 +1,12 @@
 // The first tab of a VM: its key figures, its configuration and why it is where it is.
 import { useState } from "preact/hooks";
+import { isVmLoadKnown } from "../../api/known";
 import { useQuery } from "../../api/query";
 import { bytes, capitalize, count, list, mebibytes, number, percent } from "../../lib/format";
 import { Meter, ObjectLink, Tags, Time } from "../../ui/badge";
 import { FilterSelect } from "../../ui/form";
 import { Card, Properties, Stat } from "../../ui/layout";
+import { Message } from "../../ui/message";
 import { Loaded, Notice } from "../../ui/states";
 import { Checks } from "./checks";
 import { cpuShare, FIRMWARE_NAMES, guestName, pcOf, type Vm } from "./model";
@@ -16,7 +18,9 @@ const UNRELATED = /^(operation\.|vm\.(snapshot|change|device|disk))/;
 
 export function Summary({ vm }: { vm: Vm }) {
   const pc = pcOf(vm.spec);
-  const disks = vm.spec?.disks.filter(({ bus }) => bus !== "nvram") ?? [];
+  // The UEFI and TPM state counts as a disk, as it does in events and on the Hardware tab.
+  const disks = vm.spec?.disks ?? [];
+  const load = isVmLoadKnown(vm) ? percent(cpuShare(vm)) : "Unknown";
   const volumes = [...new Set(disks.map(({ volume }) => volume))];
   const { guest } = vm;
   return (
@@ -25,18 +29,21 @@ export function Summary({ vm }: { vm: Vm }) {
         <Stat label="Node" value={vm.node ? <ObjectLink kind="node" name={vm.node} /> : "None"}>
           {vm.node ? `Fencing token t${vm.token}` : "Chosen at each start"}
         </Stat>
-        <Stat label="CPU" value={vm.node ? percent(cpuShare(vm)) : count(vm.vcpus, "vCPU")}>
-          {vm.node ? (
-            <Meter label="CPU load" value={cpuShare(vm)} max={1} text={count(vm.vcpus, "vCPU")} />
-          ) : (
-            "Not running"
-          )}
+        <Stat label="CPU" value={vm.node ? load : count(vm.vcpus, "vCPU")}>
+          {!vm.node && "Not running"}
+          {vm.node &&
+            (isVmLoadKnown(vm) ? (
+              <Meter label="CPU load" value={cpuShare(vm)} max={1} text={count(vm.vcpus, "vCPU")} />
+            ) : (
+              count(vm.vcpus, "vCPU")
+            ))}
         </Stat>
-        <Stat label="Memory" value={mebibytes(vm.balloon_mib || vm.memory_mib)}>
-          {vm.node ? `Reserved on ${vm.node}` : "Not reserved"}
+        <Stat label="Guest memory" value={mebibytes(vm.balloon_mib || vm.memory_mib)}>
+          {vm.node ? `Reserved on ${vm.node}${pc ? ", plus QEMU's overhead" : ""}` : "Not reserved"}
         </Stat>
         <Stat label="Storage" value={bytes(disks.reduce((sum, disk) => sum + disk.size_bytes, 0))}>
           {disks.length > 0 ? `${count(disks.length, "disk")} on ${list(volumes)}` : "No disks"}
+          {disks.some(({ bus }) => bus === "nvram") && ", including the UEFI and TPM state"}
         </Stat>
       </div>
       <div class="columns">
@@ -84,7 +91,9 @@ function Why({ vm }: { vm: Vm }) {
       <Loaded query={query}>
         {({ summary, considered, chain, next }) => (
           <>
-            <p>{summary}</p>
+            <p>
+              <Message>{summary}</Message>
+            </p>
             {next && <Notice tone="info">{capitalize(next)}</Notice>}
             {considered.length > 0 && <Checks label="Conditions" checks={considered} />}
             {!notOn && chain.length > 0 && (
@@ -95,7 +104,9 @@ function Why({ vm }: { vm: Vm }) {
                   .reverse()
                   .map((event) => (
                     <li key={`${event.index}.${event.sequence}`}>
-                      <span>{event.detail}</span>
+                      <span>
+                        <Message>{event.detail}</Message>
+                      </span>
                       {event.rule && <small>{event.rule}</small>}
                       <small>
                         <Time at={event.at} /> · {event.actor}

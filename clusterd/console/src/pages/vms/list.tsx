@@ -1,17 +1,18 @@
 // The list of all VMs, with its filters in the address.
 import { Monitor, Plus, SearchX } from "lucide-preact";
 import { useMemo } from "preact/hooks";
+import { isVmLoadKnown } from "../../api/known";
 import { useQuery } from "../../api/query";
 import type { Schema } from "../../api/types";
 import { useVms, type VmSummary } from "../../api/vms";
 import { count, label, list, mebibytes, NONE, number } from "../../lib/format";
 import { href, navigate, queryParameter } from "../../lib/router";
-import { Meter, ObjectLink, StateBadge, Tags } from "../../ui/badge";
+import { Meter, ObjectLink, Tags, Unknown, VmStateBadge } from "../../ui/badge";
 import { Button } from "../../ui/button";
 import { openDialog } from "../../ui/dialog";
 import { FilterInput, FilterSelect } from "../../ui/form";
 import { Card, Page } from "../../ui/layout";
-import { Empty, Loaded } from "../../ui/states";
+import { Empty, Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 import { MigrationProgress } from "../migrations/table";
 import { RowActions } from "../vm/actions";
@@ -119,6 +120,11 @@ export function VmList() {
 
   return (
     <Page title="Virtual machines" actions={all?.length !== 0 && create}>
+      {present.states.includes("frozen") && (
+        <Notice tone="warn">
+          A frozen VM is paused because its node's lease expired. It resumes if the node renews the lease.
+        </Notice>
+      )}
       <Card flush actions={all?.length ? filters : undefined}>
         <Loaded query={query}>
           {({ length }) => (
@@ -140,7 +146,7 @@ export function VmList() {
 function columns(moving: Map<string, Schema<"MigrationView">>): Column<VmSummary>[] {
   return [
     { title: "Name", value: (vm) => vm.name, cell: (vm) => <ObjectLink kind="vm" name={vm.name} /> },
-    { title: "State", width: "116px", value: (vm) => vm.state, cell: (vm) => <StateBadge state={vm.state} /> },
+    { title: "State", width: "116px", value: (vm) => vm.state, cell: (vm) => <VmStateBadge state={vm.state} /> },
     {
       title: "Node",
       width: "220px",
@@ -151,8 +157,10 @@ function columns(moving: Map<string, Schema<"MigrationView">>): Column<VmSummary
       title: "CPU load",
       width: "140px",
       value: cpuShare,
-      cell: (vm) =>
-        vm.node ? <Meter label="CPU load" value={cpuShare(vm)} max={1} /> : <span class="muted">{NONE}</span>,
+      cell: (vm) => {
+        if (!vm.node) return <span class="muted">{NONE}</span>;
+        return isVmLoadKnown(vm) ? <Meter label="CPU load" value={cpuShare(vm)} max={1} /> : <Unknown />;
+      },
     },
     { title: "vCPUs", width: "80px", kind: "number", value: (vm) => vm.vcpus },
     {

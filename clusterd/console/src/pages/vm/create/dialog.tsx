@@ -52,7 +52,8 @@ function initialDraft(image?: Schema<"ImageView">): Draft {
 export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
   const images = useImages();
   const volumes = useVolumes();
-  const networks = useNetworks() ?? [];
+  const loadedNetworks = useNetworks();
+  const networks = loadedNetworks ?? [];
   const { values, field, update } = useForm(initialDraft(image));
   const [nics, setNics] = useState<NicDraft[]>();
   const draft: Draft = {
@@ -81,6 +82,7 @@ export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
     navigate(source === "iso" && start ? href("vms", name, "screen") : href("vms", name));
   };
 
+  const offline = loadedNetworks !== undefined && source !== "test" && draft.nics.length === 0;
   const picker = { images, volume: draft.disks[0]?.volume ?? "" };
   return (
     <FormDialog
@@ -90,6 +92,13 @@ export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
       action="Create VM"
       disabled={images.pending(imagesOf(draft))}
       command={commandOf(draft, imageBytes)}
+      options={
+        <>
+          <CheckField label="Start the VM now" {...field("start")} />
+          <CheckField label="Restart it elsewhere if its node is lost" {...field("failover")} />
+        </>
+      }
+      warning={offline && "This VM will have no network access. Add a network interface to connect it."}
       onSubmit={create}
     >
       <FieldRow>
@@ -160,12 +169,6 @@ export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
           </Advanced>
         </div>
       )}
-      <div class="form-section">
-        <FieldRow>
-          <CheckField label="Start the VM now" {...field("start")} />
-          <CheckField label="Restart it elsewhere if its node is lost" {...field("failover")} />
-        </FieldRow>
-      </div>
     </FormDialog>
   );
 }

@@ -78,7 +78,7 @@ function disksOf(draft: Draft, imageBytes: number) {
     const fromImage = draft.source === "image" && index === 0;
     return {
       volume,
-      size_bytes: parseDiskBytes(size) || (fromImage ? imageBytes : 0),
+      size_bytes: fromImage && size === "" ? imageBytes : parseDiskBytes(size),
       image: fromImage ? draft.image : "",
       bus: bus && draft.source !== "test" ? bus : undefined,
     };
@@ -115,6 +115,7 @@ export function specOf(draft: Draft, imageBytes: number): Schema<"VmSpecInput"> 
   return { ...common, os_defaults: { except }, boot: { disk } };
 }
 
+/** A missing or invalid value appears as a placeholder, never as a default. */
 export function commandOf(draft: Draft, imageBytes: number): string {
   const { source, start, node } = draft;
   const name = draft.name || "NAME";
@@ -131,8 +132,8 @@ export function commandOf(draft: Draft, imageBytes: number): string {
         };
   const create = clusterctl("vm create", [name], {
     ...guest,
-    cpu: draft.cpu,
-    memory: memory > 0 && sizeText(memory * MIB),
+    cpu: draft.cpu || "COUNT",
+    memory: memory > 0 ? sizeText(memory * MIB) : "SIZE",
     disk: disksOf(draft, imageBytes).map(
       ({ volume, size_bytes, bus }) =>
         `${volume || "VOLUME"}:${size_bytes ? sizeText(size_bytes) : "SIZE"}${bus ? `,bus=${bus}` : ""}`,
