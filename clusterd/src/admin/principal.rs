@@ -35,6 +35,8 @@ pub struct Principal {
     credential: Option<String>,
     /// A digest of all that is asked.
     content: u64,
+    /// The call's part of `content`.
+    call_digest: u64,
     /// Goes back to the caller with the reply.
     pub(super) warning: Arc<OnceLock<String>>,
 }
@@ -61,7 +63,8 @@ impl Principal {
             call,
             from: caller.from,
             credential,
-            content: match state.level >= CALL_IN_DIGEST_LEVEL {
+            content: 0,
+            call_digest: match state.level >= CALL_IN_DIGEST_LEVEL {
                 true => xxhash_rust::xxh3::xxh3_64(call.as_str().as_bytes()),
                 false => 0,
             },
@@ -83,6 +86,7 @@ impl Principal {
             from: "test".into(),
             credential: None,
             content: 0,
+            call_digest: 0,
             warning: Arc::default(),
         }
     }
@@ -90,7 +94,7 @@ impl Principal {
     /// The same who asks for that: a request that is repeated says the same again.
     pub(super) fn with_content(self, request: &impl Message) -> Principal {
         Principal {
-            content: self.content ^ xxhash_rust::xxh3::xxh3_64(&request.encode_to_vec()),
+            content: self.call_digest ^ xxhash_rust::xxh3::xxh3_64(&request.encode_to_vec()),
             ..self
         }
     }
