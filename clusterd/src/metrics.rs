@@ -5,10 +5,12 @@
 
 mod catalogue;
 mod cluster;
+mod error;
 mod local;
 mod page;
 mod recorder;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,8 +24,8 @@ use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+pub use self::error::MetricsError;
 use self::page::Page;
-pub use self::recorder::MetricsError;
 use crate::admin::soft_state::SoftState;
 use crate::admin::{NodeBackend, readiness};
 use crate::node::NodeHandle;
@@ -49,15 +51,17 @@ struct Confirmation {
     soft: Option<SoftState>,
 }
 
-/// Returns a future that serves `listener` until it is dropped.
+/// Listens on `address`, and returns a future that serves until it is dropped.
 ///
 /// # Errors
 /// See [`MetricsError`].
-pub fn serve(
-    listener: TcpListener,
+pub async fn serve(
+    address: SocketAddr,
     node: NodeHandle,
 ) -> Result<impl Future<Output = ()> + Send + 'static, MetricsError> {
     let recorder = recorder::recorder()?;
+    let listener = TcpListener::bind(address).await;
+    let listener = listener.map_err(|source| MetricsError::Listen { address, source })?;
     let exporter = Exporter {
         backend: NodeBackend::new(node.clone()),
         node,

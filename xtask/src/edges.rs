@@ -155,7 +155,8 @@ const CONFINED: [Confined; 5] = [
         places: &[
             "clusterd/src/host/networks.rs", // whether an address is one yet: nobody is accepted
             "clusterd/src/agent/handover.rs", // looks which port is free, and lets go of it
-            "clusterd/src/node/start.rs",    // binds the node's ports
+            "clusterd/src/metrics.rs",       // the metrics port
+            "clusterd/src/node/start.rs",    // binds the node's port
             "clusterd/src/trust/tls_listener.rs", // accepts on the node's port
             "migration-core/src/net.rs",     // memory channels
             "monitor-core/src/monitor/migration/listeners.rs", // their ports

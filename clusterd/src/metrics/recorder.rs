@@ -6,17 +6,14 @@ use metrics::Label;
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
 use super::catalogue::{Family, Kind, RECORDED, initial_values};
-
-/// Why the recorder cannot be installed.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("cannot record metrics: {0}")]
-pub struct MetricsError(String);
+use super::error::MetricsError;
 
 /// The recorder, which the first call installs.
 pub(super) fn recorder() -> Result<PrometheusHandle, MetricsError> {
-    static RECORDER: OnceLock<Result<PrometheusHandle, MetricsError>> = OnceLock::new();
-    let install = || install().map_err(|error| MetricsError(error.to_string()));
-    RECORDER.get_or_init(install).clone()
+    static RECORDER: OnceLock<Result<PrometheusHandle, String>> = OnceLock::new();
+    let install = || install().map_err(|error| error.to_string());
+    let recorder = RECORDER.get_or_init(install).clone();
+    recorder.map_err(|why| MetricsError::Recorder { why })
 }
 
 fn install() -> Result<PrometheusHandle, BuildError> {

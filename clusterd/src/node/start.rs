@@ -106,12 +106,7 @@ impl Node {
             _lock: lock,
         };
         if let Some(address) = node.handle.shared.config.metrics_listen {
-            let listener = TcpListener::bind(address).await;
-            let listener = listener.map_err(|source| NodeError::Listen {
-                address: format!("{address} (metrics-listen)"),
-                source,
-            })?;
-            let served = crate::metrics::serve(listener, node.handle.clone())?;
+            let served = crate::metrics::serve(address, node.handle.clone()).await?;
             node.handle.spawn(served);
         }
         if let Some(webhook) = node.handle.shared.config.alert_webhook.clone() {
