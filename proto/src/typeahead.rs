@@ -4,42 +4,42 @@ use std::collections::VecDeque;
 
 use crate::admin::VmConsoleOutput;
 
-/// Bytes that are on their way to the guest at most: what its monitor keeps for it.
+/// The limit on unacknowledged bytes, which is the size of the monitor's buffer.
 const UNDER_WAY_MAX: usize = 4096;
-/// Typed bytes that wait at most, for a guest that does not read: a long text, pasted.
+/// The limit on buffered input. It holds a long pasted text while the guest is not reading.
 const WAITING_MAX: usize = 1 << 20;
 
-/// The typed bytes of one who looks at a console.
+/// The input of one console client that the guest has not read yet.
 #[derive(Debug, Default)]
 pub struct Typeahead {
-    /// Those under way first, then those that wait.
+    /// Unacknowledged bytes, followed by unsent ones.
     bytes: VecDeque<u8>,
     under_way: usize,
-    /// How many the present monitor's port has taken.
+    /// The bytes that the current monitor has acknowledged.
     taken: u64,
-    /// The monitor does not say what the port takes: what is under way counts as there.
+    /// The monitor sends no acknowledgements, so sent bytes count as delivered.
     uncounted: bool,
 }
 
 impl Typeahead {
-    /// Takes what was typed; answers how much of it is lost, since the guest has not read for so long.
+    /// Buffers input, and returns the number of bytes that did not fit.
     pub fn push(&mut self, data: &[u8]) -> usize {
         let fits = data.len().min(WAITING_MAX - self.bytes.len());
         self.bytes.extend(&data[..fits]);
         data.len() - fits
     }
 
-    /// Whether more would be lost.
+    /// Whether the caller should stop adding input.
     pub fn is_full(&self) -> bool {
         self.bytes.len() > WAITING_MAX / 2
     }
 
-    /// Whether the guest has all that was typed.
+    /// Whether the guest has received all input.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// What can be sent now; it is under way then.
+    /// Returns the bytes that can be sent now, and marks them as sent.
     pub fn take_next(&mut self) -> Option<Vec<u8>> {
         let room = UNDER_WAY_MAX - self.under_way;
         let next: Vec<u8> = self
@@ -54,8 +54,8 @@ impl Typeahead {
         Some(next).filter(|next| !next.is_empty())
     }
 
-    /// Hears what the monitor says of the guest's port.
-    pub fn hear(&mut self, output: &VmConsoleOutput) {
+    /// Drops the input that `output` acknowledges.
+    pub fn acknowledge(&mut self, output: &VmConsoleOutput) {
         match output.taken {
             Some(taken) => {
                 let more = taken.saturating_sub(self.taken);
@@ -77,10 +77,10 @@ impl Typeahead {
         }
     }
 
-    /// Begins with another monitor. Where the guest went on, it gets what had not reached it; one that booted anew did not
-    /// ask for that: answers how many bytes it does not get.
-    pub fn anew(&mut self, went_on: bool) -> usize {
-        let (bytes, lost) = match went_on {
+    /// Starts a new connection. Undelivered input is sent again, unless the guest has rebooted. Returns the number of
+    /// discarded bytes.
+    pub fn reconnect(&mut self, same_boot: bool) -> usize {
+        let (bytes, lost) = match same_boot {
             true => (std::mem::take(&mut self.bytes), 0),
             false => (VecDeque::new(), self.bytes.len()),
         };
@@ -123,19 +123,19 @@ mod tests {
         let first = ahead.take_next().expect("the beginning");
         assert_eq!(first, text[..UNDER_WAY_MAX]);
         assert_eq!(ahead.take_next(), None, "the monitor keeps no more");
-        ahead.hear(&says(Some(0)));
-        ahead.hear(&says(Some(100)));
+        ahead.acknowledge(&says(Some(0)));
+        ahead.acknowledge(&says(Some(100)));
         assert_eq!(
             ahead.take_next().expect("as much again"),
             text[UNDER_WAY_MAX..][..100]
         );
-        assert_eq!(ahead.anew(true), 0);
+        assert_eq!(ahead.reconnect(true), 0);
         assert_eq!(
             ahead.take_next().expect("all but those"),
             text[100..][..UNDER_WAY_MAX]
         );
         // The new monitor counts from nothing.
-        ahead.hear(&says(Some(1)));
+        ahead.acknowledge(&says(Some(1)));
         assert_eq!(ahead.take_next().map(|next| next.len()), Some(1));
     }
 
@@ -144,8 +144,8 @@ mod tests {
         let mut ahead = Typeahead::default();
         ahead.push(b"rm -r old\n");
         ahead.take_next();
-        ahead.hear(&says(Some(4)));
-        assert_eq!(ahead.anew(false), 6);
+        ahead.acknowledge(&says(Some(4)));
+        assert_eq!(ahead.reconnect(false), 6);
         assert!(ahead.take_next().is_none() && ahead.is_empty());
     }
 
@@ -154,9 +154,9 @@ mod tests {
         let mut ahead = Typeahead::default();
         ahead.push(&vec![b'x'; 3 * UNDER_WAY_MAX]);
         assert!(ahead.take_next().is_some());
-        ahead.hear(&says(None));
+        ahead.acknowledge(&says(None));
         assert!(ahead.take_next().is_some() && ahead.take_next().is_some());
-        assert_eq!(ahead.anew(true), 0);
+        assert_eq!(ahead.reconnect(true), 0);
         assert_eq!(ahead.take_next(), None, "none of it twice");
     }
 

@@ -125,8 +125,8 @@ pub(super) async fn run(c: &Context, name: String) -> Result<ExitCode, CliError>
                 if vm.node != seen.node {
                     eprint!("\r\n[{name} runs on {} now]\r\n", vm.node);
                 }
-                let went_on = vm.token == seen.token || vm.cause == LIVE_MIGRATION;
-                let lost = typing.ahead.anew(went_on);
+                let same_boot = vm.token == seen.token || vm.cause == LIVE_MIGRATION;
+                let lost = typing.ahead.reconnect(same_boot);
                 if lost > 0 {
                     eprint!(
                         "\r\n[{name} was restarted; {lost} bytes of earlier input did not reach it]\r\n"
@@ -195,7 +195,7 @@ impl Session {
             tokio::select! {
                 message = self.from.message() => match message {
                     Ok(Some(output)) => {
-                        typing.ahead.hear(&output);
+                        typing.ahead.acknowledge(&output);
                         let mut out = std::io::stdout().lock();
                         out.write_all(fresh(&mut self.shown, &output))?;
                         out.flush()?;

@@ -43,7 +43,7 @@ pub async fn follow(
         }
         terminal
             .input
-            .anew(now.token == vm.token || now.cause == "live migration");
+            .reconnect(now.token == vm.token || now.cause == "live migration");
         (stream, vm) = (new_stream, now);
     }
     Ok(())
@@ -59,7 +59,7 @@ impl Terminal {
                 reply = stream.output.message() => {
                     let Ok(Some(reply)) = reply else { return Ok(true) };
                     let output = VmConsoleOutput::decode(reply).map_err(ApiError::internal)?;
-                    self.input.hear(&output);
+                    self.input.acknowledge(&output);
                     let data = fresh(&mut self.shown, &output).to_vec();
                     if !data.is_empty() && socket.sink.send(Frame::Binary(data.into())).await.is_err() {
                         return Ok(false);
