@@ -55,8 +55,11 @@ def ansible(cluster: Cluster, ansible_home: Path, tmp_path: Path) -> Ansible:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Adds the end of each daemon's log to the report of a failed test."""
+    """Fails a skipped test in CI, and adds the end of each daemon's log to the report of a failed test."""
     report = yield
+    # CI installs every tool, but it can get grpcurl only where micromamba exists.
+    if report.skipped and os.environ.get("CI") and "grpcurl" not in str(report.longrepr):
+        report.outcome, report.longrepr = "failed", f"skipped in CI: {report.longrepr}"
     cluster = getattr(item, "funcargs", {}).get("cluster")
     if report.failed and isinstance(cluster, Cluster):
         report.sections.append(("clusterd logs", cluster.log_tails()))
