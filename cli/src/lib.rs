@@ -4,11 +4,17 @@
 
 #![forbid(unsafe_code)]
 
+// First, so that its macros apply to every other module.
+#[macro_use]
+mod stderr;
+
 mod backup_directory;
 pub mod client;
 pub mod commands;
 pub mod contexts;
 pub mod demo;
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod local;
 #[cfg(test)]
 mod manual;
@@ -17,8 +23,11 @@ pub mod output;
 pub mod private_file;
 mod prompt;
 pub mod span;
+mod ssh_keys;
 mod text_file;
 pub mod upload;
+mod user_data;
+mod yaml;
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -35,6 +44,7 @@ use commands::{
 use contexts::{Contexts, Given};
 use output::Format;
 use proto::token::Secret;
+use user_text::escape;
 
 /// Shown under the commands.
 const AFTER_HELP: &str = "\
@@ -319,7 +329,10 @@ impl Context {
 
 /// Parses the command line, does it, and says how it went: see [`exit`].
 pub fn main() -> ExitCode {
-    let matches = Args::command().get_matches();
+    let matches = match Args::command().try_get_matches() {
+        Ok(matches) => matches,
+        Err(error) => return usage_error(&error),
+    };
     let mut args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     args.timeout_given = matches.value_source("timeout") == Some(ValueSource::CommandLine);
     if args.json {
@@ -343,7 +356,10 @@ pub fn main() -> ExitCode {
     let outcome = runtime.block_on(run(args, output));
     for warning in client::take_warnings() {
         match output {
-            Format::Json => eprintln!("{}", serde_json::json!({ "warning": warning })),
+            Format::Json => {
+                let warning = serde_json::json!({ "warning": warning });
+                eprintln!("{}", escape::json(&warning.to_string()));
+            }
             Format::Table => eprintln!("warning: {warning}"),
         }
     }
@@ -353,7 +369,7 @@ pub fn main() -> ExitCode {
         Err(CliError::OutputClosed) => ExitCode::SUCCESS,
         Err(error) => {
             match output {
-                Format::Json => eprintln!("{}", error.json()),
+                Format::Json => eprintln!("{}", escape::json(&error.json().to_string())),
                 Format::Table => {
                     eprintln!("{error}");
                     if let Some(hint) = explain::hint(&error) {
@@ -364,6 +380,17 @@ pub fn main() -> ExitCode {
             ExitCode::from(error.exit_code())
         }
     }
+}
+
+/// Prints clap's message. It repeats arguments, so it loses its colors if they need escaping.
+fn usage_error(error: &clap::Error) -> ExitCode {
+    let mut arguments = std::env::args_os();
+    let needs_escaping = arguments.any(|it| it.to_string_lossy().contains(escape::is_control));
+    if !needs_escaping || !error.use_stderr() {
+        error.exit();
+    }
+    eprint!("{}", error.render());
+    ExitCode::from(exit::MISUSED)
 }
 
 /// Says so when what was printed is not what most voters know, and ends otherwise than well.

@@ -142,7 +142,7 @@ pub(crate) async fn watch(
                 bar.set_position(operation.done_bytes);
                 bar.set_message(match operation.error.as_str() {
                     "" => operation.state.clone(),
-                    error => format!("retrying: {error}"),
+                    error => format!("retrying: {}", user_text::escape::line(error)),
                 });
                 if !is_open(&operation) || condition(&operation) {
                     return Ok(true);

@@ -1,4 +1,4 @@
-//! Prints tables, JSON and YAML, and formats sizes and durations.
+//! Prints tables, JSON and YAML, and formats sizes and durations. Control characters are escaped here.
 
 mod deprecated;
 
@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use clap::ValueEnum;
 pub use proto::instant::utc;
 use serde::Serialize;
+use user_text::escape;
 
 use self::deprecated::with_deprecated_fields;
 use crate::client::CliError;
@@ -74,8 +75,8 @@ pub fn json(value: &impl Serialize) -> Result<(), CliError> {
     if is_yaml() {
         return Ok(out.write_all(yaml(value)?.as_bytes())?);
     }
-    serde_json::to_writer_pretty(&mut out, &with_deprecated_fields(value)?)?;
-    writeln!(out)?;
+    let text = serde_json::to_string_pretty(&with_deprecated_fields(value)?)?;
+    writeln!(out, "{}", escape::json(&text))?;
     Ok(())
 }
 
@@ -89,8 +90,8 @@ pub fn json_line(value: &impl Serialize) -> Result<(), CliError> {
         // A line of JSON is a YAML document too.
         write!(out, "--- ")?;
     }
-    serde_json::to_writer(&mut out, &with_deprecated_fields(value)?)?;
-    writeln!(out)?;
+    let text = serde_json::to_string(&with_deprecated_fields(value)?)?;
+    writeln!(out, "{}", escape::json(&text))?;
     out.flush()?;
     Ok(())
 }
@@ -100,7 +101,8 @@ pub fn json_line(value: &impl Serialize) -> Result<(), CliError> {
 /// # Errors
 /// When stdout is closed.
 pub fn text(line: impl std::fmt::Display) -> Result<(), CliError> {
-    writeln!(std::io::stdout().lock(), "{line}")?;
+    let text = escape::lines(&line.to_string());
+    writeln!(std::io::stdout().lock(), "{text}")?;
     Ok(())
 }
 
@@ -165,7 +167,7 @@ fn table_in(width: Option<usize>, header: &[&str], rows: Vec<Vec<String>>) -> St
                 if cell.is_empty() {
                     "-".to_owned()
                 } else {
-                    cell
+                    escape::line(&cell)
                 }
             })
             .collect()
@@ -231,6 +233,7 @@ fn fold(text: &str, width: usize) -> Vec<String> {
 /// A text that begins after `indent` characters of its line, folded on a terminal so that every further
 /// line begins there too.
 pub fn hanging(text: &str, indent: usize) -> String {
+    let text = &escape::line(text);
     match terminal_width() {
         Some(width) if width >= indent + FOLD_MIN => {
             fold(text, width - indent).join(&format!("\n{}", " ".repeat(indent)))
@@ -405,6 +408,14 @@ mod tests {
         let (narrow, cells) = shown(Some(24));
         assert_eq!(narrow, ["NAME", "ADDRESS"]);
         assert_eq!(cells[0], ["n1", "10.0.0.11:7440"]);
+    }
+
+    #[test]
+    fn a_cell_or_an_event_cannot_forge_a_line() {
+        let forged = "/k\x1b[31m\nFAKE";
+        let table = table_in(None, &["PATH"], vec![vec![forged.to_owned()]]);
+        assert_eq!(table, "PATH\n/k\\u{1b}[31m\\nFAKE");
+        assert!(hanging(forged, 0).ends_with("/k\\u{1b}[31m\\nFAKE"));
     }
 
     #[test]

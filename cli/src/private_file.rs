@@ -1,7 +1,7 @@
 //! Reads and atomically writes files that contain secrets, and refuses those that other users can access.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -60,16 +60,13 @@ pub fn read(path: &Path, bytes_max: u64) -> Result<Option<String>, ReadError> {
     if mode & OF_OTHERS != 0 {
         return Err(ReadError::Open { path: name(), mode });
     }
-    let mut text = String::new();
-    let mut bounded = file.take(bytes_max + 1);
-    let length = bounded.read_to_string(&mut text).map_err(refused)? as u64;
-    if length > bytes_max {
-        return Err(ReadError::Large {
+    match user_text::file::read_from(file, bytes_max) {
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Err(ReadError::Large {
             path: name(),
             max: bytes_max,
-        });
+        }),
+        read => read.map(Some).map_err(refused),
     }
-    Ok(Some(text))
 }
 
 /// Writes such a file: readers see what was there before or all of this.

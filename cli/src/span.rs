@@ -1,23 +1,23 @@
-//! Parses durations such as 30s, 10m, 2h and 7d.
+//! Parses the durations that options take, such as 30s, 1h30m and 2w.
 
-/// Milliseconds of a span.
+use user_text::quantity;
+
+/// Parses a duration in milliseconds.
 ///
 /// # Errors
-/// Says what would be right.
+/// If the text is not a duration.
 pub fn millis(text: &str) -> Result<u64, String> {
-    let hint = || format!("`{text}` is not a duration; use a value such as 30s, 10m, 2h or 7d");
-    let unit = text.chars().last().ok_or_else(hint)?;
-    let number: u64 = text[..text.len() - unit.len_utf8()]
-        .parse()
-        .map_err(|_| hint())?;
-    let seconds = match unit {
-        's' => 1,
-        'm' => 60,
-        'h' => 3_600,
-        'd' => 86_400,
-        _ => return Err(hint()),
-    };
-    number.checked_mul(seconds * 1_000).ok_or_else(hint)
+    quantity::millis(text).map_err(|error| error.to_string())
+}
+
+/// [`millis`] for a 32-bit field. A plain number is milliseconds.
+pub(crate) fn millis_u32(text: &str) -> Result<u32, String> {
+    let ms = text.parse().or_else(|_| millis(text))?;
+    u32::try_from(ms).map_err(|_| format!("`{text}` is too long"))
+}
+
+fn seconds(text: &str) -> Result<u64, String> {
+    quantity::seconds(text).map_err(|error| error.to_string())
 }
 
 /// Seconds of a span that something is good for, at least one.
@@ -25,11 +25,11 @@ pub fn millis(text: &str) -> Result<u64, String> {
 /// # Errors
 /// Says what would be right.
 pub fn life_s(text: &str) -> Result<u64, String> {
-    match millis(text)? {
+    match seconds(text)? {
         0 => Err(format!(
             "`{text}` is zero; use a duration such as 30m, 1h or 7d"
         )),
-        ms => Ok(ms / 1_000),
+        seconds => Ok(seconds),
     }
 }
 
@@ -40,7 +40,7 @@ pub fn life_s(text: &str) -> Result<u64, String> {
 pub fn patience_s(text: &str) -> Result<u64, String> {
     let seconds = match text.parse() {
         Ok(seconds) => seconds,
-        Err(_) => millis(text)? / 1_000,
+        Err(_) => seconds(text)?,
     };
     if (1..=86_400).contains(&seconds) {
         Ok(seconds)
@@ -70,7 +70,7 @@ mod tests {
     #[test]
     fn time_spans_need_a_unit() {
         assert_eq!(millis("10m"), Ok(600_000));
-        for bad in ["", "10", "m", "-1s", "1y", "1µ", "99999999999999999d"] {
+        for bad in ["", "10", "m", "-1s", "1M", "1µ", "99999999999999999d"] {
             assert!(millis(bad).is_err(), "{bad}");
         }
     }
@@ -88,6 +88,7 @@ mod tests {
     fn a_life_has_a_length() {
         assert_eq!(life_s("30m"), Ok(1_800));
         assert_eq!(life_s("1h"), Ok(3_600));
+        assert_eq!(life_s("1h30m"), Ok(5_400));
         assert_eq!(life_s("7d"), Ok(604_800));
         assert!(life_s("0h").is_err());
     }

@@ -27,6 +27,7 @@ mod operations;
 mod page;
 mod plans;
 mod principal;
+mod printable;
 mod remotes;
 mod rules;
 mod scheduling_policy;

@@ -222,6 +222,14 @@ fn due(all: &[Listed], now_ms: u64, settings: &Settings) -> bool {
 /// # Errors
 /// See [`BackupError`].
 pub fn read(path: &Path) -> Result<ClusterState, BackupError> {
+    let metadata = path.metadata().map_err(failed(path))?;
+    if !metadata.is_file() || metadata.len() > BYTES_MAX {
+        let cause = format!(
+            "a backup is a regular file of at most {} GiB",
+            BYTES_MAX >> 30
+        );
+        return Err(failed(path)(io::Error::other(cause)));
+    }
     let mut content = Vec::new();
     std::fs::File::open(path)
         .and_then(|file| file.take(BYTES_MAX).read_to_end(&mut content))

@@ -1,6 +1,6 @@
 //! `clusterd join`: checks this host, and hands a join token to the daemon that runs on it.
 
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -54,18 +54,11 @@ fn token(file: Option<&Path>) -> Result<String, JoinError> {
         path: file.map(Path::to_owned),
         source,
     };
-    let mut text = String::new();
     match file {
-        Some(path) => std::fs::File::open(path)
-            .map_err(failed)?
-            .take(INPUT_BYTES_MAX)
-            .read_to_string(&mut text),
-        None => std::io::stdin()
-            .take(INPUT_BYTES_MAX)
-            .read_to_string(&mut text),
+        Some(path) => user_text::file::read(path, INPUT_BYTES_MAX),
+        None => user_text::file::read_from(std::io::stdin(), INPUT_BYTES_MAX),
     }
-    .map_err(failed)?;
-    Ok(text)
+    .map_err(failed)
 }
 
 /// The kernel answers EINVAL when a socket bound to a loopback address connects to another host.

@@ -10,6 +10,7 @@ use clusterd::host::watchdog::holder;
 use clusterd::node::{self, Node, NodeError};
 use clusterd::{check, host_stop, join, recover, service};
 use tokio::signal::unix::{SignalKind, signal};
+use user_text::escape;
 
 /// With glibc's a commit on a busy log takes about a fifth longer.
 #[global_allocator]
@@ -40,22 +41,27 @@ async fn configured(cli: Cli) -> ExitCode {
     let config = match cli.load() {
         Ok(config) => config,
         Err(error) => {
-            eprintln!("clusterd: {error}");
+            report(&error);
             return ExitCode::from(EXIT_CONFIG);
         }
     };
+    let is_check = matches!(cli.action, Some(Action::CheckConfig));
     if let Err(error) = config.check_optional() {
-        eprintln!("clusterd: {error}");
-        if matches!(cli.action, Some(Action::CheckConfig)) {
+        report(&error);
+        if is_check {
             return ExitCode::from(EXIT_CONFIG);
         }
+    }
+    if is_check && let Err(error) = config.check_qemu() {
+        report(&error);
+        return ExitCode::from(EXIT_CONFIG);
     }
     let ended = match cli.action {
         None => run(config).await,
         Some(action) => act(&config, cli.config.as_deref(), action).await,
     };
     ended.unwrap_or_else(|error| {
-        eprintln!("clusterd: {error}");
+        report(&error);
         match error.downcast_ref() {
             // It takes a person: to start it again like this helps nobody.
             Some(NodeError::PutBack { .. } | NodeError::Identity { .. }) => {
@@ -64,6 +70,10 @@ async fn configured(cli: Cli) -> ExitCode {
             _ => ExitCode::FAILURE,
         }
     })
+}
+
+fn report(error: &dyn std::fmt::Display) {
+    eprintln!("clusterd: {}", escape::lines(&error.to_string()));
 }
 
 /// Runs a subcommand.
@@ -113,7 +123,7 @@ async fn act(config: &Config, file: Option<&Path>, action: Action) -> anyhow::Re
         Action::HoldWatchdog { .. } => unreachable!("handled in main"),
         Action::CheckConfig => check_config(config, file),
     };
-    println!("{said}");
+    println!("{}", escape::lines(&said));
     Ok(ExitCode::SUCCESS)
 }
 

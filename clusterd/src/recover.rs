@@ -7,7 +7,6 @@
 
 pub mod quorum;
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use proto::admin::CaRotateRequest;
@@ -46,12 +45,7 @@ pub async fn trust(config: &Config, key_file: &Path) -> Result<String, RecoverEr
         path: key_file.to_owned(),
         source,
     };
-    let mut recovery_key = String::new();
-    std::fs::File::open(key_file)
-        .map_err(failed)?
-        .take(INPUT_BYTES_MAX)
-        .read_to_string(&mut recovery_key)
-        .map_err(failed)?;
+    let recovery_key = user_text::file::read(key_file, INPUT_BYTES_MAX).map_err(failed)?;
     let request = CaRotateRequest {
         change: local_client::change("clusterd recover-trust"),
         recovery_key: recovery_key.trim().to_owned(),

@@ -55,7 +55,7 @@ pub fn init() {
     let _ = if json {
         builder.json().try_init()
     } else {
-        builder.try_init()
+        builder.fmt_fields(user_text::escape::LogFields).try_init()
     };
     if std::env::var_os(ENDPOINT).is_none() {
         return;

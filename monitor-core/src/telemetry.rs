@@ -84,7 +84,7 @@ pub fn start(program: &'static str, file: &MachineFile) -> Telemetry {
     let log = if std::env::var(LOG_FORMAT).is_ok_and(|format| format == "json") {
         log.json().boxed()
     } else {
-        log.boxed()
+        log.fmt_fields(user_text::escape::LogFields).boxed()
     };
     let traces = std::env::var_os(ENDPOINT).and_then(|_| exporter(program, file));
     let spans = traces.as_ref().map(|provider| {

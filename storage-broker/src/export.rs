@@ -24,6 +24,7 @@ use storage_disk::disk::{
 };
 use storage_disk::store::{Store, VolumeError, VolumeRef};
 use storage_disk::volume::{DiskPath, VolumeUrl};
+use user_text::file;
 
 use listener::ExportListener;
 
@@ -182,13 +183,16 @@ pub async fn export(
     stop: impl Future<Output = ()>,
 ) -> Result<(), ExportError> {
     let authority = match &args.tls_ca {
-        Some(path) => std::fs::read_to_string(path).map_err(|source| ExportError::Read {
-            path: path.clone(),
-            source,
-        })?,
+        Some(path) => {
+            file::read(path, file::CONFIG_BYTES_MAX).map_err(|source| ExportError::Read {
+                path: path.clone(),
+                source,
+            })?
+        }
         None => String::new(),
     };
-    let volume = VolumeRef::parse(&args.volume, &authority, "unknown", STRANGER_UID)?;
+    let url = user_text::volume::url(&args.volume);
+    let volume = VolumeRef::parse(&url, &authority, "unknown", STRANGER_UID)?;
     let owner = Owner::find(volume.clone(), &args).await?;
     owner.look().await?;
     if !args.read_only {

@@ -12,6 +12,7 @@ use storage_disk::dialer::Dialer;
 use storage_disk::store::{Store, VolumeRef};
 use storage_disk::volume::DiskPath;
 use tokio::signal::unix::{SignalKind, signal};
+use user_text::{escape, file};
 
 /// glibc returns large blocks to the kernel at once, so bulk data would fault in fresh pages for every message.
 #[global_allocator]
@@ -63,13 +64,18 @@ struct BackupsArgs {
 
 async fn backups(args: BackupsArgs) -> anyhow::Result<()> {
     let authority = match &args.tls_ca {
-        Some(file) => std::fs::read_to_string(file)
-            .with_context(|| format!("cannot read {}", file.display()))?,
+        Some(path) => file::read(path, file::CONFIG_BYTES_MAX)
+            .map_err(|error| anyhow::anyhow!("cannot read {}: {error}", path.display()))?,
         None => String::new(),
     };
     let store = Store::new(Dialer::default());
     // Whose the volume is stands on it; whoever looks needs no name for that.
-    let nobody = VolumeRef::parse(&args.url, &authority, "unknown", STRANGER_UID)?;
+    let nobody = VolumeRef::parse(
+        &user_text::volume::url(&args.url),
+        &authority,
+        "unknown",
+        STRANGER_UID,
+    )?;
     let found = store.probe(&nobody).await?;
     let identity = found
         .identity
@@ -106,13 +112,13 @@ async fn main() -> ExitCode {
     if std::env::var(LOG_FORMAT).is_ok_and(|format| format == "json") {
         log.json().init();
     } else {
-        log.init();
+        log.fmt_fields(escape::LogFields).init();
     }
     match run(Cli::parse().command).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Each error names its cause itself.
-            eprintln!("storage-broker: {error}");
+            eprintln!("storage-broker: {}", escape::lines(&error.to_string()));
             ExitCode::FAILURE
         }
     }

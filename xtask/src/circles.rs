@@ -14,7 +14,7 @@ use crate::edges;
 /// A module by its path below the crate's root.
 type Module = Vec<String>;
 
-const CRATES: [&str; 13] = [
+const CRATES: [&str; 14] = [
     "cli/src",
     "cluster-model/src",
     "clusterd/raft/src",
@@ -22,6 +22,7 @@ const CRATES: [&str; 13] = [
     "migration-core/src",
     "monitor-core/src",
     "proto/src",
+    "proto/user-text/src",
     "storage-broker/backup/src",
     "storage-broker/disk/src",
     "storage-broker/nbd/src",

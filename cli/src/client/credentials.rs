@@ -1,7 +1,6 @@
 //! Reads the access token and adds it to every call.
 
 use std::fmt;
-use std::io::Read;
 use std::path::Path;
 
 use proto::token::AccessToken;
@@ -13,6 +12,8 @@ use super::CliError;
 
 /// The longest token read, bytes.
 pub const TOKEN_BYTES_MAX: usize = 4_096;
+/// The longest token as UTF-16.
+const TOKEN_FILE_BYTES_MAX: u64 = 2 * TOKEN_BYTES_MAX as u64;
 
 /// Reads an access token.
 ///
@@ -28,10 +29,7 @@ pub fn token(text: &str) -> Result<AccessToken, CliError> {
 /// When the file cannot be read or holds none.
 pub fn token_file(path: &Path) -> Result<AccessToken, CliError> {
     let unreadable = |cause: String| CliError::BadToken(format!("{}: {cause}", path.display()));
-    let file = std::fs::File::open(path).map_err(|error| unreadable(error.to_string()))?;
-    let mut text = String::new();
-    file.take(TOKEN_BYTES_MAX as u64 + 1)
-        .read_to_string(&mut text)
+    let text = user_text::file::read(path, TOKEN_FILE_BYTES_MAX)
         .map_err(|error| unreadable(error.to_string()))?;
     AccessToken::parse(&text).map_err(|error| unreadable(error.to_string()))
 }

@@ -105,6 +105,14 @@ impl CliError {
         CliError::Local(error.to_string())
     }
 
+    /// Puts `context` before the message of a refusal or a local error. The code stays.
+    pub(crate) fn about(mut self, context: &str) -> CliError {
+        if let CliError::Refused { message, .. } | CliError::Local(message) = &mut self {
+            *message = format!("{context}: {message}");
+        }
+        self
+    }
+
     /// Nobody behind a Unix socket, or nobody who may be asked.
     pub(super) fn socket(path: &str, error: &std::io::Error) -> CliError {
         CliError::Connect {
@@ -257,7 +265,8 @@ impl From<serde_json::Error> for CliError {
 fn default_code(code: Code) -> &'static str {
     match code {
         Code::NotFound => "E-NOTFOUND",
-        Code::InvalidArgument => "E-INVALID",
+        // The latter is gRPC's refusal of an oversized message.
+        Code::InvalidArgument | Code::OutOfRange => "E-INVALID",
         Code::AlreadyExists => "E-EXISTS",
         Code::FailedPrecondition => "E-REFUSED",
         Code::Unavailable => "E-NOQUORUM",

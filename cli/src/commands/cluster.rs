@@ -118,7 +118,13 @@ fn parse_settings(words: &[String]) -> Result<(Settings, Vec<String>), String> {
                 known.join(", ")
             ));
         }
-        let json = serde_json::from_str(value).unwrap_or_else(|_| value.into());
+        let json = match user_text::quantity::for_key(name, value) {
+            Some(Ok(number)) => number.into(),
+            Some(Err(error)) if value.ends_with(char::is_alphabetic) => {
+                return Err(format!("invalid value for {name}: {error}"));
+            }
+            _ => serde_json::from_str(value).unwrap_or_else(|_| value.into()),
+        };
         patch.insert(name.to_owned(), json);
         settings = serde_json::from_value(patch.clone().into()).map_err(|error| {
             let why = error.to_string();
@@ -309,6 +315,7 @@ mod tests {
         let (settings, names) = parse("downtime_max_ms=200").expect("a setting");
         assert_eq!(settings.downtime_max_ms, Some(200));
         assert_eq!(names, ["downtime_max_ms"]);
+        assert_eq!(parse("downtime_max_ms=0.2s"), Ok((settings, names)));
         for (word, right) in [
             ("a=1", "downtime_max_ms"),
             ("a", "setting=value"),

@@ -25,7 +25,7 @@ pub enum Command {
         #[arg(long, default_value_t = 3)]
         nodes: u8,
         /// Memory that each node offers to VMs, in MiB.
-        #[arg(long, default_value_t = 4096)]
+        #[arg(long, default_value_t = 4096, value_parser = super::vm::parse_mib)]
         memory_mib: u64,
         /// Number of CPUs that each node offers to VMs.
         #[arg(long, default_value_t = 4)]

@@ -293,7 +293,7 @@ pub async fn follow(
             bar.set_length(view.memory_total_bytes);
             bar.set_position(view.memory_total_bytes.saturating_sub(view.remaining_bytes));
         }
-        bar.set_message(progress_words(view));
+        bar.set_message(user_text::escape::lines(&progress_words(view)));
         let changed =
             last.is_none_or(|last| (&last.stage, &last.state) != (&view.stage, &view.state));
         if !interactive && changed {

@@ -17,8 +17,8 @@ use super::{capacity, ha, node};
 use crate::client::CliError;
 use crate::{Context, output, text_file};
 
-/// Several times the export of the largest cluster.
-const FILE_BYTES_MAX: u64 = 256 << 20;
+/// About 1 KiB for each VM of the largest cluster.
+const FILE_BYTES_MAX: u64 = 100 << 20;
 
 /// `plan`.
 #[derive(Debug, clap::Args)]

@@ -39,6 +39,7 @@ use crate::operations;
 use crate::output::{self, Format};
 
 pub use sizes::{parse_bytes, parse_mib};
+pub(crate) use user_text::mac;
 
 /// How often a machine is looked at while it starts or stops.
 const LOOK: Duration = Duration::from_millis(50);
@@ -53,7 +54,7 @@ Examples:
   clusterctl vm create app --os linux --cdrom installer.iso --disk vol-a:40GiB --cpu 2 --memory 4GiB
   clusterctl vm create win --os windows-11 --cdrom Win11.iso --disk vol-a:80GiB --nic prod")]
     Create(Box<create::CreateArgs>),
-    /// Create or update a VM from a YAML or JSON file.
+    /// Create or update VMs from a YAML or JSON file.
     ///
     /// docs/vm-spec.md describes the file's fields.
     #[command(after_help = "\
@@ -175,7 +176,7 @@ Examples:
         /// The VM's name.
         name: String,
         /// The disk's new size.
-        #[arg(value_parser = parse_bytes)]
+        #[arg(value_parser = sizes::parse_disk_bytes)]
         size: u64,
         /// The disk's number in `vm show`, starting at 0.
         #[arg(long, value_name = "NUMBER", default_value_t = 0)]
@@ -320,7 +321,7 @@ pub struct MigrateArgs {
     #[arg(long, default_value = "0", value_parser = parse_bytes)]
     bandwidth: u64,
     /// Maximum downtime in milliseconds. 0 uses the VM's setting, then the cluster's.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, default_value_t = 0, value_parser = crate::span::millis_u32)]
     downtime_max_ms: u32,
     /// Convergence policy for a guest that writes memory faster than it can be copied: slow, leave,
     /// stop or post-copy. Default: the VM's setting, then the cluster's.

@@ -1,6 +1,5 @@
 //! `clusterctl volume`: manages storage volumes and their files.
 
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -28,7 +27,7 @@ Examples:
         /// The volume's name.
         name: String,
         /// The volume's location: `nfs://host[:port]/export[?mountport=N][&tls=require|off]`,
-        /// `dir:/path` or `dev:/dev/disk/by-id/ID`.
+        /// `host:/export`, `dir:/path` or `dev:/dev/disk/by-id/ID`.
         ///
         /// A `dev:` volume is a whole device, either a local disk or a SAN LUN that the nodes can
         /// access. The device serves as the disk of one VM: `vm create --disk NAME`.
@@ -388,23 +387,22 @@ fn yes_or_no(yes: bool) -> &'static str {
 const AUTHORITY_BYTES_MAX: u64 = 16 << 10;
 
 pub(super) fn read_authority(path: &Path) -> Result<String, CliError> {
-    let mut text = String::new();
-    let read = std::fs::File::open(path)
-        .and_then(|file| file.take(AUTHORITY_BYTES_MAX + 1).read_to_string(&mut text));
-    match read {
+    match user_text::file::read(path, AUTHORITY_BYTES_MAX) {
+        Err(error) if error.kind() == std::io::ErrorKind::FileTooLarge => {
+            Err(CliError::Local(format!(
+                "{} is longer than {AUTHORITY_BYTES_MAX} bytes; include only the CA certificates for the storage server",
+                path.display()
+            )))
+        }
         Err(error) => Err(CliError::Local(format!(
             "cannot read the certificate authority {}: {error}",
             path.display()
         ))),
-        Ok(_) if text.len() as u64 > AUTHORITY_BYTES_MAX => Err(CliError::Local(format!(
-            "{} is longer than {AUTHORITY_BYTES_MAX} bytes; include only the CA certificates for the storage server",
-            path.display()
-        ))),
-        Ok(_) if text.trim().is_empty() => Err(CliError::Local(format!(
+        Ok(text) if text.trim().is_empty() => Err(CliError::Local(format!(
             "{} is empty; expected PEM certificates",
             path.display()
         ))),
-        Ok(_) => Ok(text),
+        Ok(text) => Ok(text),
     }
 }
 

@@ -35,10 +35,12 @@ prints one. [Change a VM](guests.md#change-a-vm) explains when changes take effe
 ";
 
 const RULES: &str = "\
-- The file has two keys: `name`, the VM's name, and [`spec`](#spec). Unknown keys are errors.
+- The file has two keys: `name`, the VM's name, and [`spec`](#spec). Unknown and duplicate keys are errors.
+- Separate several VMs with `---`. All are validated before the first one changes. `-o json` then prints a list of
+  objects with `name`, `created` and `changes`.
 - `spec.boot` must have exactly one of `disk`, `linux` and `self-check`.
 - An omitted field gets its default, even in an existing VM. Unless the table gives one, that is empty, 0 or `false`.
-- `memory_mib` and `size_bytes` also accept sizes with a unit, such as `4GiB`.
+- Fields that end in `_mib`, `_bytes`, `_s` or `_ms` also accept [values with a unit](input.md), such as `4GiB` or `5m`.
 - Disks without a `path` and NICs without a `mac` match the VM's existing ones, in order. Disks can only grow. A disk
   that the file omits is detached, and its file is kept. The NVRAM is added when it is needed, and stays even if omitted.
 ";
@@ -169,5 +171,5 @@ pub(super) fn reference() -> String {
 
 #[test]
 fn the_example_parses() {
-    crate::commands::vm::apply::Document::parse(EXAMPLE).unwrap();
+    crate::commands::vm::apply::Document::parse_all(EXAMPLE).unwrap();
 }

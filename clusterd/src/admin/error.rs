@@ -107,7 +107,11 @@ pub fn name(text: &str) -> Result<Name, Status> {
 
 /// What a person may write as a name.
 fn bad_name(error: &NameError) -> Status {
-    status(Code::InvalidArgument, "E-NAME", error.to_string())
+    let message = match user_text::name::suggest(&error.text) {
+        Some(name) => format!("{error}; did you mean {name}?"),
+        None => error.to_string(),
+    };
+    status(Code::InvalidArgument, "E-NAME", message)
 }
 
 /// A refused command, in people's names.

@@ -6,8 +6,11 @@ use cluster_model::ClusterState;
 use proto::admin::vm_spec::Boot;
 use proto::admin::{VmCreateRequest, VmSpec};
 
-/// Fills in missing addresses and replaces generated ones that are in use.
+/// Writes addresses with colons, fills in missing ones and replaces generated ones that are in use.
 pub(super) fn assign(state: &ClusterState, spec: &mut VmSpec) {
+    for nic in &mut spec.nics {
+        nic.mac = user_text::mac::with_colons(&nic.mac);
+    }
     let is_used =
         |mac: &str| cluster_model::parse_mac(mac).is_some_and(|mac| state.vms.has_mac(mac));
     assign_unused(is_used, spec, rand::random);

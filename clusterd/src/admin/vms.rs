@@ -130,6 +130,7 @@ impl AdminService {
         (spec, disks): (&VmSpec, &[DiskSpec]),
         before: Option<&VmSpec>,
     ) -> Result<(), Status> {
+        super::printable::check(spec, disks, before)?;
         // Others are the cluster's own, which the log knows.
         let mut images = disks
             .iter()

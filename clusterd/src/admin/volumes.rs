@@ -68,7 +68,7 @@ impl AdminService {
                 ),
             ));
         }
-        let security = Security::settle(request.url, &request.tls_ca)
+        let security = Security::settle(user_text::volume::url(&request.url), &request.tls_ca)
             .map_err(|error| invalid(error.to_string()))?;
         if request.mount_in_clear && security.authority.is_none() {
             return Err(invalid(

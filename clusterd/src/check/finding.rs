@@ -94,5 +94,5 @@ pub fn table(findings: &[Finding]) -> String {
             ));
         }
     }
-    lines.join("\n")
+    user_text::escape::lines(&lines.join("\n"))
 }

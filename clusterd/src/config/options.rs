@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use cluster_model::{Name, Transport, scheduling::memory};
 use proto::address::host_port;
 use serde::Deserialize;
+use user_text::file;
 
 use super::host_info::{host_cpus, host_memory_mib, host_name};
-use super::values::{Addresses, Bridge, PortRange, transport};
+use super::values::{Addresses, Bridge, Mib, PortRange, transport};
 use super::{Config, ConfigError, OnHostStop, WebConfig};
 use crate::fencing::FenceAgent;
 use crate::host::confine::{MONITOR_UIDS, UidRange};
@@ -17,6 +18,8 @@ use crate::host::qemu::Accel;
 use crate::host::watchdog;
 use crate::webhook::WebhookConfig;
 
+/// The default QEMU executable, which is searched in PATH.
+const QEMU: &str = "qemu-system-x86_64";
 /// The usual port of a node.
 const PORT: u16 = 7440;
 /// The usual ports of memory streams.
@@ -72,10 +75,10 @@ pub(super) struct Options {
     /// routing table.
     #[arg(long, value_name = "IP")]
     storage_address: Option<IpAddr>,
-    /// Memory offered to VMs, in MiB. Default: the host's memory, minus a reserve of 1/16 and at
-    /// least 1 GiB.
+    /// Memory offered to VMs, in MiB or with a unit. Default: the host's memory, minus a reserve of
+    /// 1/16 and at least 1 GiB.
     #[arg(long, value_name = "MIB")]
-    memory_mib: Option<u64>,
+    memory_mib: Option<Mib>,
     /// Number of logical CPUs offered to VMs. Default: all of the host's CPUs.
     #[arg(long, value_name = "N")]
     cpus: Option<u32>,
@@ -136,7 +139,7 @@ pub(super) struct Options {
 }
 
 pub(super) fn read_file(path: &Path) -> Result<Options, ConfigError> {
-    let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
+    let text = file::read(path, file::CONFIG_BYTES_MAX).map_err(|source| ConfigError::Read {
         path: path.to_owned(),
         source,
     })?;
@@ -249,8 +252,8 @@ impl Options {
             ));
         }
         let memory_mib = match self.memory_mib {
-            Some(0) => return Err(value("memory-mib", "must be at least 1")),
-            Some(memory) => memory,
+            Some(Mib(0)) => return Err(value("memory-mib", "must be at least 1")),
+            Some(Mib(memory)) => memory,
             None => host_memory_mib()
                 .map(memory::default_offer_mib)
                 .ok_or_else(|| {
@@ -293,7 +296,7 @@ impl Options {
             monitor_uids: self.monitor_uids.unwrap_or(MONITOR_UIDS),
             on_host_stop: self.on_host_stop.unwrap_or_default(),
             watchdog: self.watchdog,
-            qemu: self.qemu.unwrap_or_else(|| "qemu-system-x86_64".into()),
+            qemu: self.qemu.unwrap_or_else(|| QEMU.into()),
             qemu_accel: self.qemu_accel.unwrap_or_default(),
             fence: self.fence,
             bridges: self
@@ -303,6 +306,33 @@ impl Options {
                 .collect(),
         })
     }
+}
+
+impl Config {
+    /// Checks that a configured QEMU exists. The daemon starts without it, because it can still vote and run other VMs.
+    ///
+    /// # Errors
+    /// If `qemu` is not the default and names no file.
+    pub fn check_qemu(&self) -> Result<(), ConfigError> {
+        let qemu = &self.qemu;
+        let exists = match qemu.components().count() {
+            1 => qemu == Path::new(QEMU) || in_path(qemu).is_some(),
+            _ => qemu.is_file(),
+        };
+        exists.then_some(()).ok_or_else(|| {
+            let problem = format!(
+                "the program {} does not exist, so VMs that boot with firmware cannot run here; install QEMU or correct the path",
+                qemu.display()
+            );
+            value("qemu", problem)
+        })
+    }
+}
+
+fn in_path(name: &Path) -> Option<PathBuf> {
+    let directories = std::env::var_os("PATH")?;
+    let mut paths = std::env::split_paths(&directories).map(|directory| directory.join(name));
+    paths.find(|path| path.is_file())
 }
 
 fn value(flag: &'static str, problem: impl Into<String>) -> ConfigError {
@@ -349,15 +379,9 @@ fn program(flag: &'static str, given: Option<PathBuf>) -> Result<PathBuf, Config
     let beside = std::env::current_exe()
         .ok()
         .and_then(|exe| exe.parent().map(|folder| folder.join(name)));
-    let in_path = std::env::var_os("PATH").into_iter().flat_map(|paths| {
-        std::env::split_paths(&paths)
-            .map(|folder| folder.join(name))
-            .collect::<Vec<_>>()
-    });
     beside
-        .into_iter()
-        .chain(in_path)
-        .find(|path| path.is_file())
+        .filter(|path| path.is_file())
+        .or_else(|| in_path(Path::new(name)))
         .ok_or_else(|| {
             value(
                 flag,

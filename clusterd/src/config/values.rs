@@ -1,4 +1,4 @@
-//! Parsers for option values: transports, address lists, bridge mappings and port ranges.
+//! Parsers for option values: transports, sizes, address lists, bridge mappings and port ranges.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -6,11 +6,34 @@ use std::str::FromStr;
 
 use cluster_model::Transport;
 use serde::Deserialize;
+use user_text::quantity::{self, QuantityError};
 
 pub(super) fn transport(word: &str) -> Result<Transport, String> {
     let word = serde_json::Value::from(word);
     serde_json::from_value(word)
         .map_err(|_| "expected tcp, compression, multichannel or rdma".into())
+}
+
+/// A size in MiB, written as a number or with a unit.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(try_from = "toml::Value")]
+pub(super) struct Mib(pub(super) u64);
+
+impl FromStr for Mib {
+    type Err = QuantityError;
+    fn from_str(text: &str) -> Result<Mib, QuantityError> {
+        quantity::mib(text).map(Mib)
+    }
+}
+
+impl TryFrom<toml::Value> for Mib {
+    type Error = QuantityError;
+    fn try_from(value: toml::Value) -> Result<Mib, QuantityError> {
+        match value {
+            toml::Value::String(text) => text.parse(),
+            other => other.to_string().parse(),
+        }
+    }
 }
 
 /// More of them are refused: a monitor listens on no more.

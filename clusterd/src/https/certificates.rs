@@ -50,10 +50,12 @@ impl OwnCertificate {
     /// See [`CertificateError`].
     pub fn load(&self) -> Result<Arc<ServerConfig>, CertificateError> {
         let read = |path: &Path| {
-            std::fs::read(path).map_err(|source| CertificateError::Read {
-                path: path.to_owned(),
-                source,
-            })
+            let text = user_text::file::read(path, user_text::file::CONFIG_BYTES_MAX);
+            text.map(String::into_bytes)
+                .map_err(|source| CertificateError::Read {
+                    path: path.to_owned(),
+                    source,
+                })
         };
         server_config(&read(&self.chain)?, &read(&self.key)?)
     }

@@ -82,7 +82,7 @@ impl WebhookConfig {
         let client = http_client::build(self.ca_file.as_deref()).map_err(|it| it.to_string())?;
         let mut request = client.post(url);
         if let Some(path) = &self.secret_file {
-            let secret = std::fs::read(path).map_err(|error| {
+            let secret = user_text::file::read_secret(path).map_err(|error| {
                 format!("cannot read the secret file {}: {error}", path.display())
             })?;
             if secret.trim_ascii().is_empty() {

@@ -37,8 +37,9 @@ pub fn build(ca_file: Option<&Path>) -> Result<reqwest::Client, HttpClientError>
             path: path.to_owned(),
             why,
         };
-        let pem = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
-        let roots = reqwest::Certificate::from_pem_bundle(&pem)
+        let pem = user_text::file::read(path, user_text::file::CONFIG_BYTES_MAX)
+            .map_err(|error| unusable(error.to_string()))?;
+        let roots = reqwest::Certificate::from_pem_bundle(pem.as_bytes())
             .map_err(|error| unusable(error.to_string()))?;
         if roots.is_empty() {
             return Err(unusable("it contains no PEM certificate".into()));

@@ -90,9 +90,9 @@ impl Manifest {
             file: file.to_owned(),
             problem,
         };
-        let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
+        let text = user_text::file::decode(text).map_err(|error| invalid(error.to_string()))?;
         let mut manifest: Manifest =
-            serde_json::from_slice(text).map_err(|error| invalid(error.to_string()))?;
+            serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))?;
         if manifest.version != Manifest::VERSION {
             let version = manifest.version;
             return Err(invalid(format!("its version, {version}, is not supported")));

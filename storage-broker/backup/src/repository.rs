@@ -193,6 +193,10 @@ impl Repository {
     /// Reads the manifest in that file, which may have been renamed.
     pub async fn manifest_in(&self, file: &str) -> Result<Manifest> {
         match self.directory.read(file, 0, MANIFEST_BYTES_MAX).await {
+            Ok(text) if text.len() == MANIFEST_BYTES_MAX as usize => Err(BackupError::Manifest {
+                file: file.to_owned(),
+                problem: format!("it is larger than {} MiB", MANIFEST_BYTES_MAX >> 20),
+            }),
             Ok(text) => Manifest::parse(file, &text),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(BackupError::NotFound {
                 name: file.strip_suffix(".json").unwrap_or(file).to_owned(),

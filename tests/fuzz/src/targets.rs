@@ -16,6 +16,8 @@ pub mod qmp;
 pub mod rpc;
 pub mod snapshot;
 pub mod stored_file;
+pub mod typed_input;
+pub mod vm_file;
 pub mod vm_spec;
 
 /// All of them.
@@ -34,5 +36,7 @@ pub const TARGETS: &[Target] = &[
     rpc::TARGET,
     snapshot::TARGET,
     stored_file::TARGET,
+    typed_input::TARGET,
+    vm_file::TARGET,
     vm_spec::TARGET,
 ];

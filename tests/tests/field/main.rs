@@ -32,6 +32,7 @@ mod snapshot_merges;
 mod snapshots;
 mod storage;
 mod storage_moves;
+mod typed_input;
 mod watchdogs;
 mod ways;
 mod words;

@@ -1,6 +1,6 @@
 //! `clusterctl cluster trust`: manages the other clusters whose certificates this one trusts.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Subcommand;
@@ -110,13 +110,10 @@ fn row(cluster: &TrustView) -> Vec<String> {
 }
 
 /// The one certificate in a file, and its fingerprint.
-fn root(path: &PathBuf) -> Result<(String, String), CliError> {
-    use std::io::Read;
+fn root(path: &Path) -> Result<(String, String), CliError> {
     let bad = |why: String| CliError::Local(format!("{}: {why}", path.display()));
-    let mut pem = String::new();
-    std::fs::File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut pem))
-        .map_err(|error| bad(error.to_string()))?;
+    let pem =
+        user_text::file::read(path, FILE_BYTES_MAX).map_err(|error| bad(error.to_string()))?;
     if pem.contains("PRIVATE KEY") {
         return Err(bad(
             "the file contains a private key; provide only the certificate".into(),

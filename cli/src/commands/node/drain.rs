@@ -301,7 +301,7 @@ pub async fn watch_drain(
             };
             bar.set_length(u64::from(status.machines));
             bar.set_position(u64::from(status.gone));
-            bar.set_message(moving_words(&status));
+            bar.set_message(user_text::escape::lines(&moving_words(&status)));
             for migration in status.moving.iter().filter(|_| !interactive) {
                 if told.insert(migration.id.clone()) {
                     eprintln!(

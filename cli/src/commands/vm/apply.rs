@@ -1,30 +1,35 @@
-//! `clusterctl vm apply`: creates or updates a VM from a YAML or JSON file.
+//! `clusterctl vm apply`: creates or updates VMs from a YAML or JSON file.
+//!
+//! The server validates every VM in a dry run, and the user answers every question, before the first VM changes.
 
-use std::io::Read;
-use std::path::{Path, PathBuf};
+mod document;
+
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use proto::admin::{VmApplyRequest, VmSpec, VmView};
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use proto::admin::vm_spec::Boot;
+use proto::admin::{VmApplyReply, VmApplyRequest, VmSpec, VmState, VmView};
+use serde::Serialize;
 
+pub use self::document::Document;
 use super::changes::{self, Change};
-use super::sizes::{parse_bytes, parse_mib};
 use super::{clone, power};
 use crate::Context;
-use crate::client::CliError;
-use crate::{operations, output};
+use crate::client::{CliError, Connection};
+use crate::output::Format;
+use crate::{operations, output, text_file, user_data};
 
-/// Many times the largest machine, with all that its cloud-init may be told.
+/// Enough for several hundred ordinary VMs, or seven with the largest user data.
 const FILE_BYTES_MAX: u64 = 256 << 10;
 
 /// `vm apply`.
 #[derive(Debug, clap::Args)]
 pub struct ApplyArgs {
-    /// A YAML or JSON file in the format of `vm show NAME -o yaml`. Use `-` for standard input.
+    /// A YAML or JSON file in the format of `vm show NAME -o yaml`. Separate several VMs with `---`.
+    /// Use `-` for standard input.
     #[arg(long, short = 'f')]
     file: PathBuf,
-    /// Only show the changes and when each would apply.
+    /// Only validate the file, and show the changes and when each would apply.
     #[arg(long, visible_alias = "dry-run")]
     diff: bool,
     /// Do not start a newly created VM.
@@ -32,174 +37,243 @@ pub struct ApplyArgs {
     no_start: bool,
 }
 
-/// A machine in a file.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Document {
+/// A request that has passed its dry run.
+struct Plan {
+    request: VmApplyRequest,
+    dry_run: VmApplyReply,
+}
+
+/// What happened to a VM, or would happen with `--diff`.
+#[derive(Serialize)]
+struct Outcome {
     name: String,
-    spec: VmSpec,
+    created: bool,
+    changes: Vec<Change>,
+    #[serde(skip)]
+    text: String,
 }
 
-impl Document {
-    /// What that machine is to be.
-    pub fn of(vm: &VmView) -> Document {
-        Document {
-            name: vm.name.clone(),
-            spec: changes::wanted(vm),
-        }
-    }
-
-    fn read(path: &Path) -> Result<Document, String> {
-        let mut text = String::new();
-        let file = std::fs::File::open(if path == "-" {
-            Path::new("/dev/stdin")
-        } else {
-            path
-        });
-        let read = file.and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text));
-        match read.map_err(|error| error.to_string())? as u64 {
-            ..=FILE_BYTES_MAX => Document::parse(&text),
-            _ => Err(format!(
-                "the file is larger than {}",
-                output::bytes(FILE_BYTES_MAX)
-            )),
-        }
-    }
-
-    /// Sizes may be written as on the command line.
-    pub(crate) fn parse(text: &str) -> Result<Document, String> {
-        fn measure(
-            value: Option<&mut Value>,
-            parse: fn(&str) -> Result<u64, String>,
-        ) -> Result<(), String> {
-            if let Some(value) = value
-                && let Some(text) = value.as_str()
-            {
-                *value = parse(text)?.into();
-            }
-            Ok(())
-        }
-        let mut all: Value = serde_norway::from_str(text).map_err(|error| error.to_string())?;
-        measure(all.pointer_mut("/spec/memory_mib"), parse_mib)?;
-        for disk in all
-            .pointer_mut("/spec/disks")
-            .and_then(Value::as_array_mut)
-            .into_iter()
-            .flatten()
-        {
-            measure(disk.get_mut("size_bytes"), parse_bytes)?;
-        }
-        serde_json::from_value(all).map_err(|error| error.to_string())
-    }
-}
-
-/// Creates or updates the VM, and prints what changed.
+/// Creates or updates the VMs, and prints what changed.
 pub(super) async fn run(c: &Context, args: ApplyArgs) -> Result<ExitCode, CliError> {
-    let Document { name, mut spec } = Document::read(&args.file).map_err(|why| {
+    let mut documents = read(&args)?;
+    let mut connection = c.connect().await?;
+    drop_copied_uuids(&mut connection, &mut documents).await?;
+    let is_single = documents.len() == 1;
+    let mut plans = Vec::new();
+    for document in documents {
+        let name = document.name.clone();
+        let planned = plan(c, &mut connection, &args, document, is_single).await;
+        plans.push(planned.map_err(|error| match is_single {
+            true => error,
+            false => error.about(&format!("nothing was changed, because {name} was refused")),
+        })?);
+    }
+    if !args.diff && !confirm_removals(c, &plans)? {
+        return Ok(ExitCode::FAILURE);
+    }
+    if !is_single {
+        return apply_all(c, &mut connection, &args, plans).await;
+    }
+    let outcome = apply(c, &mut connection, &args, plans.remove(0)).await?;
+    if outcome.created && !args.diff {
+        return clone::show_created(c, &mut connection, &outcome.name, !args.no_start).await;
+    }
+    c.tell(&outcome.changes, outcome.text)
+}
+
+fn read(args: &ApplyArgs) -> Result<Vec<Document>, CliError> {
+    let text = text_file::read(&args.file, FILE_BYTES_MAX)?;
+    let documents = Document::parse_all(&text).map_err(|error| {
         CliError::Local(format!(
-            "cannot read a VM definition from {}: {why}; for an example, run: clusterctl vm show NAME -o yaml",
+            "cannot read a VM definition from {}: {error}; for an example, run: clusterctl vm show NAME -o yaml",
             args.file.display()
         ))
     })?;
-    super::require_name(&name, "set `name` in the file")?;
-    let mut connection = c.connect().await?;
-    // The output of `vm show` serves as a template for other VMs, which must not inherit the UUID.
-    if spec.uuid.is_some() {
-        let has_uuid = |vm: &VmView| vm.spec.as_ref().is_some_and(|it| it.uuid == spec.uuid);
-        let vms = super::list(&mut connection, "").await?;
-        if vms.iter().any(|vm| vm.name != name && has_uuid(vm)) {
-            spec.uuid = None;
-        }
+    for document in &documents {
+        super::require_name(&document.name, "set `name` in the file")?;
     }
+    Ok(documents)
+}
+
+/// The output of `vm show` serves as a template for other VMs, which must not inherit the UUID.
+async fn drop_copied_uuids(
+    connection: &mut Connection,
+    documents: &mut [Document],
+) -> Result<(), CliError> {
+    if documents.iter().all(|it| it.spec.uuid.is_none()) {
+        return Ok(());
+    }
+    let vms = super::list(connection, "").await?.into_iter();
+    let mut owners: Vec<_> = vms
+        .filter_map(|vm| Some((vm.spec?.uuid?, vm.name)))
+        .collect();
+    for Document { name, spec } in documents {
+        spec.uuid
+            .take_if(|uuid| owners.iter().any(|it| it.0 == *uuid && it.1 != *name));
+        owners.extend(spec.uuid.clone().map(|uuid| (uuid, name.clone())));
+    }
+    Ok(())
+}
+
+async fn plan(
+    c: &Context,
+    connection: &mut Connection,
+    args: &ApplyArgs,
+    Document { name, spec }: Document,
+    is_single: bool,
+) -> Result<Plan, CliError> {
     let mut request = VmApplyRequest {
         change: c.change_of("diff"),
-        name: name.clone(),
+        name,
         spec: Some(spec),
         start: !args.no_start && !args.diff,
         dry_run: true,
         defined: None,
     };
-    let mut reply = connection
-        .operations
-        .vm_apply(request.clone())
-        .await?
-        .into_inner();
-    (request.change, request.dry_run) = (c.change(), false);
-    let Some(before) = reply.before.clone() else {
-        if args.diff {
-            let new = Change {
-                what: "machine".into(),
-                from: None,
-                to: Some(name.clone()),
-                at_next_start: false,
-            };
-            return c.tell(
-                &[new],
-                format!("{name} does not exist, and would be created"),
-            );
-        }
-        connection.operations.vm_apply(request).await?;
-        return clone::show_created(c, &mut connection, &name, !args.no_start).await;
+    let dry_run = connection.operations.vm_apply(request.clone()).await?;
+    let dry_run = dry_run.into_inner();
+    check_user_data(&request, dry_run.before.as_ref())?;
+    request.dry_run = false;
+    request.defined = dry_run.before.as_ref().map(|before| before.defined);
+    // The server takes a repeated request ID for a retry.
+    request.change = match is_single {
+        true => c.change(),
+        false => c.change_of(&request.name),
     };
-    if !args.diff {
-        let planned = changes::of(&before, reply.after.as_ref().unwrap_or(&before));
-        for removed in planned.iter().filter(|change| change.detaches()) {
-            let question = format!("Remove {} from {name}? Its file is kept.", removed.what);
+    Ok(Plan { request, dry_run })
+}
+
+/// Checks new user data. Data that the VM already has must not block other changes.
+fn check_user_data(request: &VmApplyRequest, before: Option<&VmView>) -> Result<(), CliError> {
+    fn of(spec: &VmSpec) -> Option<&str> {
+        match &spec.boot {
+            Some(Boot::Disk(boot)) => Some(&boot.cloud_init.as_ref()?.user_data),
+            _ => None,
+        }
+    }
+    let before = before.map(changes::wanted);
+    match request.spec.as_ref().and_then(of) {
+        Some(text) if !text.is_empty() && Some(text) != before.as_ref().and_then(of) => {
+            user_data::check(text).map(drop).map_err(|error| {
+                CliError::Local(format!("spec.boot.disk.cloud_init.user_data: {error}"))
+            })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn confirm_removals(c: &Context, plans: &[Plan]) -> Result<bool, CliError> {
+    for Plan { request, dry_run } in plans {
+        let (Some(before), Some(after)) = (&dry_run.before, &dry_run.after) else {
+            continue;
+        };
+        for removed in changes::of(before, after).iter().filter(|it| it.detaches()) {
+            let (disk, name) = (&removed.what, &request.name);
+            let question = format!("Remove {disk} from {name}? Its file is kept.");
             if !output::confirm(c.yes, &question)? {
-                return Ok(ExitCode::FAILURE);
+                return Ok(false);
             }
         }
-        request.defined = Some(before.defined);
-        let applied = connection.operations.vm_apply(request).await?.into_inner();
-        if applied.after.as_ref().is_some_and(|after| after.wish_waits) {
-            power::carried_out(c, &mut connection, &name).await?;
-        }
-        if let Some(operation) = applied.operation.clone().filter(|_| !c.no_wait) {
-            operations::wait(&mut connection, operation, Some(c.timeout)).await?;
-        }
-        reply = applied;
     }
-    let after = reply.after.unwrap_or_else(|| before.clone());
-    let latest = match args.diff {
-        true => after.clone(),
-        false => super::hotplug::wait(c, &mut connection, &before, &after).await?,
+    Ok(true)
+}
+
+/// Applies the plans in the file's order, and stops at the first failure.
+async fn apply_all(
+    c: &Context,
+    connection: &mut Connection,
+    args: &ApplyArgs,
+    plans: Vec<Plan>,
+) -> Result<ExitCode, CliError> {
+    let (count, mut outcomes) = (plans.len(), Vec::new());
+    let mut result = Ok(ExitCode::SUCCESS);
+    for plan in plans {
+        let (name, starts) = (plan.request.name.clone(), plan.request.start);
+        let applied = async {
+            let outcome = apply(c, connection, args, plan).await?;
+            if outcome.created && starts && !c.no_wait {
+                super::wait_for(connection, &name, VmState::Running, c.timeout).await?;
+            }
+            Ok::<_, CliError>(outcome)
+        };
+        match applied.await {
+            Ok(outcome) => outcomes.push(outcome),
+            Err(error) => {
+                let done = outcomes.len();
+                result = Err(error.about(&format!(
+                    "applied {done} of {count} VMs, then {name} failed"
+                )));
+                break;
+            }
+        }
+    }
+    if c.output == Format::Json {
+        output::json(&outcomes)?;
+        return result;
+    }
+    for outcome in outcomes {
+        match outcome.created || outcome.changes.is_empty() {
+            true => output::text(outcome.text)?,
+            false => output::text(format!("{}:\n{}", outcome.name, outcome.text))?,
+        }
+    }
+    result
+}
+
+/// Carries out a plan, or with `--diff` only describes it.
+async fn apply(
+    c: &Context,
+    connection: &mut Connection,
+    args: &ApplyArgs,
+    Plan { request, dry_run }: Plan,
+) -> Result<Outcome, CliError> {
+    let (name, before) = (request.name.clone(), dry_run.before.clone());
+    let reply = match args.diff {
+        true => dry_run,
+        false => connection.operations.vm_apply(request).await?.into_inner(),
     };
-    let mut all = changes::as_of(&before, &after, &latest);
-    all.extend(reply.growth.into_iter().map(|growth| Change {
+    let Some(before) = before else {
+        return Ok(creation(name, args.diff));
+    };
+    let after = reply.after.unwrap_or_else(|| before.clone());
+    let mut latest = after.clone();
+    if !args.diff {
+        if after.wish_waits {
+            power::carried_out(c, connection, &name).await?;
+        }
+        if let Some(operation) = reply.operation.filter(|_| !c.no_wait) {
+            operations::wait(connection, operation, Some(c.timeout)).await?;
+        }
+        latest = super::hotplug::wait(c, connection, &before, &after).await?;
+    }
+    let mut changes = changes::as_of(&before, &after, &latest);
+    changes.extend(reply.growth.into_iter().map(|growth| Change {
         what: format!("size of {}", growth.path),
         from: Some(output::bytes(growth.from_bytes)),
         to: Some(output::bytes(growth.to_bytes)),
         at_next_start: before.node.is_empty(),
     }));
-    c.tell(&all, changes::in_words(&latest, &all, args.diff))
+    Ok(Outcome {
+        name,
+        created: false,
+        text: changes::in_words(&latest, &changes, args.diff),
+        changes,
+    })
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const WEB: &str = "
-name: web
-spec:
-  vcpus: 2
-  memory_mib: 2GiB
-  boot: {disk: {firmware: uefi, cloud_init: {user_data: \"#cloud-config\\nx: 'no'\\n\"}}}
-  disks: [{volume: a, size_bytes: 20GiB}, {volume: a, path: kept.raw}]
-  nics: [{bridge: lan}]
-";
-
-    #[test]
-    fn what_is_printed_is_read_as_the_same_machine_and_a_slip_of_the_pen_is_named() {
-        let read = Document::parse(WEB).unwrap();
-        assert_eq!(
-            (read.spec.memory_mib, read.spec.disks[0].size_bytes),
-            (2_048, 20 << 30)
-        );
-        assert_eq!(
-            Document::parse(&output::yaml(&read).unwrap()).unwrap(),
-            read
-        );
-        let slip = Document::parse(&WEB.replace("vcpus", "cpus")).unwrap_err();
-        assert!(slip.contains("unknown field `cpus`"), "{slip}");
+fn creation(name: String, is_plan: bool) -> Outcome {
+    Outcome {
+        text: match is_plan {
+            true => format!("{name} does not exist, and would be created"),
+            false => format!("✔ created {name}"),
+        },
+        created: true,
+        changes: vec![Change {
+            what: "machine".into(),
+            from: None,
+            to: Some(name.clone()),
+            at_next_start: false,
+        }],
+        name,
     }
 }

@@ -4,9 +4,13 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use proto::admin::{CloudInit, CloudInitOptions, NicSpec};
-use proto::cloud_init::{generate, is_public_key};
+use proto::cloud_init::generate;
 
 use crate::client::CliError;
+use crate::{ssh_keys, text_file, user_data};
+
+/// Twice what cloud-init's data can hold, for comments or UTF-16.
+const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// The cloud-init options of `vm create`.
 #[derive(Debug, Default, clap::Args)]
@@ -33,43 +37,28 @@ pub struct CloudInitArgs {
     dns: Vec<IpAddr>,
 }
 
-/// The keys that an argument means: itself, or what a file says.
+/// The keys in the file that the argument names, or else in the argument itself.
 fn keys(argument: &str) -> Result<Vec<String>, CliError> {
-    if is_public_key(argument) {
-        return Ok(vec![argument.to_owned()]);
-    }
-    let text = std::fs::read_to_string(argument).map_err(|error| {
-        CliError::Local(format!(
-            "--ssh-key {argument} is neither a public key nor a file: {error}"
-        ))
-    })?;
-    let lines = text.lines().map(str::trim);
-    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let keys: Vec<String> = lines.map(str::to_owned).collect();
-    match keys.is_empty() || !keys.iter().all(|line| is_public_key(line)) {
-        true => Err(CliError::Local(format!(
-            "{argument} does not contain public keys, one per line; use the file that ends in .pub"
-        ))),
-        false => Ok(keys),
-    }
+    let path = Path::new(argument);
+    let looks_like_key = argument.contains("AAAA") || argument.contains("----");
+    // Such an argument is never repeated, because it may be a private key.
+    let (text, source) = match looks_like_key && !path.exists() {
+        true => (argument.to_owned(), "--ssh-key".to_owned()),
+        false => {
+            let text = text_file::try_read(path, KEY_FILE_BYTES_MAX).map_err(|error| {
+                CliError::Local(format!(
+                    "--ssh-key {argument} is neither a public key nor a file of keys: {error}"
+                ))
+            })?;
+            (text, format!("--ssh-key {argument}"))
+        }
+    };
+    ssh_keys::parse(&text).map_err(|error| CliError::Local(format!("{source}: {error}")))
 }
 
-/// What a file says to cloud-init, which passes over what it does not know without a word.
-fn user_data(path: &Path) -> Result<String, CliError> {
-    let refused = |why: &str| CliError::Local(format!("--user-data {}: {why}", path.display()));
-    let bytes = std::fs::read(path).map_err(|error| refused(&error.to_string()))?;
-    if bytes.starts_with(&[0x1f, 0x8b]) {
-        return Err(refused("the file is compressed; gunzip it first"));
-    }
-    let text = String::from_utf8(bytes).map_err(|_| refused("the file is not UTF-8 text"))?;
-    let text = text.trim_start_matches('\u{feff}');
-    let known = ["#", "Content-Type:", "MIME-Version:"];
-    match known.iter().any(|begins| text.starts_with(begins)) {
-        true => Ok(text.to_owned()),
-        false => Err(refused(
-            "cloud-init would ignore the file; its first line must be a header such as #cloud-config or #!/bin/sh",
-        )),
-    }
+fn read_user_data(path: &Path) -> Result<String, CliError> {
+    user_data::read(path)
+        .map_err(|error| CliError::Local(format!("--user-data {}: {error}", path.display())))
 }
 
 impl CloudInitArgs {
@@ -90,7 +79,7 @@ impl CloudInitArgs {
             user_data: self
                 .user_data
                 .as_deref()
-                .map(user_data)
+                .map(read_user_data)
                 .transpose()?
                 .unwrap_or_default(),
             network_config: String::new(),
@@ -112,8 +101,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-
-    const KEY: &str = "ssh-ed25519 AAAAC3 ann@desk";
+    use crate::ssh_keys::tests::KEY;
 
     fn nic() -> NicSpec {
         NicSpec {
@@ -153,19 +141,17 @@ mod tests {
     }
 
     #[test]
-    fn user_data_that_cloud_init_would_pass_over_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("user-data");
-        for (content, good) in [
-            ("#cloud-config\n{}".as_bytes(), true),
-            ("\u{feff}#cloud-config\n{}".as_bytes(), true),
-            (b"users: []", false),
-            (b"", false),
-            (&[0x1f, 0x8b, 8], false),
-        ] {
-            std::fs::write(&path, content).unwrap();
-            assert_eq!(user_data(&path).is_ok(), good, "{content:?}");
+    fn a_file_whose_name_resembles_a_key_is_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("my ssh-key AAAA (1).pub");
+        std::fs::write(&path, format!("\u{feff}{KEY}\r\n")).unwrap();
+        assert_eq!(keys(path.to_str().unwrap()).unwrap(), [KEY]);
+        for (argument, cause) in [("ssh-key (1).pub", "nor a file"), ("/dev/zero", "64 KiB")] {
+            let error = keys(argument).unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
         }
+        let private = keys("-----BEGIN RSA PRIVATE KEY-----\nsecret").unwrap_err();
+        assert!(!private.to_string().contains("secret"));
     }
 
     #[test]

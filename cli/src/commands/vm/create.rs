@@ -11,7 +11,7 @@ use proto::admin::{
 use super::cloud_init::CloudInitArgs;
 use super::devices::{self, Disk, Nic, PcArgs, Profile, random_mac};
 use super::scheduling::SchedulingArgs;
-use super::sizes::parse_mib;
+use super::sizes::{parse_mib, parse_mib_u32};
 use super::{disk_files, settle};
 use crate::Context;
 use crate::client::{CliError, Connection};
@@ -69,7 +69,7 @@ pub struct CreateArgs {
     self_check: bool,
     /// Memory that the self-checking guest writes and verifies, in MiB. Default: half of the VM's
     /// memory, at most 64.
-    #[arg(long, conflicts_with = "kernel")]
+    #[arg(long, conflicts_with = "kernel", value_parser = parse_mib_u32)]
     working_set: Option<u32>,
     /// Rate at which the self-checking guest writes memory, in MiB/s.
     #[arg(long, default_value_t = 20, conflicts_with = "kernel")]
@@ -94,7 +94,7 @@ pub struct CreateArgs {
     #[arg(long, value_name = "ACTION", default_value = "restart", value_parser = on_end)]
     on_crash: OnEnd,
     /// Maximum downtime during live migration, in milliseconds. Default: the cluster setting.
-    #[arg(long)]
+    #[arg(long, value_parser = crate::span::millis_u32)]
     downtime_max_ms: Option<u32>,
     /// Convergence policy for a guest that writes memory faster than a migration can copy it: slow,
     /// leave, stop or post-copy. Default: the cluster setting.

@@ -7,7 +7,7 @@ use proto::admin::{
 
 pub use proto::os_profile::Profile;
 
-use super::sizes::parse_bytes;
+use super::sizes::parse_disk_bytes;
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::image;
@@ -210,8 +210,10 @@ pub(super) fn disk(text: &str) -> Result<Disk, String> {
         }
         (Some("existing"), Some(file)) => (spec.existing, spec.path) = (true, file.to_owned()),
         (Some(size), image) => {
-            (spec.size_bytes, spec.image) =
-                (parse_bytes(size)?, image.unwrap_or_default().to_owned())
+            (spec.size_bytes, spec.image) = (
+                parse_disk_bytes(size)?,
+                image.unwrap_or_default().to_owned(),
+            )
         }
     }
     Ok(Disk { spec, bus })
@@ -248,7 +250,7 @@ pub(super) fn nic(text: &str) -> Result<Nic, String> {
     );
     for part in parts {
         match part.split_once('=').unwrap_or(("mac", part)) {
-            ("mac", mac) => (spec.mac, spec.mac_generated) = (mac.to_owned(), false),
+            ("mac", mac) => (spec.mac, spec.mac_generated) = (super::mac::with_colons(mac), false),
             ("vlan", number) => {
                 spec.vlan = Some(
                     number

@@ -36,7 +36,7 @@ pub struct SetArgs {
     #[arg(long, value_name = "ACTION", value_parser = on_end)]
     on_crash: Option<OnEnd>,
     /// Maximum downtime during live migration, in milliseconds.
-    #[arg(long)]
+    #[arg(long, value_parser = crate::span::millis_u32)]
     downtime_max_ms: Option<u32>,
     /// Convergence policy for a guest that writes memory faster than a migration can copy it: slow,
     /// leave, stop or post-copy.
@@ -127,6 +127,16 @@ fn place<T>(
     found.ok_or_else(|| CliError::Local(format!("the VM has no disk or interface `{text}`, or its removal is already pending. A pending addition has no number: use its file name or MAC address. See: clusterctl vm show")))
 }
 
+/// The stored spelling of a NIC's address, if the text is any spelling of it.
+fn stored_mac(text: &str, nics: &[proto::admin::NicSpec]) -> String {
+    let address = super::mac::with_colons(text);
+    let nic = nics.iter().find(|it| it.mac.eq_ignore_ascii_case(&address));
+    let is_exact = nics.iter().any(|it| it.mac == text);
+    nic.filter(|_| !is_exact)
+        .map_or(text, |nic| &nic.mac)
+        .to_owned()
+}
+
 impl SetArgs {
     /// What of them takes a look at the machine first. `now` is what it is, `spec` what it is to be.
     async fn edit(
@@ -189,6 +199,7 @@ impl SetArgs {
             (disk.path, disk.existing) = (String::new(), false);
         }
         for text in &self.remove_nic {
+            let text = &stored_mac(text, nics);
             nics.remove(place(text, (&now.nics, nics), |nic| {
                 (&nic.bridge, &nic.mac)
             })?);

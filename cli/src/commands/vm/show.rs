@@ -132,7 +132,8 @@ pub(super) fn describe(vm: &VmView) -> String {
         ));
     }
     lines.push(format!("placement    clusterctl why vm/{}", vm.name));
-    lines.join("\n")
+    let lines = lines.iter().map(|line| user_text::escape::line(line));
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 fn hardware(vm: &VmView) -> Vec<String> {

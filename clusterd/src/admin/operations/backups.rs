@@ -110,7 +110,7 @@ impl OperationsService {
         let (member, state) = (self.member()?, self.admin.cluster_state()?);
         let me = member.me.node;
         let repository = if from.contains(':') {
-            let url = from.to_owned();
+            let url = user_text::volume::url(from);
             Repository::Foreign { url, node: me }
         } else {
             let volume = volume_named(&state, from)?;

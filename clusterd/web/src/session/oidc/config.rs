@@ -82,13 +82,14 @@ impl OidcConfig {
 
     /// Reads the secret. It is read for each sign-in, so replacing it needs no restart.
     pub(super) fn client_secret(&self) -> Result<Option<String>, OidcConfigError> {
-        let read = |path: &PathBuf| match std::fs::read_to_string(path) {
-            Ok(text) => Ok(text.trim_start_matches('\u{feff}').trim().to_owned()),
-            Err(source) => Err(OidcConfigError::Secret {
-                path: path.clone(),
-                source,
-            }),
-        };
+        let read =
+            |path: &PathBuf| match user_text::file::read(path, user_text::file::CONFIG_BYTES_MAX) {
+                Ok(text) => Ok(text.trim().to_owned()),
+                Err(source) => Err(OidcConfigError::Secret {
+                    path: path.clone(),
+                    source,
+                }),
+            };
         self.client_secret_file.as_ref().map(read).transpose()
     }
 

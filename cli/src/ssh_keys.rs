@@ -1,0 +1,194 @@
+//! Reads and checks public SSH keys, in OpenSSH's format or that of RFC 4716, which PuTTY saves.
+
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+
+const BLOCK_BEGIN: &str = "---- BEGIN SSH2 PUBLIC KEY ----";
+const BLOCK_END: &str = "---- END SSH2 PUBLIC KEY ----";
+
+/// Why text is not a list of public keys. No message repeats the text, which may be secret.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum KeyError {
+    #[error(
+        "this is a private key; use the file that ends in .pub, or \"Save public key\" in PuTTYgen"
+    )]
+    Private,
+    #[error("this is a PEM key; convert it with: ssh-keygen -i -m PKCS8 -f FILE")]
+    Pem,
+    #[error("it contains no public key; use the file that ends in .pub")]
+    Empty,
+    #[error("line {0} is not a public key; expected a line such as `ssh-ed25519 AAAA… comment`")]
+    NotAKey(usize),
+    #[error("the key in line {0} is truncated or damaged; copy the whole key again, on one line")]
+    Damaged(usize),
+}
+
+/// Returns the keys in the text as lines of an `authorized_keys` file.
+pub(crate) fn parse(text: &str) -> Result<Vec<String>, KeyError> {
+    let text = text.replace("\r\n", "\n");
+    // Concatenated files have a byte order mark in the middle.
+    let lines = text.split(['\n', '\r']);
+    let mut lines = (1..).zip(lines.map(|line| line.trim_start_matches('\u{feff}').trim()));
+    let mut keys = Vec::new();
+    while let Some((number, line)) = lines.next() {
+        let is_armor = line.starts_with("----");
+        match line {
+            _ if line.is_empty() || line.starts_with('#') => {}
+            _ if line.starts_with("PuTTY-User-Key-File") => return Err(KeyError::Private),
+            _ if is_armor && line.contains("PRIVATE KEY") => return Err(KeyError::Private),
+            BLOCK_BEGIN => {
+                let key = from_block(lines.by_ref().map(|(_, line)| line));
+                keys.push(check_line(&key.ok_or(KeyError::Damaged(number))?, number)?);
+            }
+            _ if is_armor && line.contains("PUBLIC KEY") => return Err(KeyError::Pem),
+            _ => keys.push(check_line(line, number)?),
+        }
+    }
+    if keys.is_empty() {
+        return Err(KeyError::Empty);
+    }
+    Ok(keys)
+}
+
+/// Checks a line of the form `[OPTIONS] TYPE BASE64 [COMMENT]`.
+fn check_line(line: &str, number: usize) -> Result<String, KeyError> {
+    // sshd separates fields with these two characters alone.
+    let words: Vec<&str> = line
+        .split([' ', '\t'])
+        .filter(|it| !it.is_empty())
+        .collect();
+    let is_key = |pair: &[&str]| {
+        let blob = STANDARD.decode(pair[1]);
+        blob.is_ok_and(|blob| key_type(&blob) == Some(pair[0]))
+    };
+    let is_printable = !words.iter().any(|word| word.contains(char::is_control));
+    if is_printable && words.windows(2).any(is_key) {
+        Ok(line.to_owned())
+    } else if words.iter().any(|word| is_type_name(word)) {
+        Err(KeyError::Damaged(number))
+    } else {
+        Err(KeyError::NotAKey(number))
+    }
+}
+
+/// Converts the lines after [`BLOCK_BEGIN`] to one line in OpenSSH's format.
+fn from_block<'t>(mut lines: impl Iterator<Item = &'t str>) -> Option<String> {
+    let (mut body, mut comment) = (String::new(), String::new());
+    loop {
+        let mut line = lines.next()?.to_owned();
+        while line.ends_with('\\') {
+            line.pop();
+            line.push_str(lines.next()?);
+        }
+        match line.split_once(':') {
+            None if line == BLOCK_END => break,
+            None => body.push_str(&line),
+            Some((tag, value)) if tag.eq_ignore_ascii_case("comment") => {
+                value.trim().trim_matches('"').clone_into(&mut comment);
+            }
+            Some(_) => {}
+        }
+    }
+    let blob = STANDARD_NO_PAD.decode(body.trim_end_matches('=')).ok()?;
+    let line = format!("{} {} {comment}", key_type(&blob)?, STANDARD.encode(&blob));
+    Some(line.trim_end().to_owned())
+}
+
+fn is_type_name(word: &str) -> bool {
+    let prefixes = ["ssh-", "ecdsa-", "sk-"];
+    prefixes.iter().any(|prefix| word.starts_with(prefix))
+}
+
+/// The type of a complete key in the wire format (RFC 4253, section 6.6): a list of strings, the type first.
+fn key_type(mut blob: &[u8]) -> Option<&str> {
+    let name = str::from_utf8(take_string(&mut blob)?).ok()?;
+    // A certificate also has fields without a length.
+    if name.ends_with("-cert-v01@openssh.com") {
+        return is_type_name(name).then_some(name);
+    }
+    let mut lengths = Vec::new();
+    while !blob.is_empty() {
+        lengths.push(take_string(&mut blob)?.len());
+    }
+    let is_complete = match name {
+        "ssh-ed25519" => lengths == [32],
+        "sk-ssh-ed25519@openssh.com" => matches!(lengths[..], [32, _]),
+        "ssh-rsa" => lengths.len() == 2,
+        "ssh-dss" => lengths.len() == 4,
+        _ if name.starts_with("ecdsa-") => lengths.len() == 2,
+        _ if name.starts_with("sk-ecdsa-") => lengths.len() == 3,
+        _ => is_type_name(name) && !lengths.is_empty(),
+    };
+    is_complete.then_some(name)
+}
+
+fn take_string<'b>(blob: &mut &'b [u8]) -> Option<&'b [u8]> {
+    let (length, rest) = blob.split_first_chunk()?;
+    let (string, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+    *blob = rest;
+    Some(string)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    pub(crate) const KEY: &str =
+        "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g";
+
+    #[test]
+    fn a_file_may_mix_formats() {
+        let (start, end) = KEY["ssh-ed25519 ".len()..].split_at(64);
+        let restricted = format!("command=\"ssh-add -l\",no-pty {KEY} ann's laptop");
+        let text = format!(
+            "# ours\r\n {restricted}\r\n\r\n\u{feff}{BLOCK_BEGIN}\r\nSubject: bo\r\nComment: \"bo\\\r\n@desk\"\r\n{start}\r\n{end}\r\n{BLOCK_END}\r\n{KEY}"
+        );
+        let expected = [restricted, format!("{KEY} bo@desk"), KEY.to_owned()];
+        assert_eq!(parse(&text).unwrap(), expected);
+    }
+
+    #[test]
+    fn unusable_keys_are_refused_with_the_cause() {
+        for (text, error) in [
+            ("-----BEGIN OPENSSH PRIVATE KEY-----", KeyError::Private),
+            ("PuTTY-User-Key-File-3: ssh-ed25519", KeyError::Private),
+            ("-----BEGIN PUBLIC KEY-----", KeyError::Pem),
+            ("# nothing\n", KeyError::Empty),
+            (&format!("{KEY}\r\nhello"), KeyError::NotAKey(2)),
+            ("ssh-key (1).pub", KeyError::Damaged(1)),
+            (&KEY[..40], KeyError::Damaged(1)),
+            (&KEY.replace("ssh-ed25519", "ssh-rsa"), KeyError::Damaged(1)),
+            (&format!("{KEY} \x1b[2J"), KeyError::Damaged(1)),
+            (&format!("\n{BLOCK_BEGIN}\nAAAA"), KeyError::Damaged(2)),
+        ] {
+            assert_eq!(parse(text), Err(error), "{text}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: RngSeed::Fixed(1),
+            failure_persistence: None,
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn both_formats_agree_and_no_truncated_key_passes(
+            modulus in vec(any::<u8>(), 128..520),
+            cut: prop::sample::Index,
+        ) {
+            let fields: [&[u8]; 3] = [b"ssh-rsa", &[1, 0, 1], &modulus];
+            let fields = fields.map(|field| [&(field.len() as u32).to_be_bytes(), field].concat());
+            let encoded = STANDARD.encode(fields.concat());
+            let line = format!("ssh-rsa {encoded}");
+            let (start, end) = encoded.split_at(70);
+            let block = format!("{BLOCK_BEGIN}\n{start}\n{end}\n{BLOCK_END}\n{line}");
+            prop_assert_eq!(parse(&block), Ok(vec![line.clone(); 2]));
+            prop_assert!(parse(&line[..cut.index(line.len())]).is_err());
+        }
+    }
+}

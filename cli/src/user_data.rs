@@ -1,0 +1,166 @@
+//! Checks user data by cloud-init's rules, because a guest ignores unusable data and just comes up unconfigured.
+//!
+//! cloud-init selects the format by the first characters after any white space, in any case (`type_from_starts_with`),
+//! and reads a MIME message if `MIME-Version:` is near the start (`convert_string`).
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use cluster_model::replicated::limits::CLOUD_INIT_BYTES_MAX;
+
+use crate::{text_file, yaml};
+
+/// Headers of the formats that are passed on unchecked. `#ps1` is for Cloudbase-Init, which Windows images use.
+const OTHER_HEADERS: [&str; 9] = [
+    "#!",
+    "## template: jinja",
+    "#cloud-boothook",
+    "#cloud-config-archive",
+    "#cloud-config-jsonp",
+    "#include",
+    "#part-handler",
+    "#ps1",
+    "#upstart-job",
+];
+/// How far cloud-init searches for `MIME-Version:`.
+const MIME_SEARCH_BYTES: usize = 4_096;
+/// The largest user data as UTF-16 with a byte order mark.
+const FILE_BYTES_MAX: u64 = 2 * CLOUD_INIT_BYTES_MAX as u64 + 2;
+
+/// Why a guest could not use the data.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UserDataError {
+    #[error("{0}")]
+    Read(std::io::Error),
+    #[error("it is not UTF-8 or UTF-16 text; if it is compressed, gunzip it first")]
+    NotText,
+    #[error(
+        "it is larger than {} KiB, the limit for user data; use `#include` to fetch the rest",
+        CLOUD_INIT_BYTES_MAX >> 10
+    )]
+    TooLarge,
+    #[error(
+        "cloud-init would ignore it; its first line must be a header such as #cloud-config or #!/bin/sh, before any comment"
+    )]
+    NoHeader,
+    #[error("cloud-init would ignore it, because its YAML is invalid: {0}")]
+    Yaml(#[from] yaml::YamlError),
+}
+
+/// Reads and checks a file of user data.
+pub(crate) fn read(path: &Path) -> Result<String, UserDataError> {
+    let text = text_file::try_read(path, FILE_BYTES_MAX).map_err(|error| match error.kind() {
+        ErrorKind::FileTooLarge => UserDataError::TooLarge,
+        ErrorKind::InvalidData => UserDataError::NotText,
+        _ => UserDataError::Read(error),
+    })?;
+    // Files in the wild repeat keys and boot, so this is no error.
+    for key in check(&text)? {
+        eprintln!(
+            "warning: {} repeats the key `{key}`; cloud-init uses only the last one",
+            path.display()
+        );
+    }
+    // A script runs only if `#!` is its very first characters, and a blank line would end the headers of a message.
+    Ok(match format(&text) {
+        Some(Format::CloudConfig) => text,
+        _ => text.trim_start().to_owned(),
+    })
+}
+
+/// Checks user data, and returns the top-level keys that a cloud-config repeats.
+pub(crate) fn check(text: &str) -> Result<Vec<String>, UserDataError> {
+    if text.len() > CLOUD_INIT_BYTES_MAX {
+        return Err(UserDataError::TooLarge);
+    }
+    match format(text).ok_or(UserDataError::NoHeader)? {
+        Format::CloudConfig => Ok(yaml::repeated_keys(text)?),
+        Format::Other => Ok(Vec::new()),
+    }
+}
+
+enum Format {
+    CloudConfig,
+    Other,
+}
+
+fn format(text: &str) -> Option<Format> {
+    let text = text.trim_start().to_ascii_lowercase();
+    if OTHER_HEADERS.iter().any(|it| text.starts_with(it)) {
+        return Some(Format::Other);
+    }
+    if text.starts_with("#cloud-config") {
+        return Some(Format::CloudConfig);
+    }
+    let version = text.find("mime-version:")?;
+    let mut headers = text[..version].lines();
+    let is_header = |line: &str| !line.is_empty() && !line.starts_with('#');
+    (version < MIME_SEARCH_BYTES && headers.all(is_header)).then_some(Format::Other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read_bytes(bytes: &[u8]) -> Result<String, UserDataError> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, bytes).unwrap();
+        read(file.path())
+    }
+
+    #[test]
+    fn usable_data_is_unchanged() {
+        for text in [
+            "#cloud-config\n{}",
+            "#cloud-config\n# nothing yet\n",
+            "\n#cloud-config\r\npackages: [vim]\r\n",
+            "#Cloud-Config\n---\na: &a {b: !!binary aGk=}\nc: {<<: *a}\n",
+            "#cloud-config-archive\n- content: x\n",
+            "## template: jinja\n#cloud-config\n{% if x %}\n",
+            "#!/bin/sh\n\techo [\n",
+            "#include\nhttps://example.org/more\n",
+            "#ps1_sysnative\n",
+            "Content-Type: multipart/mixed; boundary=b\nMIME-Version: 1.0\n\n",
+        ] {
+            assert_eq!(read_bytes(text.as_bytes()).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn marks_and_blank_lines_before_a_script_are_removed() {
+        let text = "\u{feff}\n#!/bin/sh\n";
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for saved in [text.as_bytes(), &utf16] {
+            assert_eq!(read_bytes(saved).unwrap(), "#!/bin/sh\n");
+        }
+    }
+
+    #[test]
+    fn unusable_data_is_refused_with_the_cause() {
+        let large = |bytes| format!("#!/bin/sh\n{}", "#".repeat(bytes));
+        for (bytes, cause) in [
+            (&b""[..], "first line"),
+            (b"users: []", "first line"),
+            (b"# mine\n#cloud-config\npackages: [vim]\n", "first line"),
+            (b"Content-Type: text/cloud-config\n\n{}", "first line"),
+            (b"#cloud-config\nusers:\n\t- x\n", "line 3"),
+            (b"#cloud-config\n- x\n", "a mapping"),
+            (
+                b"#cloud-config\na: 1\n---\nb: 2\n",
+                "more than one document",
+            ),
+            (b"\x1f\x8b\x08\0", "gunzip"),
+            (large(CLOUD_INIT_BYTES_MAX).as_bytes(), "32 KiB"),
+            (large(5_000_000).as_bytes(), "32 KiB"),
+        ] {
+            let error = read_bytes(bytes).unwrap_err().to_string();
+            assert!(error.contains(cause), "{cause}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_repeated_key_is_reported() {
+        let repeated = check("#cloud-config\nruncmd: [a]\nx: 1\nruncmd: [b]\n");
+        assert_eq!(repeated.unwrap(), ["runcmd"]);
+    }
+}

@@ -1,0 +1,267 @@
+//! Reads YAML, and therefore JSON, within limits on nesting and alias expansion, and refuses duplicate keys.
+
+mod locate;
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::Deserializer as _;
+use serde::de::{self, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::{Map, Value};
+use serde_norway::Deserializer;
+
+pub(crate) use locate::{KeyPath, Step};
+
+/// A VM file nests 7 levels deep.
+const DEPTH_MAX: usize = 32;
+/// The most keys and values in a file after aliases are expanded. A VM has about a hundred.
+const VALUES_MAX: usize = 200_000;
+/// The most text after aliases are expanded: the largest user data for each of 500 VMs.
+const TEXT_BYTES_MAX: usize = 16 << 20;
+/// The most unclosed brackets, including those in strings and comments.
+const OPEN_BRACKETS_MAX: usize = 256;
+
+/// Why text was refused. Every message has the line.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum YamlError {
+    #[error(transparent)]
+    Parse(#[from] serde_norway::Error),
+    #[error("brackets are nested more than {OPEN_BRACKETS_MAX} deep at line {0}")]
+    Brackets(usize),
+}
+
+/// Reads all documents. An empty one is `null`.
+pub(crate) fn documents(text: &str) -> Result<Vec<Value>, YamlError> {
+    check_brackets(text)?;
+    let mut used = Usage::default();
+    let mut documents = Vec::new();
+    for document in Deserializer::from_str(text) {
+        let used = &mut used;
+        documents.push(Node { used, depth: 0 }.deserialize(document)?);
+    }
+    Ok(documents)
+}
+
+/// Checks that the text is one mapping or empty, without expanding aliases. Returns the top-level keys that it repeats.
+pub(crate) fn repeated_keys(text: &str) -> Result<Vec<String>, YamlError> {
+    check_brackets(text)?;
+    Ok(Deserializer::from_str(text).deserialize_any(RepeatedKeys)?)
+}
+
+/// The parser scans a whole document before [`Node`] sees its depth, in time quadratic in the depth of brackets.
+fn check_brackets(text: &str) -> Result<(), YamlError> {
+    let (mut open, mut line) = (0_usize, 1);
+    for byte in text.bytes() {
+        match byte {
+            b'[' | b'{' if open == OPEN_BRACKETS_MAX => return Err(YamlError::Brackets(line)),
+            b'[' | b'{' => open += 1,
+            b']' | b'}' => open = open.saturating_sub(1),
+            b'\n' => line += 1,
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// How much of the limits a file has used.
+#[derive(Default)]
+struct Usage {
+    values: usize,
+    text_bytes: usize,
+}
+
+impl Usage {
+    fn add<E: de::Error>(&mut self, text: &str) -> Result<(), E> {
+        self.values += 1;
+        self.text_bytes += text.len();
+        if self.values > VALUES_MAX || self.text_bytes > TEXT_BYTES_MAX {
+            return Err(E::custom(format!(
+                "the file expands to more than {VALUES_MAX} values or {} MiB; use fewer aliases",
+                TEXT_BYTES_MAX >> 20
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Builds one value. The parser adds the path and the line to the errors.
+struct Node<'u> {
+    used: &'u mut Usage,
+    depth: usize,
+}
+
+impl Node<'_> {
+    fn scalar<E: de::Error>(self, value: impl Into<Value>) -> Result<Value, E> {
+        let value = value.into();
+        self.used.add(value.as_str().unwrap_or_default())?;
+        Ok(value)
+    }
+
+    fn enter<E: de::Error>(&mut self) -> Result<(), E> {
+        if self.depth == DEPTH_MAX {
+            return Err(E::custom(format!("nested more than {DEPTH_MAX} deep")));
+        }
+        self.used.add("")
+    }
+
+    fn child(&mut self) -> Node<'_> {
+        Node {
+            used: self.used,
+            depth: self.depth + 1,
+        }
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Node<'_> {
+    type Value = Value;
+
+    fn deserialize<D: de::Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
+        from.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Node<'_> {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a mapping, a list, a string, a boolean or a 64-bit number, without a tag")
+    }
+
+    fn visit_none<E: de::Error>(self) -> Result<Value, E> {
+        self.scalar(())
+    }
+
+    fn visit_unit<E: de::Error>(self) -> Result<Value, E> {
+        self.scalar(())
+    }
+
+    fn visit_bool<E: de::Error>(self, value: bool) -> Result<Value, E> {
+        self.scalar(value)
+    }
+
+    fn visit_i64<E: de::Error>(self, value: i64) -> Result<Value, E> {
+        self.scalar(value)
+    }
+
+    fn visit_u64<E: de::Error>(self, value: u64) -> Result<Value, E> {
+        self.scalar(value)
+    }
+
+    fn visit_f64<E: de::Error>(self, value: f64) -> Result<Value, E> {
+        self.scalar(value)
+    }
+
+    fn visit_str<E: de::Error>(self, value: &str) -> Result<Value, E> {
+        self.scalar(value)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> Result<Value, A::Error> {
+        self.enter()?;
+        let mut values = Vec::new();
+        while let Some(value) = list.next_element_seed(self.child())? {
+            values.push(value);
+        }
+        Ok(Value::Array(values))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Value, A::Error> {
+        self.enter()?;
+        let mut values = Map::new();
+        while let Some(key) = map.next_key_seed(NewKey(|key: &str| values.contains_key(key)))? {
+            self.used.add(&key)?;
+            values.insert(key, map.next_value_seed(self.child())?);
+        }
+        Ok(Value::Object(values))
+    }
+}
+
+/// Reads a key, and fails at its position if the function knows it.
+struct NewKey<F>(F);
+
+impl<'de, F: Fn(&str) -> bool> DeserializeSeed<'de> for NewKey<F> {
+    type Value = String;
+
+    fn deserialize<D: de::Deserializer<'de>>(self, from: D) -> Result<String, D::Error> {
+        from.deserialize_str(self)
+    }
+}
+
+impl<F: Fn(&str) -> bool> Visitor<'_> for NewKey<F> {
+    type Value = String;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a key")
+    }
+
+    fn visit_str<E: de::Error>(self, key: &str) -> Result<String, E> {
+        match self.0(key) {
+            true => Err(E::custom(format!("duplicate key `{key}`"))),
+            false => Ok(key.to_owned()),
+        }
+    }
+}
+
+struct RepeatedKeys;
+
+impl<'de> Visitor<'de> for RepeatedKeys {
+    type Value = Vec<String>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a mapping of keys to values")
+    }
+
+    fn visit_none<E>(self) -> Result<Vec<String>, E> {
+        Ok(Vec::new())
+    }
+
+    fn visit_unit<E>(self) -> Result<Vec<String>, E> {
+        Ok(Vec::new())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Vec<String>, A::Error> {
+        let (mut seen, mut repeated) = (BTreeSet::new(), BTreeSet::new());
+        while let Some((key, IgnoredAny)) = map.next_entry::<String, _>()? {
+            repeated.extend(seen.replace(key));
+        }
+        Ok(repeated.into_iter().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn duplicate_keys_are_refused_with_their_line() {
+        for text in [
+            "spec:\n  disks: [a]\n  disks: [b]\n",
+            "{\"spec\": {\n\"disks\": [],\n\"disks\": []}}",
+        ] {
+            let error = documents(text).unwrap_err().to_string();
+            assert!(error.contains("duplicate key `disks` at line 3"), "{error}");
+        }
+    }
+
+    #[test]
+    fn aliases_work_within_the_limits() {
+        let read = documents("a: &a [1]\nb: *a\n---\n").unwrap();
+        let expected = serde_json::json!({"a": [1], "b": [1]});
+        assert_eq!(read, [expected, Value::Null]);
+    }
+
+    #[test]
+    fn nesting_and_expansion_are_limited() {
+        let aliases = |anchored: String| format!("a: &a {anchored}\nb: [{}]", "*a,".repeat(3_000));
+        for (text, cause) in [
+            (aliases(format!("[{}]", "1,".repeat(3_000))), "expands"),
+            (aliases("x".repeat(100_000)), "expands"),
+            ("&a [*a]".to_owned(), "nested"),
+            ("[".repeat(200_000), "nested"),
+            ("{a: ".repeat(50_000), "nested"),
+            ("- ".repeat(10_000), "nested"),
+        ] {
+            let error = documents(&text).unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+}
