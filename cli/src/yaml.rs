@@ -18,45 +18,39 @@ const DEPTH_MAX: usize = 32;
 const VALUES_MAX: usize = 200_000;
 /// The most text after aliases are expanded: the largest user data for each of 500 VMs.
 const TEXT_BYTES_MAX: usize = 16 << 20;
-/// The most unclosed brackets, including those in strings and comments.
-const OPEN_BRACKETS_MAX: usize = 256;
+/// How many opening brackets [`check_prefixes`] lets the parser see before it checks the depth again.
+const BRACKETS_PER_CHECK: usize = 2_048;
 
-/// Why text was refused. Every message has the line.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum YamlError {
-    #[error(transparent)]
-    Parse(#[from] serde_norway::Error),
-    #[error("brackets are nested more than {OPEN_BRACKETS_MAX} deep at line {0}")]
-    Brackets(usize),
-}
+/// Why text was refused. The message has the key and the line.
+pub(crate) type YamlError = serde_norway::Error;
 
 /// Reads all documents. An empty one is `null`.
 pub(crate) fn documents(text: &str) -> Result<Vec<Value>, YamlError> {
-    check_brackets(text)?;
-    let mut used = Usage::default();
-    let mut documents = Vec::new();
-    for document in Deserializer::from_str(text) {
-        let used = &mut used;
-        documents.push(Node { used, depth: 0 }.deserialize(document)?);
-    }
-    Ok(documents)
+    check_prefixes(text)?;
+    read(text, &mut Usage::default())
 }
 
 /// Checks that the text is one mapping or empty, without expanding aliases. Returns the top-level keys that it repeats.
 pub(crate) fn repeated_keys(text: &str) -> Result<Vec<String>, YamlError> {
-    check_brackets(text)?;
-    Ok(Deserializer::from_str(text).deserialize_any(RepeatedKeys)?)
+    check_prefixes(text)?;
+    Deserializer::from_str(text).deserialize_any(RepeatedKeys)
 }
 
-/// The parser scans a whole document before [`Node`] sees its depth, in time quadratic in the depth of brackets.
-fn check_brackets(text: &str) -> Result<(), YamlError> {
-    let (mut open, mut line) = (0_usize, 1);
-    for byte in text.bytes() {
-        match byte {
-            b'[' | b'{' if open == OPEN_BRACKETS_MAX => return Err(YamlError::Brackets(line)),
-            b'[' | b'{' => open += 1,
-            b']' | b'}' => open = open.saturating_sub(1),
-            b'\n' => line += 1,
+fn read(text: &str, used: &mut Usage) -> Result<Vec<Value>, YamlError> {
+    let documents = Deserializer::from_str(text);
+    documents
+        .map(|document| Node { used, depth: 0 }.deserialize(document))
+        .collect()
+}
+
+/// Finds deep nesting early. The parser scans a whole document before [`Node`] sees any of it, in time quadratic in the
+/// depth of brackets. Counting them would not do, because strings and comments contain unbalanced ones.
+fn check_prefixes(text: &str) -> Result<(), YamlError> {
+    let brackets = text.match_indices(['[', '{']);
+    for (end, _) in brackets.step_by(BRACKETS_PER_CHECK).skip(1) {
+        let mut used = Usage::default();
+        match read(&text[..end], &mut used) {
+            Err(error) if used.is_exceeded => return Err(error),
             _ => {}
         }
     }
@@ -68,6 +62,7 @@ fn check_brackets(text: &str) -> Result<(), YamlError> {
 struct Usage {
     values: usize,
     text_bytes: usize,
+    is_exceeded: bool,
 }
 
 impl Usage {
@@ -75,6 +70,7 @@ impl Usage {
         self.values += 1;
         self.text_bytes += text.len();
         if self.values > VALUES_MAX || self.text_bytes > TEXT_BYTES_MAX {
+            self.is_exceeded = true;
             return Err(E::custom(format!(
                 "the file expands to more than {VALUES_MAX} values or {} MiB; use fewer aliases",
                 TEXT_BYTES_MAX >> 20
@@ -99,6 +95,7 @@ impl Node<'_> {
 
     fn enter<E: de::Error>(&mut self) -> Result<(), E> {
         if self.depth == DEPTH_MAX {
+            self.used.is_exceeded = true;
             return Err(E::custom(format!("nested more than {DEPTH_MAX} deep")));
         }
         self.used.add("")
@@ -250,6 +247,12 @@ mod tests {
     }
 
     #[test]
+    fn brackets_in_a_string_are_not_nesting() {
+        let text = format!("motd: '{}'", r"\e[1m".repeat(5_000));
+        assert!(documents(&text).is_ok() && repeated_keys(&text).is_ok());
+    }
+
+    #[test]
     fn nesting_and_expansion_are_limited() {
         let aliases = |anchored: String| format!("a: &a {anchored}\nb: [{}]", "*a,".repeat(3_000));
         for (text, cause) in [
@@ -258,6 +261,7 @@ mod tests {
             ("&a [*a]".to_owned(), "nested"),
             ("[".repeat(200_000), "nested"),
             ("{a: ".repeat(50_000), "nested"),
+            ("[']', ".repeat(40_000), "nested"),
             ("- ".repeat(10_000), "nested"),
         ] {
             let error = documents(&text).unwrap_err().to_string();
