@@ -20,8 +20,8 @@ use tonic::transport::Channel;
 
 pub use credentials::{Bearer, TOKEN_BYTES_MAX, token, token_file};
 pub use error::{CliError, exit};
-pub(crate) use quorum::take_warnings;
 pub use quorum::{Noted, ask as ask_confirmed, unconfirmed_since};
+pub(crate) use quorum::{take_warnings, warn};
 
 /// The socket of the node on this host, as its package sets it up.
 pub const LOCAL_SOCKET: &str = "/var/lib/baton/clusterd.sock";

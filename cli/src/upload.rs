@@ -1,12 +1,26 @@
 //! Uploads a disk to a volume, from a local file or from a VM's snapshot.
+//!
+//! ```text
+//!  download ─► checksum ─► decompress, unzip ─► disk_image::Layout ─► convert (in a sandbox) ─► disk_source ─► node
+//! ```
+//!
+//! A file takes only the steps that it needs. `local` runs those from `decompress` to `convert`.
 
+mod checksum;
+mod convert;
+pub mod decompress;
 mod disk_source;
-mod vmdk;
+mod download;
+mod error;
+mod local;
+mod progress;
+mod sandbox;
+mod scratch;
+mod unzip;
 
 use std::path::{Path, PathBuf};
 
-use disk_image::{DiskImage, ImageError};
-use indicatif::{ProgressBar, ProgressStyle};
+pub use disk_image::ImageFormat;
 use proto::admin::{
     ImageBegins, ImageDeleteRequest, ImageKind, ImagePart, ImageProgress, ImageView,
     VmBackupRequest,
@@ -14,133 +28,12 @@ use proto::admin::{
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+pub use self::checksum::{Checksum, ChecksumError};
 pub(crate) use self::disk_source::DiskSource;
+pub(crate) use self::download::{Download, ImageUrl};
+pub use self::local::{Inspection, Local, inspect};
 use crate::Context;
-use crate::client::{CliError, Connection};
-use crate::output;
-
-/// Disks are no smaller, and end with a sector.
-const DISK_BYTES_MIN: u64 = 64 << 10;
-const SECTOR_BYTES: u64 = 512;
-
-/// Formats that `qemu-img` reads, and what it calls them. Each is one file: what it may lead to is not followed.
-const CONVERTED: [(&str, &str); 4] = [
-    ("VHDX", "vhdx"),
-    ("VMDK", "vmdk"),
-    ("VHD", "vpc"),
-    ("VDI", "vdi"),
-];
-
-/// A file here that a disk is filled from.
-#[derive(Debug)]
-pub struct Local {
-    image: DiskImage,
-    /// What it was converted into; it goes with this.
-    _converted: Option<tempfile::TempPath>,
-}
-
-impl Local {
-    /// Opens a file: raw or qcow2 as it is, others by `qemu-img`.
-    ///
-    /// # Errors
-    /// When it is no image, or one that nothing here reads.
-    pub fn open(path: &Path) -> Result<Local, CliError> {
-        let says = |error: ImageError| CliError::Local(error.to_string());
-        let format = match DiskImage::open(path) {
-            Ok(image) => {
-                return Ok(Local {
-                    image,
-                    _converted: None,
-                });
-            }
-            Err(ImageError::Format { format, path }) => {
-                let known = CONVERTED.iter().find(|(name, _)| *name == format);
-                known.ok_or_else(|| says(ImageError::Format { format, path }))?
-            }
-            Err(error) => return Err(says(error)),
-        };
-        let converted = convert(path, *format)?;
-        Ok(Local {
-            image: DiskImage::open(&converted).map_err(says)?,
-            _converted: Some(converted),
-        })
-    }
-
-    /// Whether its first sector ends as that of every disk does that a PC boots from, by BIOS or by UEFI.
-    ///
-    /// # Errors
-    /// When that sector cannot be read.
-    pub fn has_boot_record(&self) -> std::io::Result<bool> {
-        if self.image.size_bytes() < SECTOR_BYTES {
-            return Ok(false);
-        }
-        let mut sector = [0; SECTOR_BYTES as usize];
-        self.image.read(&mut sector, 0)?;
-        Ok(sector.ends_with(&[0x55, 0xaa]))
-    }
-
-    /// Whether it is what it is taken for, as far as its marks tell.
-    ///
-    /// # Errors
-    /// What it lacks.
-    pub fn is(&self, kind: ImageKind) -> Result<(), &'static str> {
-        match kind {
-            ImageKind::Disk => Ok(()),
-            ImageKind::Iso => disk_image::signature::check_iso(&self.image.head()),
-            ImageKind::Firmware => self.image.check_firmware(),
-        }
-    }
-
-    /// How large a disk it fills.
-    pub fn disk_bytes(&self) -> u64 {
-        let bytes = self.image.size_bytes().max(DISK_BYTES_MIN);
-        bytes.next_multiple_of(SECTOR_BYTES)
-    }
-}
-
-fn convert(path: &Path, (name, driver): (&str, &str)) -> Result<tempfile::TempPath, CliError> {
-    let to = tempfile::Builder::new()
-        .prefix("clusterctl-")
-        .suffix(".qcow2")
-        .tempfile()?
-        .into_temp_path();
-    let path = path.canonicalize()?;
-    // Whoever made it may have written into it that it goes on in any file of this host.
-    let from = serde_json::json!({
-        "driver": driver,
-        "backing": null,
-        "file": { "driver": "file", "filename": path },
-    });
-    let from = match driver {
-        "vmdk" => {
-            vmdk::is_whole(&path)
-                .map_err(|why| CliError::Local(format!("{}: {why}", path.display())))?;
-            from
-        }
-        _ => serde_json::json!({ "driver": driver, "file": from["file"] }),
-    };
-    eprintln!("converting {} from {name} with qemu-img", path.display());
-    let run = std::process::Command::new("qemu-img")
-        .args(["convert", "-O", "qcow2"])
-        .arg(format!("json:{from}"))
-        .arg(&to)
-        .stdin(std::process::Stdio::null())
-        .output();
-    let run = run.map_err(|error| {
-        CliError::Local(format!(
-            "{} is {name}, which needs qemu-img (Debian: apt install qemu-utils): {error}",
-            path.display()
-        ))
-    })?;
-    match run.status.success() {
-        true => Ok(to),
-        false => Err(CliError::Local(format!(
-            "qemu-img cannot read {}: {}",
-            path.display(),
-            String::from_utf8_lossy(&run.stderr).trim()
-        ))),
-    }
-}
+use crate::client::{self, CliError, Connection};
 
 /// Where it goes.
 #[derive(Clone, Debug)]
@@ -257,17 +150,7 @@ pub async fn follow(
     name: &str,
     size_bytes: u64,
 ) -> Result<ImageView, CliError> {
-    let bar = match output::interactive() {
-        true => ProgressBar::new(size_bytes),
-        false => ProgressBar::hidden(),
-    };
-    bar.set_style(
-        ProgressStyle::with_template(
-            "{prefix}  {bar:20}  {percent:>3}%  {binary_bytes_per_sec}  {eta}",
-        )
-        .unwrap_or_else(|_| ProgressStyle::default_bar()),
-    );
-    bar.set_prefix(name.to_owned());
+    let bar = progress::bar(name, Some(size_bytes));
     let outcome = loop {
         match answers.message().await {
             Ok(Some(progress)) => {
@@ -315,6 +198,12 @@ pub(crate) async fn sources(
     for (number, opened) in from.enumerate() {
         let brought = async {
             let (disk, volume) = opened?;
+            if let DiskSource::File(local) = &disk {
+                local
+                    .warnings(number == 0)
+                    .into_iter()
+                    .for_each(client::warn);
+            }
             source(c, connection, &To::disk(vm, number, &volume), &disk).await
         };
         match brought.await {
@@ -348,8 +237,9 @@ pub async fn give_up(c: &Context, connection: &mut Connection, disks: &[ImageVie
     }
 }
 
-/// What an image is called if nobody says it: like its file.
+/// An image's default name: that of its file, without the suffixes for format and compression.
 pub fn name_of(path: &Path) -> String {
+    let path = decompress::without_suffix(path);
     let stem = path.file_name().unwrap_or_default();
     let stem = PathBuf::from(stem).with_extension("");
     let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
@@ -371,63 +261,9 @@ mod tests {
             ),
             ("Windows Server_2025.vhdx", "windows-server-2025"),
             ("noble.img", "noble"),
+            ("haos_ova-16.2.qcow2.xz", "haos-ova-16-2"),
         ] {
             assert_eq!(name_of(Path::new(file)), name);
         }
-    }
-
-    #[test]
-    fn what_others_wrote_is_read_by_qemu_img_and_leads_nowhere_else() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
-        let content: Vec<u8> = (0..1 << 20).map(|at: u32| (at / 512) as u8).collect();
-        std::fs::write(path("raw"), &content).unwrap();
-        let qemu_img = |arguments: &[&str]| {
-            let mut run = std::process::Command::new("qemu-img");
-            run.current_dir(folder.path()).args(arguments).output()
-        };
-        if qemu_img(&["--version"]).is_err() {
-            proto::skip!("what_others_wrote_is_read", "there is no qemu-img");
-            return;
-        }
-        for (_, driver) in CONVERTED {
-            let made = qemu_img(&["convert", "-f", "raw", "-O", driver, "raw", driver]).unwrap();
-            assert!(made.status.success(), "{made:?}");
-            let local = Local::open(&path(driver)).unwrap();
-            let mut read = vec![0; content.len()];
-            local.image.read(&mut read, 0).unwrap();
-            assert!(read == content, "{driver}");
-        }
-        std::fs::create_dir(path("in")).unwrap();
-        let outside = path("raw").display().to_string();
-        for (create, words) in [
-            ("vmdk -b ../vmdk -F vmdk", "based on another"),
-            ("vmdk -o subformat=monolithicFlat", "multi-file VMDK"),
-            ("qcow2 -b ../raw -F raw", "outside the image's directory"),
-            (
-                &format!("qcow2 -b {outside} -F raw"),
-                "outside the image's directory",
-            ),
-            (
-                &format!("qcow2 -o data_file={outside}"),
-                "outside the image's directory",
-            ),
-        ] {
-            let create = format!("create -f {create} in/leads-on 1M");
-            let made = qemu_img(&create.split(' ').collect::<Vec<_>>()).unwrap();
-            assert!(made.status.success(), "{made:?}");
-            let refused = Local::open(&path("in/leads-on")).unwrap_err().to_string();
-            assert!(refused.contains(words), "{create}: {refused}");
-        }
-        // Without a size of its own it is what the descriptor in it names.
-        let mut hollow = std::fs::read(path("vmdk")).unwrap();
-        hollow[12..20].fill(0);
-        let descriptor = format!(
-            "CID=1\nparentCID=ffffffff\ncreateType=\"monolithicFlat\"\nRW 2048 FLAT \"{outside}\" 0\n\0"
-        );
-        hollow[512..][..descriptor.len()].copy_from_slice(descriptor.as_bytes());
-        std::fs::write(path("in/hollow"), hollow).unwrap();
-        let refused = Local::open(&path("in/hollow")).unwrap_err().to_string();
-        assert!(refused.contains("in other files"), "{refused}");
     }
 }

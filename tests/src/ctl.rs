@@ -50,6 +50,7 @@ fn command(name: &str, arguments: &[&str], variables: &[(&str, &str)]) -> anyhow
     command
         .env("XDG_CONFIG_HOME", "/nonexistent")
         .env("BATON_CONFIG", "/dev/null")
+        .env("NO_PROXY", "127.0.0.1")
         .args(arguments)
         .envs(variables.iter().copied())
         .kill_on_drop(true);

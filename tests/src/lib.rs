@@ -15,6 +15,7 @@ pub mod lab;
 pub mod lifecycle;
 pub mod linux;
 pub mod loopback;
+pub mod measure;
 pub mod pair;
 pub mod pc;
 pub mod qemu;

@@ -45,6 +45,8 @@ enum Bench {
     Guest,
     /// Backup and restore beside `qemu-img convert`, their memory use, and the cost of snapshots for writes.
     Backup,
+    /// Image imports beside `qemu-img convert`, and their memory use; needs root, nfs-ganesha and qemu-block-extra.
+    Import,
     /// Moves between clusters beside moves inside one, and the recovery from a partition.
     Remote,
     /// The scheduler's plans beside those of other planners, and its speed at 1,000 nodes.
@@ -61,6 +63,7 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<()> {
         Bench::Network => "bench-network",
         Bench::Guest => "bench-guest",
         Bench::Backup => "bench-backup",
+        Bench::Import => "bench-import",
         Bench::Remote => "bench-remote",
         Bench::Api => crate::web::npm().map(|_| "bench-api")?,
         Bench::Flood => "bench-flood",

@@ -410,6 +410,12 @@ const SUITES: &[Suite] = &[
         figures: "_over_",
     },
     Suite {
+        name: "bench-import",
+        tries: "image imports beside `qemu-img convert`, and their memory use (apt-get install qemu-block-extra, of QEMU's version)",
+        chores: &["bench import"],
+        figures: "_over_",
+    },
+    Suite {
         name: "bench-remote",
         tries: "moves between clusters beside moves inside one",
         chores: &["bench remote"],

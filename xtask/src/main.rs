@@ -65,7 +65,7 @@ enum Chore {
         #[command(subcommand)]
         task: web::Task,
     },
-    /// Measure: `migrate`, `raft`, `failover`, `network`, `flood`, `tls`, `nfs-tls`, `nbd`, `guest`, `backup`, `remote`, `api`.
+    /// Measure: `migrate`, `raft`, `failover`, `network`, `flood`, `tls`, `nfs-tls`, `nbd`, `guest`, `backup`, `import`, `remote`, `api`.
     Bench(bench::BenchArgs),
     /// Simulate clusters from seeds: `--seeds 10000`, `--seed 7` replays one, `--mutants` breaks things on purpose;
     /// `--first commit` begins at a seed that is this commit's own.

@@ -19,7 +19,15 @@ static ASKED: AtomicBool = AtomicBool::new(false);
 static HEARD_MS: AtomicU64 = AtomicU64::new(NONE);
 static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// The warnings that replies have carried since the last call.
+/// Adds a warning to those that are printed when the command ends.
+pub(crate) fn warn(warning: String) {
+    WARNINGS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .push(warning);
+}
+
+/// The warnings since the last call, from replies and from this process.
 pub(crate) fn take_warnings() -> Vec<String> {
     std::mem::take(&mut WARNINGS.lock().unwrap_or_else(PoisonError::into_inner))
 }

@@ -1,33 +1,37 @@
 //! `clusterctl image`: manages disk, ISO and firmware images.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::path::{Path, PathBuf};
+mod import;
+
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use proto::admin::{
-    ImageDeleteRequest, ImageImportRequest, ImageKind, ImageListRequest, ImageVerifyRequest,
-    ImageView,
-};
+use proto::admin::{ImageDeleteRequest, ImageKind, ImageVerifyRequest, ImageView};
 
-use crate::client::{CliError, Connection};
-use crate::operations;
+pub use self::import::meant;
+pub(crate) use self::import::{Expected, find_or_import, parse_format};
+use self::import::{Source, list};
+use crate::Context;
+use crate::client::CliError;
 use crate::output::{self, Format};
-use crate::upload::{self, DiskSource, Local, To};
-use crate::{Context, commands::volume};
+use crate::upload::{self, Checksum, ImageFormat};
 
 /// Subcommands of `image`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Upload a disk, ISO or firmware image to a volume.
+    /// Upload a disk, ISO or firmware image to a volume, from a local file or a URL.
     ///
-    /// Disk images can be raw or qcow2. VMDK, VHDX, VHD and VDI require qemu-img on this host.
+    /// Disk images can be raw, qcow2, VMDK, VHDX, VHD, VDI, QED or Parallels files, and can be compressed with gzip, xz, zstd,
+    /// bzip2 or zip. Most formats other than raw and qcow2 require qemu-img on this host. Downloading, decompressing and
+    /// converting need space in TMPDIR.
     #[command(after_help = "\
 Examples:
   clusterctl image import debian.qcow2 --volume vol-a
-  clusterctl image import Win11.iso --volume vol-a --name win11")]
+  clusterctl image import Win11.iso --volume vol-a --name win11
+  clusterctl image import https://example.com/os.raw.xz --checksum sha256:HEX")]
     Import {
-        /// The local image file.
+        /// The local image file, or its HTTP or HTTPS URL.
+        #[arg(value_name = "FILE|URL")]
         file: PathBuf,
         /// The destination volume. Required unless the cluster has only one.
         #[arg(long, value_name = "VOLUME")]
@@ -39,6 +43,13 @@ Examples:
         /// otherwise disk.
         #[arg(long, value_parser = |word: &str| ImageKind::of_word(word).ok_or("expected disk, iso or firmware"))]
         kind: Option<ImageKind>,
+        /// The image's format: raw, qcow2, vmdk, vhdx, vhd, vdi, qed or parallels. Default: identified from the contents.
+        /// Specify raw for a raw disk that an untrusted guest has written.
+        #[arg(long, value_parser = parse_format)]
+        format: Option<ImageFormat>,
+        /// Refuse the file unless it has this checksum before decompression: sha256:HEX, sha512:HEX or only the digits.
+        #[arg(long)]
+        checksum: Option<Checksum>,
     },
     /// List images.
     #[command(alias = "ls")]
@@ -56,103 +67,6 @@ Examples:
     },
 }
 
-async fn list(connection: &mut Connection) -> Result<Vec<ImageView>, CliError> {
-    let reply = connection.api.image_list(ImageListRequest {}).await?;
-    Ok(reply.into_inner().images)
-}
-
-fn kind_of(file: &Path) -> ImageKind {
-    match file.extension().map(|end| end.to_ascii_lowercase()) {
-        Some(end) if end == "iso" => ImageKind::Iso,
-        Some(end) if end == "fd" => ImageKind::Firmware,
-        _ => ImageKind::Disk,
-    }
-}
-
-async fn import(
-    c: &Context,
-    file: &Path,
-    (name, kind): (String, ImageKind),
-    volume: Option<&str>,
-) -> Result<ImageView, CliError> {
-    let path = file.to_owned();
-    let local = tokio::task::spawn_blocking(move || Local::open(&path)).await;
-    let local = local.map_err(std::io::Error::other)??;
-    local
-        .is(kind)
-        .map_err(|why| CliError::Local(format!("{} {why}", file.display())))?;
-    let mut connection = c.connect().await?;
-    let volume = match volume {
-        Some(volume) => volume.to_owned(),
-        None => volume::only_one(&mut connection).await?,
-    };
-    if operations::are_available(&mut connection).await? {
-        let about = file.metadata()?;
-        let identity = (file.canonicalize()?, about.len(), about.modified()?);
-        let request = ImageImportRequest {
-            change: c.change_of(&name),
-            client_key: operations::client_key(&(identity, &name, kind, &volume)),
-            name: name.clone(),
-            kind: kind.into(),
-            volume,
-            size_bytes: local.disk_bytes(),
-        };
-        let started = connection.operations.image_import(request).await?;
-        let disks = [DiskSource::File(local.into())];
-        operations::upload(c, &mut connection, started.into_inner(), &disks).await?;
-        let image = list(&mut connection)
-            .await?
-            .into_iter()
-            .find(|it| it.name == name);
-        return image.ok_or_else(|| CliError::Local(format!("image {name} was deleted meanwhile")));
-    }
-    upload::file(
-        c,
-        &mut connection,
-        &To {
-            name,
-            volume,
-            as_disk: false,
-            kind,
-        },
-        local,
-    )
-    .await
-}
-
-/// The image that people mean: the cluster's of that name, or that file here, which is brought to `volume` unless it was before.
-///
-/// # Errors
-/// When it is neither, or the file is no such image.
-pub async fn meant(
-    c: &Context,
-    connection: &mut Connection,
-    (text, kind): (&str, ImageKind),
-    volume: Option<&str>,
-) -> Result<ImageView, CliError> {
-    let known = list(connection).await?;
-    let named = |name: &str| known.iter().find(|image| image.name == name).cloned();
-    if let Some(image) = named(text) {
-        return Ok(image);
-    }
-    let file = Path::new(text);
-    let about = file.metadata().map_err(|error| {
-        CliError::Local(format!(
-            "`{text}` is neither an image (clusterctl image list) nor a file: {error}"
-        ))
-    })?;
-    // Another file of the same name, or the same one fetched anew, is another image.
-    let mut mark = DefaultHasher::new();
-    (file.canonicalize()?, about.len(), about.modified()?, kind).hash(&mut mark);
-    let name = format!("{:.40}-{:08x}", upload::name_of(file), mark.finish() as u32);
-    if let Some(image) = named(&name) {
-        return Ok(image);
-    }
-    let image = import(c, file, (name, kind), volume).await?;
-    eprintln!("imported {text} as image {}", image.name);
-    Ok(image)
-}
-
 /// Runs the command.
 ///
 /// # Errors
@@ -164,10 +78,18 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             volume,
             name,
             kind,
+            format,
+            checksum,
         } => {
-            let name = name.unwrap_or_else(|| upload::name_of(&file));
-            let kind = kind.unwrap_or_else(|| kind_of(&file));
-            let image = import(c, &file, (name, kind), volume.as_deref()).await?;
+            let source = Source::of(&file)?;
+            let name = name.unwrap_or_else(|| upload::name_of(&source.file_name()));
+            let kind = kind.unwrap_or_else(|| source.kind());
+            let expected = Expected {
+                kind,
+                format,
+                checksum,
+            };
+            let image = import::import(c, &source, name, &expected, volume.as_deref()).await?;
             let ImageView { name, volume, .. } = &image;
             let flag = match kind {
                 ImageKind::Disk => {

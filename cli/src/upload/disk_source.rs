@@ -12,6 +12,10 @@ use crate::client::CliError;
 
 /// How much of an image file is read and sent at a time.
 const CHUNK_BYTES: u64 = 1 << 20;
+/// Chunks start at multiples of this.
+const BLOCK_BYTES: u64 = 64 << 10;
+/// The longest unallocated range in one chunk, so that the node hears from the client regularly.
+const HOLE_BYTES_MAX: u64 = 1 << 30;
 
 pub(crate) enum DiskSource {
     File(Arc<Local>),
@@ -46,10 +50,15 @@ impl DiskSource {
         let sent = async |chunk| to.send(wrap(chunk)).await.is_ok();
         match self {
             DiskSource::File(local) => {
-                for offset in (from..self.size_bytes()).step_by(CHUNK_BYTES as usize) {
+                let mut offset = from;
+                while offset < local.disk_bytes() {
                     let local = local.clone();
                     let read = tokio::task::spawn_blocking(move || read(&local, offset)).await;
-                    if !sent(read.map_err(std::io::Error::other)??).await {
+                    let chunk = read.map_err(std::io::Error::other)?.map_err(|error| {
+                        CliError::Local(format!("cannot read the image at byte {offset}: {error}; it may be damaged or truncated"))
+                    })?;
+                    offset += chunk.length;
+                    if !sent(chunk).await {
                         return Ok(());
                     }
                 }
@@ -82,8 +91,17 @@ impl DiskSource {
     }
 }
 
+/// The next chunk. An unallocated range is skipped without reading it.
 fn read(local: &Local, offset: u64) -> std::io::Result<DiskChunk> {
-    let length = (local.disk_bytes() - offset).min(CHUNK_BYTES);
+    let rest = (local.disk_bytes() - offset).min(HOLE_BYTES_MAX);
+    let hole = match offset < local.image.size_bytes() {
+        true => local.image.unallocated_bytes(offset, rest)? / BLOCK_BYTES * BLOCK_BYTES,
+        false => rest,
+    };
+    if hole > 0 {
+        return Ok(chunk(offset, hole, Bytes::new()));
+    }
+    let length = rest.min(CHUNK_BYTES);
     let mut data = vec![0; length as usize];
     let present = length.min(local.image.size_bytes().saturating_sub(offset));
     local.image.read(&mut data[..present as usize], offset)?;
@@ -94,4 +112,42 @@ fn read(local: &Local, offset: u64) -> std::io::Result<DiskChunk> {
         data.clear();
     }
     Ok(chunk(offset, length, data.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn holes_and_added_space_are_sent_as_long_empty_chunks() {
+        const GIB: u64 = 1 << 30;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file()
+            .write_all_at(b"data", 4 * GIB + 70_000)
+            .unwrap();
+        let local = Local::open(file.path()).unwrap().grow_to(10 * GIB);
+        let (send, mut chunks) = mpsc::channel(100);
+        let source = DiskSource::File(local.into());
+        let receive = async {
+            let (mut position, mut count, mut found) = (0, 0, Vec::new());
+            while let Some(chunk) = chunks.recv().await.filter(|it: &DiskChunk| !it.end) {
+                assert!(chunk.offset == position && position.is_multiple_of(BLOCK_BYTES));
+                found.extend(
+                    chunk
+                        .data
+                        .iter()
+                        .position(|byte| *byte != 0)
+                        .map(|at| position + at as u64),
+                );
+                (position, count) = (position + chunk.length, count + 1);
+            }
+            assert_eq!((position, found), (10 * GIB, vec![4 * GIB + 70_000]));
+            assert!(count < 20, "{count} chunks");
+        };
+        tokio::join!(source.send(0, send, |chunk| chunk), receive)
+            .0
+            .unwrap();
+    }
 }

@@ -6,6 +6,7 @@ pub mod boot_image;
 pub mod device_state;
 pub mod disk_image;
 pub mod guest_io;
+pub mod image_layout;
 pub mod migration_receive;
 pub mod migration_stream;
 pub mod nbd_reply;
@@ -26,6 +27,7 @@ pub const TARGETS: &[Target] = &[
     device_state::TARGET,
     disk_image::TARGET,
     guest_io::TARGET,
+    image_layout::TARGET,
     migration_receive::TARGET,
     migration_stream::TARGET,
     nbd_reply::TARGET,

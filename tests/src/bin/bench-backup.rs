@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use clap::Parser;
-use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use rand::RngCore;
 use serde_json::Value;
-use tests::figures::{self, percentile};
+use tests::figures;
 use tests::lifecycle::client::{items, text};
 use tests::lifecycle::cluster::Cluster;
 use tests::lifecycle::export::Export;
+use tests::measure::{Samples, evict, run_watched};
 use tests::served::at_once;
 
 const MIB: u64 = 1 << 20;
@@ -100,20 +100,6 @@ struct Bench {
     /// Random data, from which every write takes its bytes.
     data: Bytes,
     _folder: tempfile::TempDir,
-}
-
-/// Measurements by name, one for each round.
-#[derive(Default)]
-struct Samples(BTreeMap<String, Vec<f64>>);
-
-impl Samples {
-    fn add(&mut self, name: &str, value: f64) {
-        self.0.entry(name.into()).or_default().push(value);
-    }
-
-    fn median(&self, name: &str) -> f64 {
-        percentile(&self.0[name], 0.5)
-    }
 }
 
 fn main() -> anyhow::Result<()> {
@@ -340,9 +326,9 @@ impl Bench {
             let mut manifest = Value::Null;
             for _full_then_incremental in 0..2 {
                 self.write("sparse", BLOCK, 1024, SCATTER)?;
-                manifest = self.run_watched(&target.backup("sparse"), &mut peaks)?;
+                manifest = run_watched(&self.cluster, &target.backup("sparse"), &mut peaks)?;
             }
-            self.run_watched(&target.restore(&manifest), &mut peaks)?;
+            run_watched(&self.cluster, &target.restore(&manifest), &mut peaks)?;
             self.delete("copy")?;
         }
         for (program, mib) in peaks {
@@ -354,39 +340,6 @@ impl Bench {
         }
         Ok(())
     }
-
-    /// Runs a command, and raises `peaks` to those of the client and the node's processes.
-    fn run_watched(&self, line: &str, peaks: &mut BTreeMap<String, f64>) -> anyhow::Result<Value> {
-        eprintln!("{line}");
-        for (_, pid) in self.cluster.processes(0) {
-            // Resets the peak, so that it excludes the daemon's start. An error means that the process has exited.
-            let _ = fs::write(format!("/proc/{pid}/clear_refs"), "5");
-        }
-        let mut invocation = self.cluster.client.spawn(line)?;
-        let client = ("clusterctl".to_owned(), invocation.child.id() as i32);
-        loop {
-            let is_running = invocation.is_running()?;
-            let client = is_running.then(|| client.clone());
-            for (program, pid) in self.cluster.processes(0).into_iter().chain(client) {
-                let peak = peaks.entry(program).or_insert(0.0);
-                *peak = peak.max(peak_mib(pid).unwrap_or(0.0));
-            }
-            if !is_running {
-                return invocation.finish();
-            }
-            // The kernel keeps each peak, so sampling needs only to catch the client before it exits.
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    }
-}
-
-/// The peak resident memory of a process, unless it has exited.
-fn peak_mib(pid: i32) -> Option<f64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let kib = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmHWM:"))?;
-    Some(kib.trim().trim_end_matches(" kB").parse::<f64>().ok()? / 1024.0)
 }
 
 /// Converts a file with `qemu-img`, which does not sync the result by itself.
@@ -400,16 +353,4 @@ fn convert((source, from): (&Path, &str), (result, to): (&Path, &str)) -> anyhow
         .context("cannot start qemu-img; install qemu-utils")?;
     ensure!(status.success(), "qemu-img convert failed: {status}");
     Ok(File::open(result)?.sync_all()?)
-}
-
-/// Drops the files below `path` from the page cache. Files that vanish meanwhile are ignored.
-fn evict(path: &Path) -> anyhow::Result<()> {
-    if let Ok(entries) = fs::read_dir(path) {
-        return entries.flatten().try_for_each(|entry| evict(&entry.path()));
-    }
-    if let Ok(file) = File::open(path) {
-        file.sync_all()?;
-        posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
-    }
-    Ok(())
 }

@@ -1,11 +1,15 @@
 //! Images, and machines that are made from them or from each other.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, ensure};
 use proto::admin::{ImageBegins, ImageListRequest, ImagePart};
 use tests::chaos::checker::{check_blocks, newest_block};
 use tests::cluster::{Machine, TestCluster};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use super::setup;
 
@@ -121,7 +125,66 @@ async fn disks_are_made_from_an_image_that_is_checked_and_one_that_breaks_off_le
             Ok(left.into_inner().images.is_empty().then_some(()))
         })
         .await?;
-    is_gone(&cluster, "image-half").await
+    is_gone(&cluster, "image-half").await?;
+
+    import_from_url(&cluster).await
+}
+
+/// Serves one file on loopback. Returns the server's address, and the number of its downloads.
+async fn serve(file: Vec<u8>) -> anyhow::Result<(SocketAddr, Arc<AtomicUsize>)> {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let (address, downloads) = (listener.local_addr()?, Arc::<AtomicUsize>::default());
+    let count = downloads.clone();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (mut stream, mut request) = (BufReader::new(stream), String::new());
+            while stream.read_line(&mut request).await.is_ok_and(|it| it > 2) {}
+            count.fetch_add(1, Ordering::SeqCst);
+            let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", file.len());
+            let _ = stream.write_all(&[head.as_bytes(), &file].concat()).await;
+        }
+    });
+    Ok((address, downloads))
+}
+
+async fn import_from_url(cluster: &TestCluster) -> anyhow::Result<()> {
+    let file = zstd::encode_all(&content()[..], 1)?;
+    let digest = ring::digest::digest(&ring::digest::SHA256, &file);
+    let digest: String = digest
+        .as_ref()
+        .iter()
+        .map(|it| format!("{it:02x}"))
+        .collect();
+    let (address, downloads) = serve(file).await?;
+    let (url, wrong) = (
+        format!("http://ann:hush@{address}/os.raw.zst"),
+        "0".repeat(64),
+    );
+
+    let refused = cluster
+        .ctl(&["image", "import", &url, "--checksum", &wrong])
+        .await?;
+    ensure!(
+        refused.refuses_with(&[&digest]) && !refused.err.contains("hush"),
+        "{refused:?}"
+    );
+    let imported = cluster.ctl(&["image", "import", &url]).await?.ended(0)?;
+    ensure!(
+        imported.err.contains("no boot record") && !imported.err.contains("hush"),
+        "{imported:?}"
+    );
+    let stored = files(cluster, "image-os")?;
+    ensure!(std::fs::read(stored.first().context("its file")?)? == content());
+
+    for vm in ["first", "second"] {
+        let line = format!("vm create {vm} --image {url} --checksum sha256:{digest} --no-start");
+        cluster.does(&line).await?;
+    }
+    ensure!(
+        downloads.load(Ordering::SeqCst) == 3,
+        "the second VM did not reuse the image"
+    );
+    Ok(())
 }
 
 fn blocks(file: &Path, machine: u64, flushed: u64) -> anyhow::Result<u64> {

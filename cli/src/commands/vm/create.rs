@@ -17,6 +17,7 @@ use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::{image, volume};
 use crate::output::{self, Format};
+use crate::upload::{Checksum, ImageFormat};
 
 /// `vm create`.
 #[derive(Debug, clap::Args)]
@@ -30,10 +31,17 @@ pub struct CreateArgs {
     /// firmware, or 4GiB for Windows.
     #[arg(long, value_parser = parse_mib)]
     memory: Option<u64>,
-    /// Boot from a cloud image or an installed system, given as a cluster image or a local file.
+    /// Boot from a cloud image or an installed system, given as a cluster image, a local file or an HTTP(S) URL.
     /// The image is copied to the first disk. Without --disk, that disk has the image's size.
-    #[arg(long, value_name = "IMAGE|FILE")]
+    #[arg(long, value_name = "IMAGE|FILE|URL")]
     image: Option<String>,
+    /// The format of the file or URL in --image, as for `image import`. Default: identified from the contents.
+    #[arg(long, requires = "image", value_parser = image::parse_format)]
+    format: Option<ImageFormat>,
+    /// The checksum of the file or URL in --image: sha256:HEX or sha512:HEX. With it, a URL that was imported before is not
+    /// downloaded again.
+    #[arg(long, requires = "image")]
+    checksum: Option<Checksum>,
     /// Add a disk: `VOLUME:SIZE` (such as vol-a:40GiB), `VOLUME:SIZE:IMAGE`, `VOLUME:existing:FILE`
     /// or `VOLUME`. Can be repeated.
     ///
@@ -303,7 +311,12 @@ async fn equip(
             "--image fills the first disk, but --disk already specifies its contents".into(),
         ));
     }
-    let image = image::meant(c, connection, (text, ImageKind::Disk), volume.as_deref()).await?;
+    let expected = image::Expected {
+        kind: ImageKind::Disk,
+        format: args.format,
+        checksum: args.checksum.clone(),
+    };
+    let image = image::find_or_import(c, connection, text, &expected, volume.as_deref()).await?;
     if spec.disks.is_empty() {
         spec.disks.push(DiskSpec {
             volume: image.volume,

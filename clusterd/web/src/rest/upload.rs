@@ -11,7 +11,7 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
-use disk_image::{DiskImage, signature};
+use disk_image::{Defect, DiskImage, signature};
 use futures::StreamExt;
 use prost::Message;
 use proto::admin::{ImageKind, ImagePart, ImageProgress};
@@ -143,11 +143,16 @@ pub async fn image(
         match is_stored {
             true => send_stored(spool, source, kind, &parts).await?,
             false => {
-                let mut offset = 0;
+                let (mut offset, mut tail) = (0, Vec::new());
                 while let Some(chunk) = source.next().await? {
                     send_chunk(&parts, offset, &chunk).await;
                     offset += chunk.len() as u64;
+                    tail.extend_from_slice(
+                        &chunk[chunk.len().saturating_sub(signature::TAIL_BYTES)..],
+                    );
+                    tail.drain(..tail.len().saturating_sub(signature::TAIL_BYTES));
                 }
+                signature::check_upload_end(&tail).map_err(unusable)?;
             }
         }
         send(
@@ -175,10 +180,9 @@ pub async fn image(
 
 /// Returns the size of the image, and whether the file must be stored to be read.
 fn examine(head: &[u8], length: u64, kind: ImageKind) -> Result<(u64, bool), ApiError> {
-    if length == 0 {
-        return Err(refused("is empty"));
-    }
-    if let Some(format) = signature::foreign_format(head) {
+    let start = &head[..head.len().min(signature::HEAD_BYTES)];
+    signature::check_upload(start, length).map_err(unusable)?;
+    if let Some(format) = signature::foreign_format(start) {
         return Err(refused(&format!(
             "has the format {format}; upload a raw, qcow2 or ISO file, or use: clusterctl image import"
         )));
@@ -191,11 +195,16 @@ fn examine(head: &[u8], length: u64, kind: ImageKind) -> Result<(u64, bool), Api
     }
     if kind == ImageKind::Iso {
         signature::check_iso(head).map_err(refused)?;
+        signature::check_iso_length(head, length).map_err(refused)?;
     }
     let size = qcow2.map_or(length, |header| header.size_bytes);
     let size = size.max(BLOCK_BYTES as u64).checked_next_multiple_of(512);
     let size = size.ok_or_else(|| refused("is too large"))?;
     Ok((size, qcow2.is_some() || kind == ImageKind::Firmware))
+}
+
+fn unusable(defect: Defect) -> ApiError {
+    refused(&defect.to_string())
 }
 
 fn refused(predicate: &str) -> ApiError {
@@ -232,11 +241,8 @@ async fn send_stored(
     let image = blocking(move || DiskImage::open(&path))
         .await?
         .map_err(|error| match error {
-            disk_image::ImageError::Read { source, .. } => damaged(
-                &source
-                    .to_string()
-                    .replace(&*stored.path().to_string_lossy(), "qcow2"),
-            ),
+            disk_image::ImageError::Read { source, .. } => damaged(&source),
+            disk_image::ImageError::Unusable { defect, .. } => unusable(defect),
             _ => refused("is not a disk image"),
         })?;
     if kind == ImageKind::Firmware {
@@ -302,5 +308,27 @@ async fn send_chunk(parts: &mpsc::Sender<ImagePart>, offset: u64, chunk: &[u8]) 
 async fn send(parts: &mpsc::Sender<ImagePart>, part: ImagePart) {
     if parts.send(part).await.is_err() {
         std::future::pending::<()>().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_disks_that_the_node_can_read_are_accepted() {
+        let qcow2_with = |at: usize, value: u8| {
+            let mut head = vec![0; 512];
+            head[..4].copy_from_slice(b"QFI\xfb");
+            (head[7], head[23]) = (3, 16);
+            head[at] = value;
+            head
+        };
+        let (plain, encrypted, zstd) = (qcow2_with(35, 0), qcow2_with(35, 2), qcow2_with(79, 8));
+        let is_accepted = |file: &[u8]| examine(file, file.len() as u64, ImageKind::Disk).is_ok();
+        assert!(is_accepted(&plain) && is_accepted(&[7; 1000]));
+        for file in [&b""[..], b"<html>", b"COWD\0", b"QED\0", &encrypted, &zstd] {
+            assert!(!is_accepted(file), "{file:?}");
+        }
     }
 }
