@@ -44,7 +44,7 @@ const WRITTEN: [&str; 12] = [
 ];
 
 /// Fields of those messages that JSON omits when unset, so that older releases can read the file.
-const OMITTED_IF_UNSET: [&str; 17] = [
+const OMITTED_IF_UNSET: [&str; 21] = [
     "VmSpec.scheduling",
     "SchedulingPolicy.drain",
     "SchedulingPolicy.auto_migrate",
@@ -62,6 +62,10 @@ const OMITTED_IF_UNSET: [&str; 17] = [
     "DiskBoot.shutdown_timeout_s",
     "DiskBoot.freeze_timeout_s",
     "NicSpec.mtu",
+    "NicSpec.link_down",
+    "DiskBoot.smbios_serial",
+    "DiskSpec.serial",
+    "DiskSpec.read_only",
 ];
 
 /// The API's fields that hold an instant, each with its name in JSON: there the text says what it is, not the name.

@@ -42,6 +42,8 @@ pub(crate) fn disk(label: &str) -> DiskSpec {
         source: DiskSource::Blank,
         bus: Default::default(),
         slot: None,
+        serial: None,
+        read_only: false,
     }
 }
 

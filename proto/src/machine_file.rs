@@ -35,6 +35,9 @@ pub const VERSION_OF_PCS: u32 = 4;
 /// Of a VM with a recorded UUID: an older monitor would give the guest another identity.
 pub const VERSION_WITH_UUID: u32 = 5;
 
+/// Of a VM with a serial number, a read-only disk or a disconnected NIC: an older monitor would ignore them.
+pub const VERSION_WITH_DEVICE_OPTIONS: u32 = 6;
+
 /// The file's contents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineFile {
@@ -243,6 +246,12 @@ pub struct MachineDisk {
     /// Where on that bus; `None`: by its place among the disks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot: Option<u8>,
+    /// The serial number that the guest sees; `None`: `disk-SLOT`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub serial: Option<String>,
+    /// Whether the guest can only read it.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub read_only: bool,
 }
 
 /// A snapshot of a disk: its file is on the disk's volume.
@@ -294,6 +303,9 @@ pub struct MachineNic {
     /// The MTU advertised to the guest; the bridge must have at least that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mtu: Option<u16>,
+    /// Whether it is disconnected: the guest sees no link, and no traffic passes.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub link_down: bool,
     /// Where the guest has it; `None`: by its place among the interfaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot: Option<u8>,
@@ -391,7 +403,7 @@ pub enum ReadMachineFileError {
     Malformed(#[from] serde_json::Error),
     /// Another version wrote it.
     #[error(
-        "of version {found}, but this monitor supports versions up to {VERSION_WITH_UUID}; install `clusterd` and `vmm` from the same release"
+        "of version {found}, but this monitor supports versions up to {VERSION_WITH_DEVICE_OPTIONS}; install `clusterd` and `vmm` from the same release"
     )]
     Version {
         /// The version that it says.
@@ -416,7 +428,7 @@ impl MachineFile {
             version: u32,
         }
         let Versioned { version } = serde_json::from_slice(text)?;
-        if !(VERSION..=VERSION_WITH_UUID).contains(&version) {
+        if !(VERSION..=VERSION_WITH_DEVICE_OPTIONS).contains(&version) {
             return Err(ReadMachineFileError::Version { found: version });
         }
         Ok(serde_json::from_slice(text)?)
@@ -484,7 +496,7 @@ mod tests {
 
     #[test]
     fn another_version_is_refused_by_its_number_whatever_else_the_file_says() {
-        for found in [0, VERSION_WITH_UUID + 1, 77] {
+        for found in [0, VERSION_WITH_DEVICE_OPTIONS + 1, 77] {
             let refused = read(&json!({"version": found, "machine": "of another kind"}));
             let error = refused.unwrap_err();
             assert!(matches!(error, ReadMachineFileError::Version { found: it } if it == found));

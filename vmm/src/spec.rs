@@ -144,6 +144,11 @@ impl ValidatedSpec {
             nics: file.nics.len(),
         })
         .map_err(|error| field(error.field, error.problem))?;
+        for (number, disk) in file.disks.iter().enumerate() {
+            let options = (disk.serial.as_deref(), disk.read_only);
+            limits::check_disk_options(&file.boot, number, disk.bus, options)
+                .map_err(|error| field(error.field, error.problem))?;
+        }
         let disks = file
             .disks
             .iter()

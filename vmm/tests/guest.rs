@@ -96,6 +96,8 @@ impl Host {
                 relay: None,
                 bus: Default::default(),
                 slot: None,
+                serial: None,
+                read_only: false,
             }],
             nics: Vec::new(),
             free_pages: false,

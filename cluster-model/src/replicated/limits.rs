@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 
 use crate::replicated::level::LEVELS;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{Boot, HardwareRevision, Labels, NicModel, Pc, VmSpec};
+use crate::replicated::state::{Boot, Bus, HardwareRevision, Labels, NicModel, Pc, VmSpec};
 use crate::replicated::text::text;
 
 /// Memory of a machine, MiB: from what a loader needs to 1 TiB, where the monitor's tables of pages end.
@@ -36,6 +36,9 @@ pub const XAPIC_VCPUS_MAX: u32 = 255;
 
 /// The MTU of a NIC: from the minimum IPv4 datagram size to the maximum of a tap.
 pub const MTU: RangeInclusive<u16> = 576..=65_521;
+
+/// The length of an SMBIOS serial number. Real ones have up to 64 characters; cloud-init also reads a URL from there.
+pub const SMBIOS_SERIAL_BYTES_MAX: usize = 255;
 
 /// The shutdown timeout of a VM, seconds. A host that reboots waits this long.
 pub const SHUTDOWN_TIMEOUT_S: RangeInclusive<u32> = 1..=3_600;
@@ -106,6 +109,66 @@ impl HardwareRevision {
     }
 }
 
+impl Bus {
+    /// The longest serial number that QEMU passes to the guest on this bus.
+    pub fn serial_bytes_max(self) -> usize {
+        match self {
+            Bus::Virtio | Bus::Sata => 20,
+            Bus::Scsi => 36,
+            Bus::Nvram => 0,
+        }
+    }
+}
+
+/// Whether a disk's serial number may contain this character. A comma would begin another QEMU option.
+pub fn is_serial_character(character: char) -> bool {
+    character.is_ascii_alphanumeric() || "-_.+ ".contains(character)
+}
+
+/// Whether this text can be an SMBIOS serial number.
+pub fn is_smbios_serial(text: &str) -> bool {
+    (1..=SMBIOS_SERIAL_BYTES_MAX).contains(&text.len())
+        && text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+}
+
+/// Checks a disk's serial number and read-only flag.
+///
+/// # Errors
+/// If the disk's bus or the VM's hypervisor cannot provide them.
+pub fn check_disk_options(
+    boot: &Boot,
+    number: usize,
+    bus: Bus,
+    (serial, read_only): (Option<&str>, bool),
+) -> Result<(), OutOfLimits> {
+    let field = format!("disks[{number}]");
+    if (serial.is_some() || read_only) && (boot.pc().is_none() || bus == Bus::Nvram) {
+        return out(
+            field,
+            "`serial` and `read_only` need a virtio, SCSI or SATA disk of a VM with firmware",
+        );
+    }
+    if read_only && bus == Bus::Sata {
+        return out(
+            field,
+            "a SATA disk cannot be read-only; use the bus virtio or scsi",
+        );
+    }
+    let bytes_max = bus.serial_bytes_max();
+    let fits = |serial: &str| {
+        (1..=bytes_max).contains(&serial.len()) && serial.chars().all(is_serial_character)
+    };
+    match serial.is_none_or(fits) {
+        true => Ok(()),
+        false => out(
+            field + ".serial",
+            format!(
+                "on this bus, use 1 to {bytes_max} letters, digits, spaces, `-`, `_`, `.` or `+`"
+            ),
+        ),
+    }
+}
+
 fn has_revision_2(boot: &Boot) -> bool {
     boot.pc()
         .is_some_and(|pc| pc.hardware_revision >= HardwareRevision::V2)
@@ -160,6 +223,12 @@ pub(crate) fn check_spec_at(
     disk_bytes: impl ExactSizeIterator<Item = u64> + Clone,
 ) -> Result<(), OutOfLimits> {
     for (number, nic) in spec.nics.iter().enumerate() {
+        if nic.link_down && spec.boot.pc().is_none() {
+            return out(
+                format!("nics[{number}].link_down"),
+                "needs a VM with firmware",
+            );
+        }
         let Some(mtu) = nic.mtu else { continue };
         let field = format!("nics[{number}].mtu");
         if nic.model != NicModel::Virtio || !has_revision_2(&spec.boot) {
@@ -272,6 +341,12 @@ fn check_pc(level: u32, pc: &Pc, disks: usize) -> Result<(), OutOfLimits> {
     }
     if let Some(timeout) = pc.freeze_timeout_s {
         within("freeze_timeout_s", timeout, &FREEZE_TIMEOUT_S, "seconds")?;
+    }
+    if !pc.smbios_serial.as_deref().is_none_or(is_smbios_serial) {
+        return out(
+            "smbios_serial",
+            format!("use 1 to {SMBIOS_SERIAL_BYTES_MAX} printable ASCII characters"),
+        );
     }
     // They become parts of QEMU's command line, where a comma begins another option.
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);

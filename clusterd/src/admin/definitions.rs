@@ -50,6 +50,10 @@ impl AdminService {
             // An older client drops the policy, which it does not know.
             spec.scheduling = scheduling_policy::of(&vm.spec.scheduling);
         }
+        if let Some(written) = &mut written {
+            let current = vm.wanted();
+            spec::keep_device_options(written, &spec::of(&state, &current.spec, &current.disks));
+        }
         let (spec, disks) = self.wanted(principal, (&state, vm), written, &change)?;
         if request.dry_run {
             let would =

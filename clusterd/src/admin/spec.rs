@@ -58,6 +58,7 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         model: nic.model().into(),
         vlan: nic.vlan.map(narrow),
         mtu: nic.mtu.map(narrow),
+        link_down: nic.link_down(),
         slot: nic_slots.next(),
         bridge: nic.bridge,
         mac: nic.mac,
@@ -142,6 +143,10 @@ fn pc(boot: wire::DiskBoot) -> Result<Pc, Status> {
     Ok(Pc {
         hardware_revision: revision.unwrap_or_default(),
         flash_kib: boot.flash_kib,
+        smbios_serial: boot
+            .smbios_serial
+            .clone()
+            .filter(|serial| !serial.is_empty()),
         shutdown_timeout_s: boot.shutdown_timeout_s,
         freeze_timeout_s: boot.freeze_timeout_s,
         firmware: boot.firmware().into(),
@@ -176,6 +181,7 @@ fn pc_of(pc: Pc) -> wire::DiskBoot {
     wire::DiskBoot {
         hardware_revision: Some(pc.hardware_revision.into()),
         flash_kib: pc.flash_kib,
+        smbios_serial: pc.smbios_serial,
         shutdown_timeout_s: pc.shutdown_timeout_s,
         freeze_timeout_s: pc.freeze_timeout_s,
         firmware: wire::Firmware::from(pc.firmware).into(),
@@ -295,6 +301,8 @@ fn disk(disk: wire::DiskSpec) -> Result<DiskSpec, Status> {
         source,
         bus,
         slot: disk.slot.map(slot),
+        serial: disk.serial.filter(|serial| !serial.is_empty()),
+        read_only: disk.read_only.unwrap_or_default(),
     })
 }
 
@@ -377,6 +385,8 @@ pub(super) fn describe(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> w
         size_bytes: disk.size_bytes,
         image: disk.image.clone().unwrap_or_default(),
         existing: disk.made,
+        serial: disk.serial.clone(),
+        read_only: disk.read_only.then_some(true),
     });
     let nics = spec.nics.iter().map(|nic| wire::NicSpec {
         bridge: nic.bridge.clone(),
@@ -384,6 +394,7 @@ pub(super) fn describe(state: &ClusterState, spec: &VmSpec, disks: &[Disk]) -> w
         mac_generated: false,
         vlan: nic.vlan.map(u32::from),
         mtu: nic.mtu.map(u32::from),
+        link_down: nic.link_down.then_some(true),
         model: wire::NicModel::from(nic.model).into(),
     });
     wire::VmSpec {
@@ -440,6 +451,25 @@ pub(super) fn infer_uuid(spec: &mut wire::VmSpec) {
     }
 }
 
+/// Fills in the device options that a request leaves unset, as an older client does because it does not know them.
+pub(super) fn keep_device_options(spec: &mut wire::VmSpec, current: &wire::VmSpec) {
+    use wire::vm_spec::Boot::Disk;
+    if let (Some(Disk(boot)), Some(Disk(current))) = (&mut spec.boot, &current.boot) {
+        boot.smbios_serial = boot.smbios_serial.take().or(current.smbios_serial.clone());
+    }
+    for disk in &mut spec.disks {
+        let mut known = current.disks.iter();
+        if let Some(known) = known.find(|it| it.volume == disk.volume && it.path == disk.path) {
+            disk.serial = disk.serial.take().or(known.serial.clone());
+            disk.read_only = disk.read_only.or(known.read_only);
+        }
+    }
+    for nic in &mut spec.nics {
+        let known = current.nics.iter().find(|it| it.mac == nic.mac);
+        nic.link_down = nic.link_down.or(known.and_then(|it| it.link_down));
+    }
+}
+
 /// Removes what identifies a VM from its specification, so that a copy gets an identity of its own.
 pub(super) fn forget_identity(spec: &mut wire::VmSpec) {
     for nic in &mut spec.nics {
@@ -450,6 +480,9 @@ pub(super) fn forget_identity(spec: &mut wire::VmSpec) {
         && let Some(cloud_init) = &mut boot.cloud_init
     {
         cloud_init.network_config.clear();
+    }
+    if let Some(wire::vm_spec::Boot::Disk(boot)) = &mut spec.boot {
+        boot.smbios_serial = None;
     }
     spec.witness = None;
     spec.uuid = None;

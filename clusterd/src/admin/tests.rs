@@ -280,6 +280,8 @@ fn cluster() -> ClusterState {
                 source: DiskSource::Blank,
                 bus: Default::default(),
                 slot: None,
+                serial: None,
+                read_only: false,
             }],
             desired: Desired::Running,
         },

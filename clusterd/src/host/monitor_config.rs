@@ -107,6 +107,8 @@ impl Files<'_> {
             snapshots: Vec::new(),
             bus: Bus::default(),
             slot: None,
+            serial: None,
+            read_only: false,
         })
     }
 
@@ -118,6 +120,8 @@ impl Files<'_> {
             Ok(MachineDisk {
                 bus: disk.bus,
                 slot: disk.slot,
+                serial: disk.serial.clone(),
+                read_only: disk.read_only,
                 exact_size: may_be_larger && self.state.may_be_larger(vm, disk),
                 ..file
             })
@@ -222,6 +226,7 @@ fn nics(
             vlan,
             model: nic.model,
             mtu: nic.mtu,
+            link_down: nic.link_down,
             slot: nic.slot,
             mac: nic.mac.clone(),
             guest_announces: state.level >= GUEST_ANNOUNCES,
@@ -267,8 +272,14 @@ pub fn write(
     let disks = files.disks(incoming.is_none())?;
     let nics = nics(state, vm, (place.node, token), bridges);
     let has_vlan = (vm.spec.nics.iter()).any(|nic| state.port_of(nic, place.node).1.is_some());
+    let has_device_options = vm.pc().is_some_and(|pc| pc.smbios_serial.is_some())
+        || disks
+            .iter()
+            .any(|disk| disk.serial.is_some() || disk.read_only)
+        || nics.iter().any(|nic| nic.link_down);
     let version = match vm.written_snapshots().next() {
         _ if vm.exported => machine_file::VERSION_OF_EXPORTS,
+        _ if has_device_options => machine_file::VERSION_WITH_DEVICE_OPTIONS,
         _ if vm.pc().is_some() && vm.spec.uuid.is_some() => machine_file::VERSION_WITH_UUID,
         _ if vm.pc().is_some() || has_vlan || vm.wishes.paused => machine_file::VERSION_OF_PCS,
         None => machine_file::VERSION,
@@ -380,6 +391,8 @@ mod tests {
                     source: DiskSource::Blank,
                     bus: Default::default(),
                     slot: None,
+                    serial: None,
+                    read_only: false,
                 }],
                 desired: Desired::Running,
             },
@@ -454,6 +467,7 @@ mod tests {
                 slot: None,
                 vlan: None,
                 mtu: None,
+                link_down: false,
             }]
         );
         assert_eq!(read.incoming, Some(incoming));

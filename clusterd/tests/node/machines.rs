@@ -105,6 +105,8 @@ impl Scene {
             source: DiskSource::Blank,
             bus: Default::default(),
             slot: None,
+            serial: None,
+            read_only: false,
         };
         let created = self
             .propose(Command::CreateVm {

@@ -35,6 +35,7 @@ pub fn spec(disk: &str) -> VmSpec {
             slot: None,
             vlan: None,
             mtu: None,
+            link_down: false,
         }],
         priority: 500,
         failover: true,
@@ -154,6 +155,8 @@ fn create(text: &str, disk: &str) -> Command {
             source: DiskSource::Blank,
             bus: Default::default(),
             slot: None,
+            serial: None,
+            read_only: false,
         }],
         desired: Desired::Running,
     }

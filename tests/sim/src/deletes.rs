@@ -198,6 +198,8 @@ impl World {
                 source: DiskSource::Blank,
                 bus: Default::default(),
                 slot: None,
+                serial: None,
+                read_only: false,
             })
         };
         let disks = vm.disks.iter().filter_map(again).collect();

@@ -128,6 +128,8 @@ pub fn disks(rng: &mut StdRng, machines: usize) -> Vec<Vec<DiskSpec>> {
             source: DiskSource::Blank,
             bus: Default::default(),
             slot: None,
+            serial: None,
+            read_only: false,
         }
     };
     (0..machines)

@@ -101,11 +101,10 @@ async fn build(
     for (number, socket) in qemu.disks {
         served.serve_inherited(number, socket)?;
     }
-    let taps = file
-        .nics
-        .iter()
-        .map(|nic| nic.device())
-        .zip(qemu.taps)
+    // The tap of a disconnected NIC never gets a carrier, whatever QEMU and the guest do.
+    let taps = (file.nics.iter().zip(qemu.taps))
+        .filter(|(nic, _)| !nic.link_down)
+        .map(|(nic, tap)| (nic.device(), tap))
         .collect();
     let console = Arc::<Console>::default();
     tokio::spawn(consoles::console(
@@ -125,6 +124,11 @@ async fn build(
         greeted.map_err(|error| complaints.last_words().unwrap_or(error.to_string()).into())
     });
     let guest = guest.await?;
+    for (number, nic) in file.nics.iter().enumerate() {
+        if nic.link_down {
+            guest.disconnect(&format!("net{number}")).await?;
+        }
+    }
     let on_lapse = match file.on_isolation {
         OnIsolation::Freeze => OnLapse::Freeze,
         OnIsolation::RunUntilFenced => OnLapse::RunUntilFenced,

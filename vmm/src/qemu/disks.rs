@@ -91,7 +91,12 @@ impl Disks {
             connection: format!("nbd{number}"),
         });
         let (disk, closed) = (drive.served.clone(), drive.closed.clone());
-        Ok(exports::serve_until(closed, socket, disk, false)?)
+        Ok(exports::serve_until(
+            closed,
+            socket,
+            disk,
+            drive.config.read_only,
+        )?)
     }
 
     fn set_nodes(&self, drive: &Drive, nodes: Nodes) {
@@ -105,7 +110,8 @@ impl Disks {
     }
 
     async fn open_connection(guest: &Arc<QemuGuest>, drive: &Drive) -> Result<String, HostError> {
-        exports::add(guest, drive.served.clone(), false, drive.closed.clone()).await
+        let read_only = drive.config.read_only;
+        exports::add(guest, drive.served.clone(), read_only, drive.closed.clone()).await
     }
 
     /// Returns the node for a disk's device, and creates it if necessary.
@@ -119,7 +125,8 @@ impl Disks {
         }
         let connection = Self::open_connection(guest, drive).await?;
         let raw = guest.unique_name();
-        let options = raw_node(&raw, &connection);
+        let mut options = raw_node(&raw, &connection);
+        options["read-only"] = drive.config.read_only.into();
         let nodes = Nodes {
             raw: raw.clone(),
             connection,
@@ -150,6 +157,10 @@ impl Disks {
     /// Tells the guest a disk's new size. NBD reports a size only when it connects, so the disk gets a new connection.
     pub async fn has_grown(&self, guest: &Arc<QemuGuest>, number: usize) -> Result<(), HostError> {
         let drive = self.lock().get(number).cloned().ok_or("no such disk")?;
+        if drive.config.read_only {
+            // QEMU cannot resize it. It grows only while the VM is stopped.
+            return Ok(());
+        }
         let old = drive.nodes.clone().ok_or("the disk is not connected")?;
         let connection = Self::open_connection(guest, &drive).await?;
         let reopened = json!({ "options": [raw_node(&old.raw, &connection)] });

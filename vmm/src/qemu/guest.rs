@@ -230,6 +230,12 @@ impl QemuGuest {
         links.taps.push((Some(device), tap));
     }
 
+    /// Shows the guest that the NIC of this backend has no link.
+    pub async fn disconnect(self: &Arc<Self>, netdev: &str) -> Result<(), HostError> {
+        let down = serde_json::json!({ "name": netdev, "up": false });
+        self.call("set_link", down).await.map(drop)
+    }
+
     /// Leaves a tap's link down for good.
     pub fn remove_tap(&self, device: Device) {
         let mut links = self.links();

@@ -32,6 +32,8 @@ struct OpenDevice {
     model: String,
     /// A NIC's backend.
     netdev: Option<String>,
+    /// Whether a NIC is disconnected.
+    link_down: bool,
     /// The descriptors of a tap that QEMU does not have yet.
     tap: Option<Arc<TapFiles>>,
 }
@@ -64,7 +66,8 @@ impl Devices {
             return None;
         }
         let models = DeviceModels::of(file, pc);
-        let plugged = |model, netdev| OpenDevice {
+        let plugged = |model, netdev, link_down| OpenDevice {
+            link_down,
             state: PlugState::Plugged,
             model,
             netdev,
@@ -72,11 +75,17 @@ impl Devices {
         };
         let drives = file.disks.iter().enumerate();
         let drives = drives.filter_map(|(number, disk)| {
-            Some((disk.device()?, plugged(models.disk(number, disk), None)))
+            Some((
+                disk.device()?,
+                plugged(models.disk(number, disk), None, false),
+            ))
         });
         let nics = file.nics.iter().enumerate().filter_map(|(number, nic)| {
             let netdev = Some(format!("net{number}"));
-            Some((nic.device()?, plugged(models.nic(number, nic), netdev)))
+            Some((
+                nic.device()?,
+                plugged(models.nic(number, nic), netdev, nic.link_down),
+            ))
         });
         let open = Mutex::new(drives.chain(nics).collect());
         let devices = Arc::new(Devices {
@@ -198,6 +207,7 @@ fn typed(options: &str) -> Value {
     let typed = options.split(',').map(|option| {
         let (name, value) = option.split_once('=').unwrap_or(("driver", option));
         let value = match value {
+            _ if matches!(name, "serial" | "device_id") => value.into(),
             "on" | "off" => Value::from(value == "on"),
             _ => value.parse::<u64>().map_or(value.into(), Value::from),
         };
@@ -226,6 +236,7 @@ impl Hotplug for Devices {
             state: PlugState::Unplugged,
             model: self.models.disk(number, config),
             netdev: None,
+            link_down: false,
             tap: None,
         };
         self.lock().insert(device, open);
@@ -237,11 +248,14 @@ impl Hotplug for Devices {
         let PassedTap { tap, vhost } = PassedTap::take(self.files.passed(), config)?;
         let queues = tap.queues().map(File::try_clone);
         let queues = queues.collect::<Result<_, _>>()?;
-        self.guest.add_tap(device, tap);
+        if !config.link_down {
+            self.guest.add_tap(device, tap);
+        }
         let open = OpenDevice {
             state: PlugState::Unplugged,
             model: self.models.nic(0, config),
             netdev: Some(self.guest.unique_name()),
+            link_down: config.link_down,
             tap: Some(Arc::new(TapFiles { queues, vhost })),
         };
         self.lock().insert(device, open);
@@ -265,6 +279,12 @@ impl Hotplug for Devices {
                 Some(QmpError::Refused { .. }) => PlugError::Refused(error),
                 _ => PlugError::Unknown(error),
             })?;
+        }
+        if let Some(netdev) = open.netdev.filter(|_| open.link_down) {
+            self.guest
+                .disconnect(&netdev)
+                .await
+                .map_err(PlugError::Unknown)?;
         }
         self.update(device, |open| open.state = PlugState::Plugged);
         Ok(())
@@ -301,5 +321,6 @@ mod tests {
         let expected =
             json!({ "driver": "e1000e", "addr": "0x1", "mq": true, "vectors": 6, "romfile": "" });
         assert_eq!(typed("e1000e,addr=0x1,mq=on,vectors=6,romfile="), expected);
+        assert_eq!(typed("scsi-hd,serial=007")["serial"], "007");
     }
 }

@@ -94,6 +94,8 @@ fn let_in(memory_mib: u64, vcpus: u32, disks: &[u64], nics: usize, boot: &Value)
         let path = format!("{index}.raw");
         cluster_model::DiskSpec {
             slot: None,
+            serial: None,
+            read_only: false,
             volume: name("vol"),
             path,
             size_bytes: *bytes,

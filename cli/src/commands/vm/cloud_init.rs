@@ -111,6 +111,7 @@ mod tests {
             model: Default::default(),
             vlan: None,
             mtu: None,
+            link_down: None,
         }
     }
 

@@ -51,11 +51,12 @@ pub struct CreateArgs {
     /// `VOLUME:existing:FILE` attaches a retained file (see `volume files`). `VOLUME` alone
     /// attaches a whole device (see `volume add`).
     ///
-    /// Append `,bus=virtio`, `,bus=scsi` or `,bus=sata` to any form to select the bus.
+    /// Append `,bus=virtio`, `,bus=scsi` or `,bus=sata` to any form to select the bus,
+    /// `,serial=TEXT` to set the serial number, and `,read-only` to prevent writes (not on SATA).
     #[arg(long, value_parser = devices::disk)]
     disk: Vec<Disk>,
     /// Add a network interface on a network (see `network list`) or a bridge:
-    /// `NAME[,MAC][,vlan=NUMBER][,mtu=BYTES][,model=virtio|e1000e]`. Can be repeated.
+    /// `NAME[,MAC][,vlan=NUMBER][,mtu=BYTES][,model=virtio|e1000e][,link=down]`. Can be repeated.
     #[arg(long, value_parser = devices::nic)]
     nic: Vec<Nic>,
     #[command(flatten)]
@@ -145,6 +146,9 @@ pub fn for_another(spec: &mut VmSpec) {
         && let Some(told) = &mut disk.cloud_init
     {
         told.network_config.clear();
+    }
+    if let Some(Boot::Disk(disk)) = &mut spec.boot {
+        disk.smbios_serial = None;
     }
     spec.witness = None;
     spec.uuid = None;
@@ -360,6 +364,7 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
     if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
         super::is_understood(&mut connection).await?;
     }
+    devices::require_device_options(&mut connection, &spec).await?;
     if spec.scheduling.is_some() {
         connection.require_scheduler().await?;
     }

@@ -52,6 +52,9 @@ pub struct PcArgs {
     /// nodes support.
     #[arg(long, help_heading = PC, value_name = "TYPE")]
     machine_type: Option<String>,
+    /// Set the system serial number in the SMBIOS tables. An empty value removes it.
+    #[arg(long, help_heading = PC, value_name = "TEXT")]
+    smbios_serial: Option<String>,
     /// Set the virtual hardware revision, 1 to 4; a change applies at the next start. Default for a
     /// new VM: the newest.
     #[arg(long, help_heading = PC, value_name = "NUMBER")]
@@ -106,6 +109,7 @@ impl PcArgs {
             .as_ref()
             .map_or(pc.cdrom_first, |first| first == "cdrom");
         pc.machine_type = self.machine_type.clone().or(pc.machine_type.take());
+        pc.smbios_serial = self.smbios_serial.clone().or(pc.smbios_serial.take());
         pc.hardware_revision = self.hardware_revision.or(pc.hardware_revision);
         pc.shutdown_timeout_s = self.shutdown_timeout.or(pc.shutdown_timeout_s);
         pc.freeze_timeout_s = self.freeze_timeout.or(pc.freeze_timeout_s);
@@ -185,11 +189,50 @@ pub(super) fn bus(word: &str) -> Result<Bus, String> {
     Bus::of_word(word).ok_or_else(|| "the bus must be virtio, scsi or sata".into())
 }
 
+pub(super) fn boolean(word: &str) -> Result<bool, String> {
+    word.parse().map_err(|_| "expected true or false".into())
+}
+
+/// Whether a link state means "disconnected".
+pub(super) fn is_link_down(word: &str) -> Result<bool, String> {
+    match word {
+        "up" => Ok(false),
+        "down" => Ok(true),
+        _ => Err("the link must be up or down".into()),
+    }
+}
+
+/// Refuses serial numbers, read-only disks and disconnected NICs on an older cluster, whose nodes would ignore them.
+pub(super) async fn require_device_options(
+    connection: &mut Connection,
+    spec: &VmSpec,
+) -> Result<(), CliError> {
+    let has_options = matches!(&spec.boot, Some(Boot::Disk(pc)) if !pc.smbios_serial().is_empty())
+        || spec
+            .disks
+            .iter()
+            .any(|disk| !disk.serial().is_empty() || disk.read_only())
+        || spec.nics.iter().any(NicSpec::link_down);
+    if has_options && !crate::operations::are_available(connection).await? {
+        return Err(CliError::Local(
+            "serial numbers, read-only disks and disconnected NICs need format level 3; see: clusterctl explain E-LEVEL".into(),
+        ));
+    }
+    Ok(())
+}
+
 pub(super) fn disk(text: &str) -> Result<Disk, String> {
-    let (text, bus) = match text.rsplit_once(",bus=") {
-        Some((text, word)) => (text, Some(bus(word)?)),
-        None => (text, None),
-    };
+    let (mut text, mut chosen_bus, mut serial, mut read_only) = (text, None, None, None);
+    // Options are taken from the end, because an image's path may contain commas.
+    while let Some((rest, option)) = text.rsplit_once(',') {
+        match option.split_once('=').unwrap_or((option, "true")) {
+            ("bus", word) => chosen_bus = Some(bus(word)?),
+            ("serial", value) if option.contains('=') => serial = Some(value.to_owned()),
+            ("read-only", word) => read_only = Some(boolean(word)?),
+            _ => break,
+        }
+        text = rest;
+    }
     let mut parts = text.splitn(3, ':');
     let volume = parts.next().filter(|volume| !volume.is_empty());
     let volume = volume
@@ -198,6 +241,8 @@ pub(super) fn disk(text: &str) -> Result<Disk, String> {
     // A new one gets the name of its file from the cluster.
     let mut spec = DiskSpec {
         volume,
+        serial,
+        read_only,
         ..DiskSpec::default()
     };
     match (parts.next(), parts.next()) {
@@ -216,7 +261,10 @@ pub(super) fn disk(text: &str) -> Result<Disk, String> {
             )
         }
     }
-    Ok(Disk { spec, bus })
+    Ok(Disk {
+        spec,
+        bus: chosen_bus,
+    })
 }
 
 /// `--nic`.
@@ -265,12 +313,13 @@ pub(super) fn nic(text: &str) -> Result<Nic, String> {
                         .map_err(|_| "the MTU must be a number of bytes")?,
                 )
             }
+            ("link", word) => spec.link_down = Some(is_link_down(word)?),
             ("model", word) => {
                 model = Some(NicModel::of_word(word).ok_or("the model must be virtio or e1000e")?)
             }
             (other, _) => {
                 return Err(format!(
-                    "unknown option `{other}`; expected mac, vlan, mtu or model"
+                    "unknown option `{other}`; expected mac, vlan, mtu, link or model"
                 ));
             }
         }
@@ -285,18 +334,26 @@ pub(super) fn random_mac() -> String {
 }
 
 pub(super) fn disk_in_words(disk: &DiskSpec) -> String {
-    format!("{}, {}", output::bytes(disk.size_bytes), disk.bus())
+    let serial = disk.serial.as_ref().map(|it| format!(", serial {it}"));
+    format!(
+        "{}, {}{}{}",
+        output::bytes(disk.size_bytes),
+        disk.bus(),
+        serial.unwrap_or_default(),
+        if disk.read_only() { ", read-only" } else { "" }
+    )
 }
 
 pub(super) fn nic_in_words(nic: &NicSpec) -> String {
     let vlan = nic.vlan.map(|vlan| format!(", VLAN {vlan}"));
     let mtu = nic.mtu.map(|mtu| format!(", MTU {mtu}"));
     format!(
-        "in {}{}{}, {}",
+        "in {}{}{}, {}{}",
         nic.bridge,
         vlan.unwrap_or_default(),
         mtu.unwrap_or_default(),
-        nic.model()
+        nic.model(),
+        if nic.link_down() { ", link down" } else { "" }
     )
 }
 
@@ -321,6 +378,11 @@ mod tests {
         assert_eq!(
             (kept.existing, &*kept.path, kept.bus()),
             (true, "db-1-7-0.raw", Bus::Sata)
+        );
+        let data = read("vol-a:1GiB:/a,b.raw,serial=D1,read-only,bus=scsi").unwrap();
+        assert_eq!(
+            (&*data.image, &*disk_in_words(&data)),
+            ("/a,b.raw", "1 GiB, scsi, serial D1, read-only")
         );
         assert_eq!(read("lun-7").unwrap().size_bytes, 0);
         for bad in ["vol-a:existing", ":1GiB", "vol-a:1GiB,bus=nvme"] {

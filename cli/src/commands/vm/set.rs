@@ -65,8 +65,18 @@ pub struct SetArgs {
     #[arg(long, value_name = "NUMBER|FILE")]
     remove_disk: Vec<String>,
     /// Set a disk's bus, such as 0=virtio, 0=scsi or 0=sata.
-    #[arg(long, value_name = "NUMBER=BUS", value_parser = disk_bus)]
+    #[arg(long, value_name = "NUMBER=BUS", value_parser = |text: &str| device_value(text, "0=virtio", devices::bus))]
     disk_bus: Vec<(String, Bus)>,
+    /// Set a disk's serial number, such as 1=DATA01. An empty value restores the default.
+    #[arg(long, value_name = "NUMBER=TEXT", value_parser = |text: &str| device_value(text, "1=DATA01", |serial| Ok(serial.to_owned())))]
+    disk_serial: Vec<(String, String)>,
+    /// Make a disk read-only or writable, such as 1=true. SATA disks cannot be read-only.
+    #[arg(long, value_name = "NUMBER=BOOL", value_parser = |text: &str| device_value(text, "1=true", devices::boolean))]
+    disk_read_only: Vec<(String, bool)>,
+    /// Connect or disconnect a network interface, such as 0=up or 0=down. In a running VM, the
+    /// interface is unplugged and plugged in again.
+    #[arg(long, value_name = "NUMBER=STATE", value_parser = |text: &str| device_value(text, "0=up", devices::is_link_down))]
+    nic_link: Vec<(String, bool)>,
     /// Add a network interface, in the format of `vm create --nic`.
     #[arg(long, value_name = "NIC", value_parser = devices::nic)]
     add_nic: Vec<Nic>,
@@ -99,11 +109,16 @@ pub struct SetArgs {
     scheduling: SchedulingArgs,
 }
 
-fn disk_bus(text: &str) -> Result<(String, Bus), String> {
-    let (disk, word) = text
+/// Parses `DEVICE=VALUE`.
+fn device_value<T>(
+    text: &str,
+    example: &str,
+    parse: fn(&str) -> Result<T, String>,
+) -> Result<(String, T), String> {
+    let (device, value) = text
         .split_once('=')
-        .ok_or("expected NUMBER=BUS, such as 0=virtio")?;
-    Ok((disk.to_owned(), devices::bus(word)?))
+        .ok_or_else(|| format!("expected a device's number and a value, such as {example}"))?;
+    Ok((device.to_owned(), parse(value)?))
 }
 
 /// Where among the `wanted` that one is which people mean: by its name, or by its number among those that are `shown`.
@@ -177,6 +192,18 @@ impl SetArgs {
         for (text, bus) in &self.disk_bus {
             let at = place(text, (&now.disks, disks), |disk| (&disk.volume, &disk.path))?;
             disks[at].set_bus(*bus);
+        }
+        for (text, serial) in &self.disk_serial {
+            let at = place(text, (&now.disks, disks), |disk| (&disk.volume, &disk.path))?;
+            disks[at].serial = Some(serial.clone());
+        }
+        for (text, read_only) in &self.disk_read_only {
+            let at = place(text, (&now.disks, disks), |disk| (&disk.volume, &disk.path))?;
+            disks[at].read_only = Some(*read_only);
+        }
+        for (text, is_down) in &self.nic_link {
+            let at = place(text, (&now.nics, nics), |nic| (&nic.bridge, &nic.mac))?;
+            nics[at].link_down = Some(*is_down);
         }
         for text in &self.remove_disk {
             if disks
@@ -268,6 +295,7 @@ pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<Exi
         &mut spec,
     )
     .await?;
+    devices::require_device_options(&mut connection, &spec).await?;
     // Where nothing rests on what was read, the same command is the same request again.
     let spec = (spec != changes::wanted(&before)).then_some(spec);
     if args.dry_run || spec.is_some() {

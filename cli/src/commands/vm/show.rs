@@ -142,6 +142,11 @@ fn hardware(vm: &VmView) -> Vec<String> {
     };
     let mut lines = Vec::from_iter(spec.uuid.iter().map(|uuid| format!("uuid         {uuid}")));
     if let Some(Boot::Disk(pc)) = &spec.boot {
+        lines.extend(
+            pc.smbios_serial
+                .iter()
+                .map(|serial| format!("serial       {serial}")),
+        );
         let mut has = vec![pc.os().to_string(), pc.firmware().to_string()];
         has.extend(pc.firmware_image.iter().chain(&pc.machine_type).cloned());
         let more = [
@@ -177,16 +182,17 @@ fn hardware(vm: &VmView) -> Vec<String> {
         if disk.grows_to > disk.size_bytes {
             size = format!("{size}, resize to {} pending", output::bytes(disk.grows_to));
         }
+        let serial = (known.serial.clone()).or(known.slot.map(|slot| format!("disk-{slot}")));
         lines.push(format!(
-            "disk {number}       {}:{} {size} ({}), {}{}",
+            "disk {number}       {}:{} {size} ({}), {}{}{}",
             disk.volume,
             disk.path,
             disk.state(),
             known.bus(),
-            known
-                .slot
-                .map(|slot| format!(", serial disk-{slot}"))
-                .unwrap_or_default()
+            serial
+                .map(|serial| format!(", serial {serial}"))
+                .unwrap_or_default(),
+            if known.read_only() { ", read-only" } else { "" }
         ));
     }
     let nics = spec.nics.iter().enumerate();

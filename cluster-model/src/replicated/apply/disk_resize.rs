@@ -83,6 +83,11 @@ impl ClusterState {
                 name
             ));
         }
+        if disk.read_only && known.goes_on() {
+            return bad(format!(
+                "disk {number} of {name} is read-only; stop the VM to resize it"
+            ));
+        }
         let has = disk.size_bytes;
         if size_bytes < has || (size_bytes == has && disk.grows_to.is_none()) {
             return bad(text!(

@@ -183,6 +183,8 @@ impl ClusterState {
             since,
             bus: Default::default(),
             slot: None,
+            serial: None,
+            read_only: false,
         };
         let snapshot = Snapshot {
             id,

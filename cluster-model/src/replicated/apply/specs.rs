@@ -106,6 +106,8 @@ impl ClusterState {
             source: DiskSource::Blank,
             bus: Bus::Nvram,
             slot: None,
+            serial: None,
+            read_only: false,
         });
         Ok(disks)
     }
@@ -179,6 +181,8 @@ impl ClusterState {
                 source: DiskSource::Existing,
                 bus: disk.bus,
                 slot: disk.slot,
+                serial: disk.serial.clone(),
+                read_only: disk.read_only,
             });
         }
         vm.specs()
@@ -189,6 +193,10 @@ impl ClusterState {
     /// Whether a machine can be so: its measures, then what it names in this cluster.
     fn check_spec(&self, vm: VmId, spec: &VmSpec, disks: &[DiskSpec]) -> Result<(), Rejection> {
         limits::check_spec_at(self.level, spec, disks.iter().map(|disk| disk.size_bytes))?;
+        for (number, disk) in disks.iter().enumerate() {
+            let options = (disk.serial.as_deref(), disk.read_only);
+            limits::check_disk_options(&spec.boot, number, disk.bus, options)?;
+        }
         check_policy(spec)?;
         for (number, nic) in spec.nics.iter().enumerate() {
             self.check_nic(number, nic)?;
@@ -434,6 +442,8 @@ impl ClusterState {
             }
             return Ok(Disk {
                 bus: disk.bus,
+                serial: disk.serial.clone(),
+                read_only: disk.read_only,
                 ..own.clone()
             });
         }
@@ -500,6 +510,8 @@ impl ClusterState {
             since,
             bus: disk.bus,
             slot: None,
+            serial: disk.serial.clone(),
+            read_only: disk.read_only,
         })
     }
 }

@@ -753,6 +753,7 @@ fn nic() -> NicSpec {
         slot: None,
         vlan: None,
         mtu: None,
+        link_down: false,
     }
 }
 

@@ -264,6 +264,8 @@ mod tests {
             source: DiskSource::Blank,
             bus: Default::default(),
             slot: None,
+            serial: None,
+            read_only: false,
         };
         disk(&mut asked);
         Command::CreateVm {

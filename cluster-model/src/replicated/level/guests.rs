@@ -1,8 +1,8 @@
-//! The levels that hardware revisions and guest timeouts need.
+//! The levels that hardware revisions, device options and guest timeouts need.
 
-use super::{GUEST_TIMEOUTS, HARDWARE_REVISIONS};
+use super::{DEVICE_OPTIONS, GUEST_TIMEOUTS, HARDWARE_REVISIONS};
 use crate::replicated::command::{Command, ReleaseReason};
-use crate::replicated::state::{HardwareFacts, HardwareRevision, SnapshotChange, VmSpec};
+use crate::replicated::state::{DiskSpec, HardwareFacts, HardwareRevision, SnapshotChange, VmSpec};
 
 impl HardwareRevision {
     /// The newest revision that every node of a cluster at `level` can run.
@@ -16,6 +16,11 @@ impl HardwareRevision {
 
 pub(super) fn level_of(command: &Command) -> Option<u32> {
     match command {
+        Command::CreateVm { spec, disks, .. } | Command::DefineVm { spec, disks, .. }
+            if has_device_options(spec, disks) =>
+        {
+            Some(DEVICE_OPTIONS)
+        }
         Command::CreateVm { spec, .. } | Command::DefineVm { spec, .. } => level_of_spec(spec),
         Command::RegisterNode { facts, .. } => {
             let qemu = facts.qemu.as_ref();
@@ -36,6 +41,14 @@ pub(super) fn level_of(command: &Command) -> Option<u32> {
         } => Some(GUEST_TIMEOUTS),
         _ => None,
     }
+}
+
+fn has_device_options(spec: &VmSpec, disks: &[DiskSpec]) -> bool {
+    spec.boot.pc().is_some_and(|pc| pc.smbios_serial.is_some())
+        || spec.nics.iter().any(|nic| nic.link_down)
+        || disks
+            .iter()
+            .any(|disk| disk.serial.is_some() || disk.read_only)
 }
 
 fn level_of_spec(spec: &VmSpec) -> Option<u32> {

@@ -59,6 +59,9 @@ pub const MIGRATION_SUPPORT: u32 = 3;
 /// QEMU guests use every transport, and a migration's summary records the transport that was really used.
 pub const USED_TRANSPORTS: u32 = 3;
 
+/// VMs and disks can have serial numbers, disks can be read-only, and NICs can be disconnected.
+pub const DEVICE_OPTIONS: u32 = 3;
+
 /// Disks and NICs can be added to and removed from a running VM.
 pub const HOTPLUG: u32 = 3;
 

@@ -152,6 +152,12 @@ pub struct DiskSpec {
     /// See [`Disk::slot`]; `None`: the slot that the disk has, or the lowest free one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub slot: Option<u8>,
+    /// The serial number that the guest sees; `None`: `disk-SLOT`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub serial: Option<String>,
+    /// Whether the guest can only read it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub read_only: bool,
 }
 
 impl DiskSpec {
@@ -223,4 +229,10 @@ pub struct Disk {
     /// Where a PC has it, whichever disks come and go beside it; `None`: by its place among them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub slot: Option<u8>,
+    /// The serial number that the guest sees; `None`: `disk-SLOT`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub serial: Option<String>,
+    /// Whether the guest can only read it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub read_only: bool,
 }

@@ -60,6 +60,9 @@ pub struct Pc {
     /// How long a snapshot waits for the guest agent to freeze file systems; `None`: [`Pc::FREEZE_TIMEOUT_S`].
     #[serde(skip_serializing_if = "is_default")]
     pub freeze_timeout_s: Option<u32>,
+    /// The system serial number in its SMBIOS tables.
+    #[serde(skip_serializing_if = "is_default")]
+    pub smbios_serial: Option<String>,
 }
 
 impl Pc {

@@ -40,6 +40,9 @@ pub struct NicSpec {
     /// The MTU that a virtio NIC advertises to the guest.
     #[serde(default, skip_serializing_if = "is_default")]
     pub mtu: Option<u16>,
+    /// Whether it is disconnected: the guest sees no link, and no traffic passes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub link_down: bool,
 }
 
 impl NicSpec {
@@ -189,7 +192,7 @@ impl VmSpec {
 pub struct Definition {
     /// Its disks apart.
     pub spec: VmSpec,
-    /// Its disks. Of those that it has already only bus and slot count here: they may move or grow meanwhile.
+    /// Its disks. Of those that it has already only what the guest sees of the device counts here: they may move or grow meanwhile.
     pub disks: Vec<Disk>,
 }
 
@@ -455,6 +458,8 @@ impl Vm {
             Disk {
                 bus: wanted.bus,
                 slot: wanted.slot,
+                serial: wanted.serial.clone(),
+                read_only: wanted.read_only,
                 ..known.unwrap_or(wanted).clone()
             }
         };

@@ -244,6 +244,8 @@ impl Template {
             source: DiskSource::Blank,
             bus: Default::default(),
             slot: None,
+            serial: None,
+            read_only: false,
         };
         for command in [
             Command::InitCluster {

@@ -2,7 +2,9 @@
 
 use cluster_model::operations::{NewVm, Task};
 use cluster_model::replicated::level::OPERATIONS;
-use cluster_model::{ClusterState, Command, Leftover, LogIndex, Name, Vm, VmChange, VolumeId};
+use cluster_model::{
+    ClusterState, Command, Desired, Leftover, LogIndex, Name, Vm, VmChange, VolumeId,
+};
 use proto::admin::{Bus, DiskGrowth, VmApplyReply, VmApplyRequest, VmSpec, VmView};
 use tonic::{Code, Status};
 
@@ -162,6 +164,8 @@ impl OperationsService {
             let after = after.map_err(|why| rejected(&state, &why))?;
             changes_definition = after.wanted() != vm.wanted();
             reply.after = Some(views::vm(&state, &Default::default(), &after));
+        } else {
+            self.check_creation(&change, &state, &target).await?;
         }
         if !changes_definition && sizes.is_empty() {
             return Ok(reply);
@@ -183,6 +187,28 @@ impl OperationsService {
         }
         reply.after = self.view_of(&name).await?;
         Ok(reply)
+    }
+
+    /// Makes the checks of `VmCreate` that the log does not repeat: the format level and admission control.
+    async fn check_creation(
+        &self,
+        change: &ChangeRequest<'_>,
+        state: &ClusterState,
+        target: &NewVm,
+    ) -> Result<(), Status> {
+        let command = Command::CreateVm {
+            name: target.name.clone(),
+            spec: target.spec.clone(),
+            disks: target.disks.clone(),
+            desired: target.desired,
+        };
+        state
+            .may_write(&command)
+            .map_err(|why| rejected(state, &why))?;
+        match target.desired {
+            Desired::Running => self.admin.admit(change, &[command]).await,
+            Desired::Stopped => Ok(()),
+        }
     }
 
     async fn view_of(&self, name: &Name) -> Result<Option<VmView>, Status> {

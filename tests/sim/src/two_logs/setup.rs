@@ -100,6 +100,8 @@ impl History {
                 source: DiskSource::Blank,
                 bus: Default::default(),
                 slot: None,
+                serial: None,
+                read_only: false,
             }],
             desired: Desired::Running,
         };

@@ -77,6 +77,8 @@ pub fn create(number: u64, volume: &str) -> anyhow::Result<Command> {
         source: cluster_model::DiskSource::Blank,
         bus: Default::default(),
         slot: None,
+        serial: None,
+        read_only: false,
     };
     Ok(Command::CreateVm {
         name: cluster_model::Name::new(format!("new-{number}"))?,

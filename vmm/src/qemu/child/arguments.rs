@@ -151,6 +151,13 @@ impl CommandLine {
         );
         self.guest("-m", format!("{}M", file.memory_mib));
         self.guest("-uuid", identity(file));
+        if let Some(serial) = &pc.smbios_serial {
+            // A single comma would begin another option.
+            self.guest(
+                "-smbios",
+                format!("type=1,serial={}", serial.replace(',', ",,")),
+            );
+        }
         if pc.hardware_revision >= HardwareRevision::V2 {
             // The value is not compared: a guest that resumes from a snapshot gets a new one, and QEMU notifies it.
             let guid = qemu.generation_id.map(|id| format!(",guid={id}"));
@@ -267,10 +274,14 @@ impl CommandLine {
             self.device(controller, "");
         }
         for ((number, disk), socket) in seen.zip(&inherited.disks) {
-            self.export(&format!("nbd{number}"), *socket, ",discard=unmap");
+            let access = match disk.read_only {
+                true => ",read-only=on",
+                false => ",discard=unmap",
+            };
+            self.export(&format!("nbd{number}"), *socket, access);
             self.host(
                 "-blockdev",
-                format!("driver=raw,node-name=disk{number},file=nbd{number},discard=unmap"),
+                format!("driver=raw,node-name=disk{number},file=nbd{number}{access}"),
             );
             let mut backend = models.disk_backend(&format!("disk{number}"), disk);
             if models.is_pluggable() {
@@ -508,6 +519,24 @@ mod tests {
             };
             let features = DeviceModels::of(&file, &pc).nic_features(&file.nics[0]);
             assert_eq!(features.matches("=off").count(), disabled, "{machine_type}");
+        }
+    }
+
+    #[test]
+    fn serial_numbers_are_hardware_and_cannot_add_options() {
+        let mut file = windows();
+        if let cluster_model::Boot::Disk(pc) = &mut file.boot {
+            pc.smbios_serial = Some("A,file=/etc/passwd".into());
+        }
+        file.disks[1].serial = Some("DATA 01".into());
+        file.disks[2].serial = Some("s".repeat(36));
+        let found = hardware(&file, 3, 1).join("\n");
+        for option in [
+            "-smbios type=1,serial=A,,file=/etc/passwd\n",
+            ",serial=DATA 01,werror",
+            &format!(",serial={0},device_id={0},", "s".repeat(36)),
+        ] {
+            assert!(found.contains(option), "{option}: {found}");
         }
     }
 

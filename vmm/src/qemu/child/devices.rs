@@ -74,8 +74,14 @@ impl DeviceModels {
             true => format!("id={}", device_id(Device::Disk(slot as u8))),
             false => format!("drive=disk{number},bootindex={}", CDROMS + number),
         };
+        let serial = match (&disk.serial, disk.bus) {
+            (None, _) => format!("disk-{slot}"),
+            // QEMU derives the SCSI device ID from the serial number only up to 20 characters.
+            (Some(serial), Bus::Scsi) => format!("{serial},device_id={serial}"),
+            (Some(serial), _) => serial.clone(),
+        };
         // Requests wait instead of failing, and QEMU must never pause or resume the guest on its own.
-        format!("{kind},{names},serial=disk-{slot},werror=report,rerror=report,heads=16,secs=63")
+        format!("{kind},{names},serial={serial},werror=report,rerror=report,heads=16,secs=63")
     }
 
     /// The remaining options of a disk whose block node is `node`.

@@ -97,6 +97,8 @@ impl ClusterState {
             since: Token::NONE,
             bus: disk.bus,
             slot: None,
+            serial: None,
+            read_only: false,
         })
     }
 }

@@ -48,6 +48,16 @@ impl Vm {
         if spec.nics.iter().any(|nic| nic.mtu.is_some()) {
             all["mtus"] = spec.nics.iter().map(|nic| nic.mtu).collect();
         }
+        // QEMU saves a NIC's link state with the memory.
+        if spec.nics.iter().any(|nic| nic.link_down) {
+            all["links_down"] = spec.nics.iter().map(|nic| nic.link_down).collect();
+        }
+        if self.disks.iter().any(|disk| disk.serial.is_some()) {
+            all["serials"] = self.disks.iter().map(|disk| disk.serial.clone()).collect();
+        }
+        if self.disks.iter().any(|disk| disk.read_only) {
+            all["read_only"] = self.disks.iter().map(|disk| disk.read_only).collect();
+        }
         all.to_string()
     }
 }
