@@ -25,3 +25,8 @@ pub fn vm_file(text: &str) -> Option<String> {
     let printed = documents.iter().map(|it| crate::output::yaml(it).ok());
     Some(printed.collect::<Option<Vec<_>>>()?.join("---\n"))
 }
+
+/// Returns the report of each importer that accepts a VM definition.
+pub fn vm_definition(bytes: &[u8]) -> Vec<String> {
+    crate::commands::vm::import::reports(bytes)
+}

@@ -11,7 +11,7 @@ mod devices;
 pub(crate) mod disk_files;
 mod export;
 mod hotplug;
-mod import;
+pub(crate) mod import;
 mod power;
 mod restore;
 mod scheduling;
@@ -215,12 +215,8 @@ Examples:
     Export(export::ExportArgs),
     /// Create a copy of a running or stopped VM.
     Clone(clone::CloneArgs),
-    /// Import a VM and its disks from libvirt, Proxmox VE or an OVA file.
-    #[command(after_help = "\
-Examples:
-  clusterctl vm import libvirt web.xml --dry-run
-  clusterctl vm import proxmox 100.conf --disks /srv/copies --bridge vmbr0=prod
-  clusterctl vm import ova appliance.ova --volume vol-a")]
+    /// Import a VM and its disks from libvirt, Proxmox VE, VMware, Hyper-V, VirtualBox or oVirt.
+    #[command(after_help = import::examples())]
     Import(import::ImportArgs),
     /// Create a VM from a backup.
     Restore(restore::RestoreArgs),

@@ -526,6 +526,25 @@ mod tests {
     }
 
     #[test]
+    fn a_client_that_does_not_know_the_device_options_keeps_them() {
+        let spec = |boot, disk: Option<bool>, link: Option<bool>| -> wire::VmSpec {
+            let spec = json!({
+                "boot": {"disk": boot}, "disks": [{"path": "a", "read_only": disk}], "nics": [{"mac": "m", "link_down": link}],
+            });
+            serde_json::from_value(spec).expect("a spec")
+        };
+        let current = spec(json!({"smbios_serial": "S"}), Some(true), Some(true));
+        let cleared = spec(json!({"smbios_serial": ""}), Some(false), Some(false));
+        for (mut written, expected) in [
+            (spec(json!({}), None, None), &current),
+            (cleared.clone(), &cleared),
+        ] {
+            keep_device_options(&mut written, &current);
+            assert_eq!(&written, expected);
+        }
+    }
+
+    #[test]
     fn an_old_backup_gets_the_uuid_that_its_guest_saw() {
         let inferred = |paths: &[&str]| {
             let disks = paths.iter().map(|path| wire::DiskSpec {

@@ -18,6 +18,7 @@ pub mod rpc;
 pub mod snapshot;
 pub mod stored_file;
 pub mod typed_input;
+pub mod vm_definition;
 pub mod vm_file;
 pub mod vm_spec;
 
@@ -39,6 +40,7 @@ pub const TARGETS: &[Target] = &[
     snapshot::TARGET,
     stored_file::TARGET,
     typed_input::TARGET,
+    vm_definition::TARGET,
     vm_file::TARGET,
     vm_spec::TARGET,
 ];

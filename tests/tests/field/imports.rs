@@ -1,5 +1,7 @@
 //! Machines that come from other systems.
 
+use std::path::Path;
+
 use anyhow::ensure;
 use tests::cluster::TestCluster;
 
@@ -7,13 +9,13 @@ use super::{files, run, setup};
 
 const MIB: usize = 1 << 20;
 
-/// A machine with an empty disk between two that have files.
+/// A VM with an empty disk between two that have files. The last disk is larger than its image.
 const OVF: &str = r#"<Envelope xmlns="http://schemas.dmtf.org/ovf/envelope/1">
   <References><File id="a" href="a.vmdk"/><File id="c" href="c.gz" compression="gzip"/></References>
   <DiskSection>
     <Disk diskId="a" capacity="4194304" fileRef="a" format="http://www.vmware.com/interfaces/specifications/vmdk.html#streamOptimized"/>
     <Disk diskId="b" capacity="8" capacityAllocationUnits="byte * 2^20"/>
-    <Disk diskId="c" capacity="4194304" fileRef="c"/>
+    <Disk diskId="c" capacity="6291456" fileRef="c"/>
   </DiskSection>
   <VirtualSystem id="Old Shop"><VirtualHardwareSection>
     <Item><ResourceType>4</ResourceType><VirtualQuantity>128</VirtualQuantity></Item>
@@ -62,8 +64,8 @@ async fn an_ova_becomes_a_machine_with_its_disks_and_a_bad_one_leaves_nothing() 
 
     let told = import("good.ova", "--dry-run").await?.ended(0)?;
     for line in [
-        "kept     disk a.vmdk, sata\n",
-        "changed  a.vmdk moves from lsilogic",
+        "kept     disk a: a.vmdk, sata\n",
+        "changed  disk a moves from lsilogic",
         "dropped  Floppy",
     ] {
         ensure!(told.out.contains(line), "{told:?}");
@@ -84,10 +86,135 @@ async fn an_ova_becomes_a_machine_with_its_disks_and_a_bad_one_leaves_nothing() 
     import("good.ova", "--no-start").await?.ended(0)?;
     let disks = cluster.vm("old-shop").await?.disks;
     let sizes = disks.iter().map(|disk| disk.size_bytes / MIB as u64);
-    ensure!(sizes.eq([4, 8, 4]), "{disks:?}");
+    ensure!(sizes.eq([4, 8, 6]), "{disks:?}");
     for disk in [&disks[0], &disks[2]] {
         let stored = std::fs::read(cluster.local.nfs_root().join(&disk.path))?;
-        ensure!(stored == content, "{} has something else", disk.path);
+        let (image, rest) = stored.split_at(content.len());
+        ensure!(
+            image == content && rest.iter().all(|byte| *byte == 0),
+            "{} has something else",
+            disk.path
+        );
+    }
+    settings_are_validated_first_and_then_kept(&cluster, folder.path()).await
+}
+
+const CONF: &str = "name: db
+memory: 128
+smbios1: uuid=0a0a0a0a-1111-4222-8333-444444444444,serial=KEY-1
+net0: virtio=BC:24:11:00:00:01,bridge=vmbr0,link_down=1,mtu=1400
+virtio0: tank:raw,serial=DATA01,ro=1
+";
+
+/// `folder` has a disk named `raw`.
+async fn settings_are_validated_first_and_then_kept(
+    cluster: &TestCluster,
+    folder: &Path,
+) -> anyhow::Result<()> {
+    let import = async |conf: &str, options: &str| {
+        let file = folder.join("100.conf");
+        std::fs::write(&file, conf)?;
+        let line = format!(
+            "vm import proxmox {} --disks {} {options}",
+            file.display(),
+            folder.display()
+        );
+        cluster
+            .ctl(&line.split_whitespace().collect::<Vec<_>>())
+            .await
+    };
+    import(CONF, "--no-start").await?.ended(0)?;
+    cluster.does("vm set db --priority 7 --add-tag old").await?;
+    cluster.does("vm clone db copy --no-start").await?;
+    for (vm, has_identity) in [("db", true), ("copy", false)] {
+        let shown = cluster.does(&format!("vm show {vm}")).await?;
+        ensure!(
+            shown.contains("serial DATA01, read-only")
+                && shown.contains("MTU 1400, virtio, link down"),
+            "{shown}"
+        );
+        ensure!(
+            ["0a0a0a0a-1111", "KEY-1"].map(|it| shown.contains(it)) == [has_identity; 2],
+            "{shown}"
+        );
+    }
+    cluster
+        .refuses("vm set db --disk-bus 0=sata", "cannot be read-only")
+        .await?;
+    cluster
+        .refuses("vm set db --disk-serial 0=a,drive=b", "serial")
+        .await?;
+    cluster
+        .does("vm set copy --disk-serial 0= --disk-read-only 0=false --nic-link 0=up")
+        .await?;
+    let shown = cluster.does("vm show copy").await?;
+    ensure!(
+        !["DATA01", "read-only", "link down"]
+            .iter()
+            .any(|it| shown.contains(it)),
+        "{shown}"
+    );
+
+    let other = CONF.replace("db", "other").replace(":01,", ":02,");
+    let many: String = (0..32)
+        .map(|it| format!("scsi{it}: tank:missing-{it}\n"))
+        .collect();
+    let before = files(cluster)?.len();
+    for (conf, options, words) in [
+        (CONF, "--no-start", "already exists"),
+        (CONF, "--no-start --name twin", "already used by db"),
+        (&other, "--no-start --name Other", "Other"),
+        (&other, "--no-start --volume nowhere", "nowhere"),
+        (
+            &other,
+            "--no-start --bridge vmbr0=longer-than-a-bridge",
+            "not the name of a bridge",
+        ),
+        (&other, "--bridge vmbr0=no-such-bridge", "--bridge OLD=NEW"),
+        (&format!("{other}cores: 0"), "--no-start", "vcpus"),
+        (&format!("{other}{many}"), "--no-start", "32"),
+    ] {
+        for mode in ["--dry-run", ""] {
+            let refused = import(conf, &format!("{options} {mode}")).await?;
+            ensure!(
+                refused.code != 0 && refused.err.contains(words),
+                "{options} {mode}: {refused:?}"
+            );
+        }
+    }
+    ensure!(files(cluster)?.len() <= before);
+
+    let with_missing = format!("{other}virtio1: tank:missing");
+    let report = import(&with_missing, "--no-start --dry-run")
+        .await?
+        .ended(0)?
+        .out;
+    ensure!(
+        report.contains("db has the same UUID") && report.contains("unchecked disk virtio1"),
+        "{report}"
+    );
+    let refused = import(&with_missing, "--no-start").await?;
+    ensure!(
+        refused.code != 0 && refused.err.contains("--skip-disk virtio1"),
+        "{refused:?}"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_dry_run_needs_neither_a_cluster_nor_the_disks() -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    std::fs::write(path("100.conf"), CONF)?;
+    let (socket, conf) = (path("none.sock"), path("100.conf"));
+    let line = ["-s", &socket, "vm", "import", "proxmox", &conf, "--dry-run"];
+    let report = tests::ctl::run("clusterctl", &line).await?.ended(0)?.out;
+    for line in [
+        "kept     1 vCPU",
+        "unchecked whether the cluster accepts",
+        "unchecked disk virtio0",
+    ] {
+        ensure!(report.contains(line), "{report}");
     }
     Ok(())
 }

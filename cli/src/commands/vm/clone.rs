@@ -171,6 +171,10 @@ pub async fn make(
     if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
         super::is_understood(connection).await?;
     }
+    if let Err(error) = super::devices::require_device_options(connection, &spec).await {
+        upload::give_up(c, connection, disks).await;
+        return Err(error);
+    }
     let request = VmCreateRequest {
         change: c.change(),
         name: name.to_owned(),

@@ -1,16 +1,27 @@
-//! `clusterctl vm import`: imports VMs from libvirt, Proxmox VE, VMware and VirtualBox.
+//! `clusterctl vm import`: imports VMs from libvirt, Proxmox VE, VMware, Hyper-V, VirtualBox and oVirt.
 //!
 //! ```text
-//!  libvirt ───────────────┐
-//!  proxmox ───────────────┼─► SourceVm ─► report of kept, changed and dropped settings ─► upload disks ─► create VM
-//!  ova (its files) ─► ovf ┘
+//!  definition ─► Setting tree ─► SourceVm ─► find disks, map networks ─► validate ─► report ─► upload disks ─► create VM
+//!                     └─ whatever the importer did not read ─────────────────────────┘
 //! ```
 
+mod args;
+mod cluster;
+mod detect;
+mod disk_files;
+mod error;
+mod hyperv;
 mod libvirt;
+mod networks;
 mod ova;
 mod ovf;
 mod proxmox;
+mod report;
+mod settings;
 mod source_vm;
+#[cfg(test)]
+mod tests;
+mod vmx;
 mod xml;
 
 use std::fs::File;
@@ -18,233 +29,320 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use proto::admin::vm_spec::Boot;
-use proto::admin::{DiskBoot, DiskSpec, Firmware, ImageView, NicSpec, Os, VmSpec, VmView};
-
+pub use self::args::ImportArgs;
+use self::args::System;
+pub(super) use self::args::examples;
+use self::error::ImportError;
 use self::ova::Package;
-use self::source_vm::{Content, Nic, SourceVm, is_there, printable};
-use super::{clone, devices, find};
+use self::report::printable;
+use self::source_vm::{Content, SourceVm, plain};
+use super::clone;
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::volume;
 use crate::output::{self, Format};
-use crate::upload;
+use crate::upload::{self, DiskSource, Local};
 
-/// The longest description. One with its licence in a dozen languages has a tenth of it.
-const DESCRIPTION_BYTES_MAX: u64 = 4 << 20;
+/// The longest definition. One with its licence in a dozen languages has a tenth of it.
+const DEFINITION_BYTES_MAX: u64 = 4 << 20;
+/// How much of a file is read to recognize its format.
+const HEAD_BYTES: u64 = 64 << 10;
 
-/// `vm import`.
-#[derive(Debug, clap::Args)]
-pub struct ImportArgs {
-    /// The source format.
-    from: System,
-    /// The VM's definition: the output of `virsh dumpxml VM`, /etc/pve/qemu-server/ID.conf, an .ova
-    /// file, or an .ovf file next to its disks.
-    file: PathBuf,
-    /// The new VM's name. Default: the original name.
-    #[arg(long, value_name = "NAME")]
-    name: Option<String>,
-    /// The volume for the VM's disks. Required unless the cluster has only one.
-    #[arg(long, value_name = "VOLUME")]
-    volume: Option<String>,
-    /// A directory with copies of the disks, under their original file names. Default: the paths in
-    /// the definition, on this host.
-    #[arg(long, value_name = "DIRECTORY")]
-    disks: Option<PathBuf>,
-    /// Map a bridge or network of the old host to one in this cluster, such as vmbr0=lan. Can be
-    /// repeated. Default: the same name.
-    #[arg(long, value_name = "OLD=NEW", value_parser = pair)]
-    bridge: Vec<(String, String)>,
-    /// Only show which settings would be kept, changed or dropped.
-    #[arg(long)]
-    dry_run: bool,
-    /// Create the VM without starting it.
-    #[arg(long)]
-    no_start: bool,
-}
-
-/// The format of an imported VM definition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum System {
-    /// A libvirt domain XML file.
-    Libvirt,
-    /// A Proxmox VE .conf file.
-    Proxmox,
-    /// An .ova or .ovf file, as exported by VMware and VirtualBox. The disks are extracted to
-    /// $TMPDIR.
-    #[value(alias = "ovf")]
-    Ova,
-}
-
-fn pair(text: &str) -> Result<(String, String), String> {
-    let pair = text
-        .split_once('=')
-        .filter(|(old, new)| !old.is_empty() && !new.is_empty());
-    let (old, new) = pair.ok_or("expected OLD=NEW, such as vmbr0=lan")?;
-    Ok((old.to_owned(), new.to_owned()))
-}
-
-/// The text of a description.
-fn text_of(from: impl Read) -> Result<String, String> {
+/// Reads a definition, within its size limit.
+fn bytes_of(from: impl Read) -> Result<Vec<u8>, ImportError> {
     let mut bytes = Vec::new();
-    let read = from.take(DESCRIPTION_BYTES_MAX + 1).read_to_end(&mut bytes);
-    if read.map_err(|error| error.to_string())? as u64 > DESCRIPTION_BYTES_MAX {
-        let most = output::bytes(DESCRIPTION_BYTES_MAX);
-        return Err(format!(
-            "the file is too large for a VM definition (limit: {most})"
-        ));
+    if from
+        .take(DEFINITION_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)? as u64
+        > DEFINITION_BYTES_MAX
+    {
+        let limit = output::bytes(DEFINITION_BYTES_MAX);
+        return Err(ImportError::Malformed(format!(
+            "the file is too large for a VM definition (limit: {limit})"
+        )));
     }
-    String::from_utf8(bytes).map_err(|_| "the file is not UTF-8 text".into())
+    Ok(bytes)
 }
 
-/// The machine that a file describes, and the package that has its disks, if it is one.
-fn read(args: &ImportArgs) -> Result<(SourceVm, Option<Package>), String> {
-    let text = || text_of(File::open(&args.file).map_err(|error| error.to_string())?);
-    let (mut found, package) = match args.from {
-        System::Libvirt => (libvirt::parse(&text()?)?, None),
-        System::Proxmox => (proxmox::parse(&text()?)?, None),
-        System::Ova => {
-            let (found, package) = Package::open(&args.file, args.disks.as_deref())?;
-            (found, Some(package))
+fn decode(bytes: &[u8]) -> Result<String, ImportError> {
+    // oVirt pads its descriptors with zeros. In UTF-16, the last zero is part of a character.
+    let padding = bytes.iter().rev().take_while(|byte| **byte == 0).count();
+    let is_utf16 = bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff");
+    let bytes = &bytes[..bytes.len() - if is_utf16 { 0 } else { padding }];
+    crate::text_file::decode(bytes).map_err(|error| ImportError::Malformed(error.to_string()))
+}
+
+impl System {
+    fn parse(self, bytes: &[u8]) -> Result<SourceVm, ImportError> {
+        match self {
+            System::Libvirt => libvirt::parse(&decode(bytes)?),
+            System::Proxmox => proxmox::parse(&decode(bytes)?),
+            System::Ova => ovf::parse(&decode(bytes)?),
+            // VMware on Windows writes its code page, which is usually close to Latin-1.
+            System::Vmx => vmx::parse(
+                &decode(bytes).unwrap_or_else(|_| bytes.iter().copied().map(char::from).collect()),
+            ),
+            System::Hyperv => hyperv::parse(&decode(bytes)?),
         }
+    }
+
+    fn ending(self) -> &'static str {
+        match self {
+            System::Libvirt => "xml",
+            System::Proxmox => "conf",
+            System::Ova => "ovf",
+            System::Vmx => "vmx",
+            System::Hyperv => "json",
+        }
+    }
+}
+
+/// A VM whose definition was read, and whose disks were looked for.
+#[derive(Debug)]
+struct Import {
+    vm: SourceVm,
+    package: Option<Package>,
+    /// An error for each disk that is not on this host.
+    missing: Vec<ImportError>,
+}
+
+impl Import {
+    fn read(args: &ImportArgs) -> Result<Import, ImportError> {
+        let file = match args.file.is_dir() {
+            true => detect::definition_in(&args.file, args.from.ending())?,
+            false => args.file.clone(),
+        };
+        let (mut vm, package) = parse(args, &file).map_err(|error| {
+            let mut head = Vec::new();
+            // A pipe cannot be read again.
+            let reopened = file.is_file().then(|| File::open(&file));
+            let _ = reopened.map(|it| it?.take(HEAD_BYTES).read_to_end(&mut head));
+            detect::other_format(&file, &head, args.from).unwrap_or(error)
+        })?;
+        complete(&mut vm, args, &file);
+        let is_beside = matches!(args.from, System::Vmx | System::Hyperv);
+        let choices = disk_files::Choices {
+            directory: args
+                .disks
+                .as_deref()
+                .or(file.parent().filter(|_| is_beside)),
+            files: &args.disk,
+            skipped: &args.skip_disk,
+        };
+        disk_files::resolve(&mut vm, choices)?;
+        let mut missing = disk_files::inspect(&mut vm)?;
+        if let Some(package) = &package {
+            missing.extend(package.inspect(&mut vm)?);
+        }
+        Ok(Import {
+            vm,
+            package,
+            missing,
+        })
+    }
+
+    /// Returns the file of each disk that has one. Those of a package are extracted, and last as long as this does.
+    fn files(&mut self) -> Result<Vec<(usize, PathBuf)>, ImportError> {
+        let mut files = Vec::new();
+        for (number, disk) in self.vm.disks.iter().enumerate() {
+            match (&disk.content, &mut self.package) {
+                (Content::File(file), _) => files.push((number, file.clone())),
+                (Content::Packed(packed), Some(package)) => {
+                    files.push((number, package.unpack(packed)?))
+                }
+                (Content::Packed(_), None) => return Err(ImportError::Missing("package")),
+                (Content::Empty { .. }, _) => {}
+            }
+        }
+        Ok(files)
+    }
+}
+
+fn parse(args: &ImportArgs, file: &Path) -> Result<(SourceVm, Option<Package>), ImportError> {
+    if args.from == System::Ova {
+        let (vm, package) = Package::open(file, args.disks.as_deref())?;
+        return Ok((vm, Some(package)));
+    }
+    Ok((args.from.parse(&bytes_of(File::open(file)?)?)?, None))
+}
+
+/// Applies `--name` and `--os`, and notes what differs whatever the source is.
+fn complete(vm: &mut SourceVm, args: &ImportArgs, file: &Path) {
+    let original = std::mem::take(&mut vm.name);
+    vm.name = match (&args.name, original.is_empty()) {
+        (Some(name), _) => name.clone(),
+        (None, false) => plain(&original),
+        // Proxmox VE names the file after the VM's number.
+        (None, true) => match plain(&file.file_stem().unwrap_or_default().to_string_lossy()) {
+            number if number.parse::<u32>().is_ok() => format!("vm-{number}"),
+            name => name,
+        },
     };
-    found.name = args.name.clone().unwrap_or_else(|| plain(&found.name));
-    found.settle(&args.bridge, args.disks.as_deref());
-    Ok((found, package))
-}
-
-/// The files that its disks are filled from, in their order. Those of a package last as long as it does.
-fn files(found: &SourceVm, mut package: Option<&mut Package>) -> Result<Vec<PathBuf>, String> {
-    let mut files = Vec::new();
-    for disk in &found.disks {
-        match &disk.content {
-            Content::File(file) => {
-                is_there(file).map_err(|why| format!("{}: {why}", file.display()))?;
-                files.push(file.clone());
-            }
-            Content::Packed(packed) => {
-                let package = package
-                    .as_mut()
-                    .ok_or("the disk is not part of an OVA or OVF package")?;
-                files.push(package.unpack(packed)?);
-            }
-            Content::Empty { .. } => {}
-        }
+    if args.name.is_none() && vm.name != original {
+        vm.changed.push(match original.is_empty() {
+            true => format!(
+                "the VM has no name, and is named {} after its file (--name)",
+                vm.name
+            ),
+            false => format!("the name {original} becomes {} (--name)", vm.name),
+        });
     }
-    Ok(files)
-}
-
-/// The source's UUID, unless the cluster cannot record it or another VM has it.
-async fn usable_uuid(
-    connection: &mut Connection,
-    found: &SourceVm,
-) -> Result<Option<String>, CliError> {
-    if found.uuid.is_none() || !crate::operations::are_available(connection).await? {
-        return Ok(None);
+    vm.os = args.os.unwrap_or(vm.os);
+    if vm.rtc_follows_os {
+        vm.rtc_local = vm.os.is_windows();
     }
-    let has_it = |vm: &VmView| vm.spec.as_ref().is_some_and(|spec| spec.uuid == found.uuid);
-    if let Some(other) = super::list(connection, "").await?.into_iter().find(has_it) {
-        eprintln!(
-            "warning: {} has the same UUID, so {} gets a new one",
-            other.name, found.name
+    if vm.uefi {
+        vm.changed.push(
+            "UEFI variables are not imported: the VM boots from \\EFI\\BOOT\\BOOTX64.EFI".into(),
         );
-        return Ok(None);
     }
-    Ok(found.uuid.clone())
-}
-
-/// What the cluster is asked for: the machine that was found, with the disks that were brought in from its [`files`].
-fn spec(found: &SourceVm, volume: &str, brought: &[ImageView]) -> VmSpec {
-    let firmware = match (found.uefi, found.secure_boot) {
-        (true, true) => Firmware::UefiSecure,
-        (true, false) => Firmware::Uefi,
-        (false, _) => Firmware::Bios,
-    };
-    let os = match found.os {
-        source_vm::Os::Linux => Os::Linux,
-        source_vm::Os::Windows11 => Os::Windows11,
-        source_vm::Os::Windows2025 => Os::Windows2025,
-        source_vm::Os::Other => Os::Other,
-    };
-    let nic = |nic: &Nic| NicSpec {
-        bridge: nic.bridge.clone(),
-        mac: nic.mac.clone().unwrap_or_else(devices::random_mac),
-        mac_generated: nic.mac.is_none(),
-        vlan: nic.vlan.map(u32::from),
-        model: nic.model.into(),
-        mtu: None,
-    };
-    let mut spec = VmSpec {
-        vcpus: found.vcpus,
-        memory_mib: found.memory_mib,
-        boot: Some(Boot::Disk(DiskBoot {
-            firmware: firmware.into(),
-            os: os.into(),
-            tpm: found.tpm,
-            local_time: found.rtc_local,
-            ..DiskBoot::default()
-        })),
-        disks: vec![DiskSpec::default(); brought.len()],
-        nics: found.nics.iter().map(nic).collect(),
-        tags: found.tags.clone(),
-        ..VmSpec::default()
-    };
-    clone::take_disks(&mut spec, brought);
-    for (place, disk) in found.disks.iter().enumerate() {
-        if let Content::Empty { size_bytes } = disk.content {
-            let empty = DiskSpec {
-                volume: volume.to_owned(),
-                size_bytes,
-                ..DiskSpec::default()
-            };
-            spec.disks.insert(place, empty);
-        }
-        spec.disks[place].set_bus(disk.bus);
+    if vm.tpm {
+        vm.changed.push(
+            "the TPM state is not imported: have the recovery keys of encrypted disks ready".into(),
+        );
     }
-    spec
-}
-
-/// A name as machines and tags have it here.
-fn plain(name: &str) -> String {
-    upload::name_of(Path::new(&name.replace(['.', '/'], "-")))
 }
 
 /// Runs the command.
 ///
 /// # Errors
-/// When the description or a disk cannot be read, or what the node refused.
+/// If the definition or a disk cannot be read, or the cluster refuses the VM.
 pub async fn run(c: &Context, args: ImportArgs) -> Result<ExitCode, CliError> {
-    let refused =
-        |why: String| CliError::Local(format!("{}: {}", args.file.display(), printable(&why)));
-    let (found, mut package) = read(&args).map_err(refused)?;
-    super::require_name(&found.name, "give one with --name")?;
+    let refused = |why: ImportError| {
+        CliError::Local(format!(
+            "{}: {}",
+            args.file.display(),
+            printable(&why.to_string())
+        ))
+    };
+    let mut import = Import::read(&args).map_err(refused)?;
+    super::require_name(&import.vm.name, "give one with --name")?;
+    let connected = async {
+        let mut connection = c.connect().await?;
+        Ok::<_, CliError>((cluster::networks(&mut connection).await?, connection))
+    };
+    let connected = connected.await;
+    let networks = connected.as_ref().map_or(&[][..], |(networks, _)| networks);
+    networks::map(&mut import.vm, &args.bridge, networks).map_err(refused)?;
+    let mut connection = match connected {
+        Ok((_, connection)) => connection,
+        Err(error) if args.dry_run => return print_dry_run(c, import, Some(&error)),
+        Err(error) => return Err(error),
+    };
+    let volume = validate(c, &mut connection, &mut import.vm, &args).await;
     if args.dry_run {
-        match c.output {
-            Format::Json => output::json(&found)?,
-            Format::Table => output::text(found.tell())?,
+        // These refusals say nothing about the VM.
+        let is_no_verdict = |error: &CliError| matches!(error, CliError::Refused { code, .. } if code == "E-DENIED" || code == "E-NOQUORUM");
+        return match volume {
+            Err(error) if is_no_verdict(&error) => print_dry_run(c, import, Some(&error)),
+            verdict => print_dry_run(c, import, None).and_then(|code| verdict.map(|_| code)),
+        };
+    }
+    eprintln!("{}", import.vm.report());
+    let volume = volume?;
+    if let Some(missing) = import.missing.drain(..).next() {
+        return Err(refused(missing));
+    }
+    let files = import.files().map_err(refused)?;
+    create(
+        c,
+        &mut connection,
+        &import.vm,
+        (&volume, &files),
+        !args.no_start,
+    )
+    .await
+}
+
+/// Checks that the cluster would create the VM, and returns the volume for its disks.
+async fn validate(
+    c: &Context,
+    connection: &mut Connection,
+    vm: &mut SourceVm,
+    args: &ImportArgs,
+) -> Result<String, CliError> {
+    let volume = match &args.volume {
+        Some(volume) => volume.clone(),
+        None => volume::only_one(connection).await?,
+    };
+    cluster::validate(c, connection, vm, (&volume, !args.no_start)).await?;
+    Ok(volume)
+}
+
+/// Prints the report. `unasked` is the reason why the cluster could not validate the VM.
+fn print_dry_run(
+    c: &Context,
+    import: Import,
+    unasked: Option<&CliError>,
+) -> Result<ExitCode, CliError> {
+    let Import {
+        mut vm, missing, ..
+    } = import;
+    if let Some(cause) = unasked.map(CliError::to_string) {
+        let cause = cause.lines().next().unwrap_or_default();
+        vm.unchecked
+            .push(format!("whether the cluster accepts the VM: {cause}"));
+    }
+    vm.unchecked.extend(missing.iter().map(|error| match error {
+        ImportError::Disk { disk, problem } => format!("disk {disk} {problem}"),
+        other => other.to_string(),
+    }));
+    if vm
+        .disks
+        .iter()
+        .any(|disk| matches!(disk.content, Content::Packed(_)))
+    {
+        vm.unchecked.push(
+            "the contents of the package's disks, which are verified when they are extracted"
+                .into(),
+        );
+    }
+    match c.output {
+        Format::Json => output::json(&vm)?,
+        Format::Table => output::text(vm.report())?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Uploads the disks, and creates the VM.
+async fn create(
+    c: &Context,
+    connection: &mut Connection,
+    vm: &SourceVm,
+    (volume, files): (&str, &[(usize, PathBuf)]),
+    start: bool,
+) -> Result<ExitCode, CliError> {
+    // Extracted files have not been inspected yet.
+    for (number, file) in files {
+        if let Content::Packed(_) = vm.disks[*number].content {
+            upload::inspect(file, vm.disks[*number].format)?;
         }
-        return Ok(ExitCode::SUCCESS);
     }
-    eprintln!("{}", found.tell());
-    let mut connection = c.connect().await?;
-    if find(&mut connection, &found.name).await.is_ok() {
-        return Err(CliError::Local(format!(
-            "a VM named {} already exists; choose another name with --name",
-            found.name
-        )));
+    let open = |(number, file): &(usize, PathBuf)| {
+        let disk = &vm.disks[*number];
+        let mut local = Local::open_as(file, disk.format)?;
+        if let Content::Packed(packed) = &disk.content {
+            // An OVF package may hold only the beginning of a disk.
+            local = local.grow_to(disk_files::rounded(packed.size_bytes));
+        }
+        Ok((DiskSource::File(local.into()), volume.to_owned()))
+    };
+    let uploaded = upload::sources(c, connection, &vm.name, files.iter().map(open)).await?;
+    let mut spec = cluster::spec(vm, volume);
+    for ((number, _), image) in files.iter().zip(&uploaded) {
+        let disk = &mut spec.disks[*number];
+        (disk.path, disk.size_bytes, disk.existing) = (image.path.clone(), image.size_bytes, true);
     }
-    let volume = match args.volume {
-        Some(volume) => volume,
-        None => volume::only_one(&mut connection).await?,
-    };
-    let uuid = usable_uuid(&mut connection, &found).await?;
-    let files = files(&found, package.as_mut()).map_err(refused)?;
-    let files = files.into_iter().map(|file| (file, volume.clone()));
-    let disks = upload::disks(c, &mut connection, &found.name, files).await?;
-    let spec = VmSpec {
-        uuid,
-        ..spec(&found, &volume, &disks)
-    };
-    let machine = (found.name.as_str(), spec, !args.no_start);
-    clone::make(c, &mut connection, machine, &disks).await
+    clone::make(c, connection, (&vm.name, spec, start), &uploaded).await
+}
+
+/// Returns the report of each importer that accepts a definition. Reads no files.
+pub(crate) fn reports(definition: &[u8]) -> Vec<String> {
+    let systems = <System as clap::ValueEnum>::value_variants().iter();
+    let reports = systems.filter_map(|system| {
+        let mut vm = system.parse(definition).ok()?;
+        networks::map(&mut vm, &[], &[]).ok()?;
+        Some(vm.report())
+    });
+    reports.collect()
 }

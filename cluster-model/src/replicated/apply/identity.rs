@@ -160,6 +160,49 @@ mod tests {
     }
 
     #[test]
+    fn device_options_need_level_3_and_a_bus_that_has_them() {
+        let mut world = World::new(1, 1_024);
+        let with_disk = |spec, bus, serial: Option<&str>, read_only| Command::CreateVm {
+            name: name("a"),
+            spec,
+            disks: vec![DiskSpec {
+                bus,
+                serial: serial.map(str::to_owned),
+                read_only,
+                ..disk("a")
+            }],
+            desired: Desired::Stopped,
+        };
+        let long = "s".repeat(36);
+        for (bus, serial, read_only) in [
+            (Bus::Virtio, Some("a,drive=b"), false),
+            (Bus::Virtio, Some(""), false),
+            (Bus::Virtio, Some(&long[..21]), false),
+            (Bus::Sata, None, true),
+        ] {
+            world.refused(with_disk(pc(|_| ()), bus, serial, read_only));
+        }
+        world.refused(with_disk(spec(64), Bus::Virtio, None, true));
+        let with_serial = |serial: &str| {
+            create(
+                "b",
+                pc(|pc| pc.smbios_serial = Some(serial.into())),
+                &[None],
+            )
+        };
+        world.refused(with_serial("a\nb"));
+        for command in [
+            with_serial("a,b"),
+            with_disk(pc(|_| ()), Bus::Scsi, Some(&long), true),
+        ] {
+            assert_eq!(command.level(), 3);
+            world.done(command);
+        }
+        let disk = &world.state.vm_named(&name("a")).unwrap().disks[0];
+        assert_eq!((disk.serial.as_ref(), disk.read_only), (Some(&long), true));
+    }
+
+    #[test]
     fn only_a_revert_begins_a_new_generation() {
         let mut world = World::new(2, 1_024);
         let vm = world.running("a", 64, NodeId(1));

@@ -120,6 +120,44 @@ fn devices_come_and_go_and_the_vm_still_migrates_and_fails_over() -> anyhow::Res
 }
 
 #[test]
+fn the_guest_sees_serial_numbers_read_only_disks_and_link_state() -> anyhow::Result<()> {
+    in_lab("qemu_device_options", async |cluster| {
+        let long = "0123456789-0123456789-0123456789-012";
+        let devices = "--disk vol-a:1MiB,serial=DATA01,read-only --nic prod,link=down";
+        boot(
+            &cluster,
+            &format!("--firmware bios --memory 256 --smbios-serial KEY,1 {devices}"),
+        )
+        .await?;
+        set(&cluster, &format!("--add-disk vol-a:1MiB,serial=007 --add-disk vol-a:1MiB,bus=scsi,serial={long},read-only")).await?;
+        let has_no_link = async || {
+            let down = format!("! ({PING}) && grep -x 0 /sys/class/net/eth0/carrier");
+            guest_finds(&cluster, &down).await
+        };
+        has_no_link().await?;
+        migrate(&cluster).await?;
+        has_no_link().await?;
+        for check in [
+            "grep -x KEY,1 /sys/class/dmi/id/product_serial",
+            "grep -x DATA01 /sys/block/vdb/serial && grep -x 1 /sys/block/vdb/ro",
+            "grep -x 007 /sys/block/vdc/serial && grep -x 0 /sys/block/vdc/ro",
+            &format!(
+                "grep -q {long} /sys/block/sda/device/vpd_pg80 && grep -x 1 /sys/block/sda/ro"
+            ),
+        ] {
+            guest_finds(&cluster, check).await?;
+        }
+        cluster
+            .refuses("vm resize pc 2MiB --disk 1", "read-only")
+            .await?;
+        set(&cluster, "--nic-link 0=up").await?;
+        guest_finds(&cluster, PING).await?;
+        set(&cluster, "--nic-link 0=down").await?;
+        has_no_link().await.map(drop)
+    })
+}
+
+#[test]
 fn a_guest_that_does_not_answer_still_migrates_and_failures_leave_changes_pending()
 -> anyhow::Result<()> {
     in_lab("qemu_hotplug_failures", async |mut cluster| {

@@ -1,14 +1,13 @@
-//! Parses the Open Virtualization Format (DMTF DSP0243, versions 1 and 2), with VMware's and VirtualBox's extensions.
-//!
-//! ```text
-//!  Item (a disk) ─ HostResource ─► DiskSection/Disk ─ fileRef ─► References/File ─ href ─► a file of the package
-//!        └─ Parent ─► Item (its controller)
-//! ```
+//! Parses the Open Virtualization Format (DMTF DSP0243), with the extensions of VMware, VirtualBox and oVirt.
 
-use roxmltree::Node;
+mod disks;
+mod ovirt;
+mod virtualbox;
 
-use super::source_vm::{Content, Disk, Nic, Packed, SourceVm};
-use super::xml::{self, all_below, attribute, below, child, children, text};
+use super::error::ImportError;
+use super::settings::Setting;
+use super::source_vm::{Nic, SourceVm};
+use super::xml;
 
 /// Kinds of items (`ResourceType` of CIM_ResourceAllocationSettingData).
 const PROCESSORS: &str = "3";
@@ -19,247 +18,207 @@ const CD_DRIVE: &str = "15";
 const DVD_DRIVE: &str = "16";
 const DISK_DRIVE: &str = "17";
 const LOGICAL_DISK: &str = "31";
-/// What every machine has here in some form: controllers of disks, a serial port, USB, a screen.
-const USUAL: [&str; 6] = [IDE, "6", "20", "21", "23", "24"];
+/// Devices that every VM has in some form: disk controllers, USB and a display.
+const STANDARD: [&str; 5] = [IDE, "6", "20", "23", "24"];
 
-/// Reads the description of one machine.
-pub(super) fn parse(description: &str) -> Result<SourceVm, String> {
-    let document = xml::parse(description)?;
-    let envelope = document.root_element();
-    let system = match all_below(envelope, "VirtualSystem").collect::<Vec<_>>()[..] {
+/// Descriptions of the package and the product.
+const IGNORED: &str = "@* Strings NetworkSection VirtualSystem/@id VirtualSystem/OperatingSystemSection VirtualSystem/BootOrderSection \
+    VirtualSystem/EulaSection VirtualSystem/VirtualHardwareSection/System VirtualSystem/VirtualHardwareSection/@transport";
+/// The same for an item, and its address.
+const IGNORED_OF_ITEMS: &str = "@configuration @bound InstanceID ElementName Caption Description Address AddressOnParent Parent slotInfo.*";
+/// VMware's settings for the old host and VMware Tools.
+const IGNORED_OF_VMWARE: &str = "tools.* powerOpInfo.* nvram pciBridge* hpet0.* svga.* virtualHW.* vmotion.* migrate.* monitor.* flags.* virtual*Supported";
+
+/// Reads the descriptor of one VM.
+pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
+    let envelope = xml::parse(text)?;
+    let mut systems = envelope.all("VirtualSystem");
+    systems.extend(envelope.all("VirtualSystemCollection/VirtualSystem"));
+    let system = match systems[..] {
         [system] => system,
-        [] => return Err("the file describes no VM in OVF 1 or 2".into()),
-        _ => return Err("the file describes several VMs; export each one separately".into()),
+        [] => {
+            return Err(ImportError::Unsupported(
+                "the file describes no VM in OVF 1 or 2",
+            ));
+        }
+        _ => {
+            return Err(ImportError::Unsupported(
+                "the file describes several VMs; export each one separately",
+            ));
+        }
     };
-    let hardware =
-        child(system, "VirtualHardwareSection").ok_or("the definition has no hardware section")?;
-    let name = text(system, "Name").or(attribute(system, "id"));
-    let mut found = SourceVm {
-        name: name.ok_or("the definition has no name")?.to_owned(),
+    let hardware = system
+        .find("VirtualHardwareSection")
+        .ok_or(ImportError::Missing("hardware section"))?;
+    let mut vm = SourceVm {
+        name: system
+            .text("Name")
+            .or(system.peek("@id"))
+            .unwrap_or_default()
+            .to_owned(),
         vcpus: 1,
+        rtc_follows_os: true,
         ..SourceVm::default()
     };
-    let os = child(system, "OperatingSystemSection");
-    let os = os.and_then(|os| {
-        attribute(os, "osType")
-            .or(text(os, "OSType"))
-            .or(text(os, "Description"))
-    });
-    found.runs(os.unwrap_or_default());
-    // VirtualBox has its own settings in it, and they say more than its items.
-    let settings = child(system, "Machine").and_then(|machine| child(machine, "Hardware"));
-    match settings {
-        Some(settings) => virtualbox(&mut found, settings),
-        None => vmware(&mut found, hardware),
+    let os = ["@osType", "OSType", "Description"]
+        .into_iter()
+        .find_map(|name| system.peek(&format!("OperatingSystemSection/{name}")));
+    vm.set_os(os.unwrap_or_default())?;
+    let is_ovirt = ovirt::is_dialect(&envelope, system);
+    // VirtualBox includes its own settings, which say more than its items.
+    let machine = system
+        .find("Machine")
+        .filter(|it| it.find("Hardware").is_some());
+    match machine {
+        Some(machine) => virtualbox::read(&mut vm, machine)?,
+        None if is_ovirt => ovirt::read_system(&mut vm, system)?,
+        None => vmware(&mut vm, hardware),
     }
-    let items = items(&mut found, envelope, hardware);
-    let mut disks = Vec::new();
+    let items = items(&mut vm, &envelope, hardware);
+    let mut drives = Vec::new();
     for &item in &items {
-        let quantity = text(item, "VirtualQuantity").unwrap_or_default();
-        match text(item, "ResourceType").unwrap_or_default() {
-            PROCESSORS => {
-                found.vcpus = quantity
-                    .parse()
-                    .map_err(|_| format!("invalid number of processors `{quantity}`"))?;
-            }
+        let kind = item.peek("ResourceType").unwrap_or_default();
+        let name = item.peek("ElementName").or(item.peek("Caption"));
+        let name = name.map_or(format!("a device of type {kind}"), str::to_owned);
+        item.label(&name);
+        match kind {
+            PROCESSORS => vm.vcpus = processors(item)?,
             MEMORY => {
-                let unit = text(item, "AllocationUnits").unwrap_or("MegaBytes");
-                found.memory_mib = bytes(quantity, unit)?.div_ceil(1 << 20);
+                let unit = item.text("AllocationUnits").unwrap_or("MegaBytes");
+                vm.memory_mib = bytes(item.text("VirtualQuantity").unwrap_or_default(), unit)?
+                    .div_ceil(1 << 20);
             }
-            ETHERNET if settings.is_some() => {}
-            ETHERNET => interface(
-                &mut found,
-                text(item, "Connection"),
-                text(item, "Address"),
-                text(item, "ResourceSubType"),
-            ),
-            CD_DRIVE | DVD_DRIVE => found.has_cd_drive(text(item, "HostResource")),
-            DISK_DRIVE | LOGICAL_DISK => disks.push(item),
-            usual if USUAL.contains(&usual) => {}
-            _ if text(item, "ResourceSubType") == Some("vmware.vtpm") => found.tpm = true,
-            other => {
-                let name = text(item, "ElementName").or(text(item, "Caption"));
-                found
-                    .dropped
-                    .push(name.map_or(format!("a device of type {other}"), str::to_owned));
+            ETHERNET if machine.is_some() => item.take(),
+            ETHERNET => interface(&mut vm, item, is_ovirt)?,
+            CD_DRIVE | DVD_DRIVE => {
+                vm.add_cd_drive(item.peek("HostResource"));
+                item.take();
+            }
+            DISK_DRIVE | LOGICAL_DISK => drives.push(item),
+            _ if item.peek("ResourceSubType") == Some("vmware.vtpm")
+                || item.peek("Type") == Some("tpm") =>
+            {
+                vm.tpm = true;
+                item.take();
+            }
+            _ if STANDARD.contains(&kind) || ovirt::is_standard(item) => item.ignore_all(),
+            _ => {
+                vm.dropped
+                    .push(item.peek("Device").map_or(name, str::to_owned));
+                item.take();
             }
         }
+        item.text("ResourceType");
+        item.accept("Reservation", "0");
+        item.ignore(IGNORED_OF_ITEMS);
+        if is_ovirt {
+            item.ignore(ovirt::IGNORED_OF_ITEMS);
+        }
     }
-    if found.memory_mib == 0 {
-        return Err("the definition has no valid memory size".into());
+    if vm.memory_mib == 0 {
+        return Err(ImportError::Missing("valid memory size"));
     }
-    disks.sort_by_cached_key(|&disk| {
-        let id = text(disk, "InstanceID");
-        let place = children(system, "BootOrderSection")
-            .position(|boots| attribute(boots, "instanceId") == id);
-        place.unwrap_or(usize::MAX)
-    });
-    for disk in disks {
-        let content = content(envelope, disk)?;
-        let bus = found.bus_for(
-            &content.to_string(),
-            controller(&items, disk).unwrap_or("an unnamed controller"),
-        );
-        found.disks.push(Disk { content, bus });
-    }
-    if all_below(system, "ProductSection").any(|product| child(product, "Property").is_some()) {
-        found
-            .dropped
-            .push("OVF properties, which are not passed to the guest".into());
-    }
-    Ok(found)
-}
-
-/// Its devices; where it comes in several sizes, those of the usual one.
-fn items<'a>(
-    found: &mut SourceVm,
-    envelope: Node<'a, 'a>,
-    hardware: Node<'a, 'a>,
-) -> Vec<Node<'a, 'a>> {
-    let size = child(envelope, "DeploymentOptionSection").and_then(|sizes| {
-        let usual = children(sizes, "Configuration")
-            .find(|size| attribute(*size, "default") == Some("true"));
-        attribute(usual.or(child(sizes, "Configuration"))?, "id")
-    });
-    found
-        .dropped
-        .extend(size.map(|size| format!("configurations other than {size}")));
-    let counts = |item: &Node<'a, 'a>| {
-        item.tag_name().name().ends_with("Item")
-            && attribute(*item, "bound").is_none_or(|bound| bound == "normal")
-            && attribute(*item, "configuration")
-                .is_none_or(|of| of.split(' ').any(|one| Some(one) == size))
-    };
-    hardware.children().filter(counts).collect()
-}
-
-fn vmware(found: &mut SourceVm, hardware: Node<'_, '_>) {
-    let says = |key, value| {
-        hardware.children().any(|setting| {
-            attribute(setting, "key") == Some(key)
-                && attribute(setting, "value").is_some_and(|said| said.eq_ignore_ascii_case(value))
-        })
-    };
-    found.uefi = says("firmware", "efi");
-    found.secure_boot = found.uefi
-        && (says("bootOptions.efiSecureBootEnabled", "true")
-            || says("uefi.secureBoot.enabled", "true"));
-    // It does not say so: that is what Windows takes it for.
-    found.rtc_local = found.os.is_windows();
-}
-
-fn virtualbox(found: &mut SourceVm, settings: Node<'_, '_>) {
-    let said = |element, name| attribute(below(settings, element)?, name);
-    found.uefi = said("Firmware", "type").is_some_and(|kind| kind.starts_with("EFI"));
-    found.tpm = said("TrustedPlatformModule", "type").is_some_and(|kind| kind != "None");
-    // From version 7.1 on the clock stands beside the hardware.
-    let clock = settings.parent().and_then(|machine| below(machine, "RTC"));
-    found.rtc_local = clock.and_then(|clock| attribute(clock, "localOrUTC")) != Some("UTC");
-    if found.uefi {
-        found
-            .changed
-            .push("Secure Boot is off: VirtualBox does not export that setting".into());
-    }
-    for adapter in
-        all_below(settings, "Adapter").filter(|one| attribute(*one, "enabled") == Some("true"))
-    {
-        let mut modes = adapter.children().filter(Node::is_element);
-        let mode = modes.find(|mode| !mode.has_tag_name("DisabledModes"));
-        let network = mode.map(|mode| attribute(mode, "name").unwrap_or(mode.tag_name().name()));
-        interface(
-            found,
-            network,
-            attribute(adapter, "MACAddress"),
-            attribute(adapter, "type"),
-        );
-    }
-}
-
-fn interface(
-    found: &mut SourceVm,
-    network: Option<&str>,
-    address: Option<&str>,
-    card: Option<&str>,
-) {
-    let Some(network) = network else {
-        found.dropped.push("an interface without a network".into());
-        return;
-    };
-    let nic = Nic {
-        bridge: network.to_owned(),
-        mac: address.and_then(mac),
-        // They belong to the old host's networks, and are not exported.
-        vlan: None,
-        model: found.model_for(network, card.unwrap_or("an unnamed card")),
-    };
-    found.nics.push(nic);
-}
-
-/// An address with colons, however it was written.
-fn mac(address: &str) -> Option<String> {
-    let digits = address.replace([':', '-'], "").to_ascii_lowercase();
-    let is_one = digits.len() == 12 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    is_one.then(|| [0, 2, 4, 6, 8, 10].map(|at| &digits[at..at + 2]).join(":"))
-}
-
-/// The kind of controller that a disk hangs on.
-fn controller<'a>(items: &[Node<'a, 'a>], disk: Node<'a, 'a>) -> Option<&'a str> {
-    let parent = text(disk, "Parent")?;
-    let controller = *items
-        .iter()
-        .find(|item| text(**item, "InstanceID") == Some(parent))?;
-    match text(controller, "ResourceType")? {
-        IDE => Some("IDE"),
-        _ => text(controller, "ResourceSubType"),
-    }
-}
-
-fn content(envelope: Node<'_, '_>, item: Node<'_, '_>) -> Result<Content, String> {
-    let listed = |section, key, id: &str| {
-        let all = child(envelope, section);
-        let one = all.and_then(|all| all.children().find(|one| attribute(*one, key) == Some(id)));
-        one.ok_or_else(|| format!("a disk refers to `{id}`, which is not in the {section}"))
-    };
-    let resource = text(item, "HostResource").unwrap_or_default();
-    let id = resource.rsplit('/').next().unwrap_or_default();
-    let disk = listed("DiskSection", "diskId", id)?;
-    if attribute(disk, "parentRef").is_some_and(|parent| !parent.is_empty()) {
-        return Err(format!(
-            "disk {id} is based on another disk; export the VM with complete disks"
-        ));
-    }
-    let unit = attribute(disk, "capacityAllocationUnits").unwrap_or("byte");
-    let size_bytes = bytes(attribute(disk, "capacity").unwrap_or_default(), unit)?;
-    let Some(file) = attribute(disk, "fileRef") else {
-        return Ok(Content::Empty { size_bytes });
-    };
-    let file = listed("References", "id", file)?;
-    let name = attribute(file, "href").unwrap_or_default();
-    if attribute(file, "chunkSize").is_some() {
-        return Err(format!(
-            "{name} is split into chunks; export the VM with complete disks"
-        ));
-    }
-    Ok(Content::Packed(Packed {
-        name: name.to_owned(),
-        file_bytes: attribute(file, "size").and_then(|size| size.parse().ok()),
-        size_bytes,
-        gzip: match attribute(file, "compression").unwrap_or_default() {
-            "" | "identity" => false,
-            "gzip" => true,
-            other => {
-                return Err(format!(
-                    "{name} is compressed with {other}; only gzip is supported"
-                ));
-            }
+    disks::read(
+        &mut vm,
+        &disks::Descriptor {
+            envelope: &envelope,
+            system,
+            items: &items,
+            is_ovirt,
         },
-        vmdk: attribute(disk, "format").is_some_and(|format| format.contains("vmdk")),
-        has_checksum: false,
-    }))
+        drives,
+    )?;
+    let properties = system.all("ProductSection/Property").len();
+    if properties > 0 {
+        vm.dropped.push(format!(
+            "OVF properties ({properties}), which are not passed to the guest"
+        ));
+    }
+    system.ignore("ProductSection");
+    envelope.ignore(IGNORED);
+    // In this format an empty or false value means that a feature is not used.
+    envelope.ignore_where(&|it| {
+        let is_unused = it.value.eq_ignore_ascii_case("false")
+            || (it.value.is_empty() && it.children.is_empty());
+        is_unused || it.is("Info") || it.is("@required")
+    });
+    Ok(vm.account_for(&envelope))
 }
 
-/// Bytes of so many units, as `byte * 2^20` or, of old, `MegaBytes`.
-fn bytes(quantity: &str, unit: &str) -> Result<u64, String> {
+/// The VM's devices. If it has several configurations, these are the default one's.
+fn items<'a>(vm: &mut SourceVm, envelope: &Setting, hardware: &'a Setting) -> Vec<&'a Setting> {
+    let configurations = envelope.all("DeploymentOptionSection/Configuration");
+    let default = configurations
+        .iter()
+        .find(|it| it.peek("@default") == Some("true"));
+    let chosen = default
+        .or(configurations.first())
+        .and_then(|it| it.peek("@id"));
+    if let Some(chosen) = chosen.filter(|_| configurations.len() > 1) {
+        vm.dropped
+            .push(format!("configurations other than {chosen}"));
+    }
+    envelope.ignore("DeploymentOptionSection");
+    let applies = |item: &&Setting| {
+        item.peek("@bound").is_none_or(|bound| bound == "normal")
+            && item
+                .peek("@configuration")
+                .is_none_or(|all| all.split(' ').any(|one| Some(one) == chosen))
+    };
+    let items = hardware
+        .children
+        .iter()
+        .filter(|it| it.name.ends_with("Item"));
+    let (items, others): (Vec<_>, _) = items.partition(applies);
+    others.into_iter().for_each(Setting::take);
+    items
+}
+
+fn vmware(vm: &mut SourceVm, hardware: &Setting) {
+    vm.uefi = hardware.accept("firmware", "efi");
+    let keys = [
+        "bootOptions.efiSecureBootEnabled",
+        "uefi.secureBoot.enabled",
+    ];
+    vm.secure_boot = keys.map(|key| hardware.flag(key)).contains(&Some(true)) && vm.uefi;
+    vm.set_uuid(hardware.text("uuid"));
+    hardware.accept("firmware", "bios");
+    hardware.ignore(IGNORED_OF_VMWARE);
+}
+
+fn processors(item: &Setting) -> Result<u32, ImportError> {
+    let count = |name| item.number::<u32>(name, "number of processors");
+    item.ignore("AllocationUnits");
+    let total = count("VirtualQuantity")?;
+    // oVirt states the topology instead.
+    let Some(sockets) = count("num_of_sockets")? else {
+        return total.ok_or(ImportError::Missing("number of processors"));
+    };
+    let (cores, threads) = (count("cpu_per_socket")?, count("threads_per_cpu")?);
+    Ok(sockets
+        .saturating_mul(cores.unwrap_or(1))
+        .saturating_mul(threads.unwrap_or(1)))
+}
+
+fn interface(vm: &mut SourceVm, item: &Setting, is_ovirt: bool) -> Result<(), ImportError> {
+    let address = item
+        .text("MACAddress")
+        .or(item.peek("Address").filter(|_| !is_ovirt));
+    let states = ["AutomaticAllocation", "Linked", "IsPlugged"].map(|name| item.flag(name));
+    let nic = Nic {
+        bridge: item.text("Connection").unwrap_or_default().to_owned(),
+        // Some exporters put a slot number there.
+        mac: address.filter(|it| it.len() >= 12).map(str::to_owned),
+        link_down: states.contains(&Some(false)),
+        ..Nic::default()
+    };
+    item.ignore("connectable.* wakeOnLanEnabled uptCompatibilityEnabled");
+    let card = item.text("ResourceSubType").unwrap_or("an unnamed card");
+    vm.add_nic(nic, if is_ovirt { ovirt::card(card) } else { card })
+}
+
+/// Converts a quantity in units such as `byte * 2^20` or `MegaBytes` to bytes.
+fn bytes(quantity: &str, unit: &str) -> Result<u64, ImportError> {
     let power = |text: &str| {
         let (base, exponent) = text.strip_prefix("byte*")?.split_once('^')?;
         base.parse::<u64>()
@@ -267,15 +226,12 @@ fn bytes(quantity: &str, unit: &str) -> Result<u64, String> {
             .checked_pow(exponent.parse().ok()?)
     };
     let each = match unit.to_ascii_lowercase().replace(' ', "").as_str() {
-        "byte" => Some(1),
+        "byte" | "bytes" => Some(1),
         "kilobytes" | "kb" => Some(1 << 10),
         "megabytes" | "mb" => Some(1 << 20),
         "gigabytes" | "gb" => Some(1 << 30),
         other => power(other),
     };
     let all = each.and_then(|each| each.checked_mul(quantity.parse().ok()?));
-    all.ok_or_else(|| format!("invalid size `{quantity}` in units of `{unit}`"))
+    all.ok_or_else(|| ImportError::invalid("size", &format!("{quantity} {unit}")))
 }
-
-#[cfg(test)]
-mod tests;

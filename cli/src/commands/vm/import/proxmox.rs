@@ -1,257 +1,347 @@
 //! Parses Proxmox VE VM configurations (qm.conf(5)).
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+mod cloud_init;
 
-use super::plain;
-use super::source_vm::{Content, Disk, Nic, SourceVm, uuid, vlan};
+use std::path::{Path, PathBuf};
 
-/// Where the storage that every installation has keeps disks.
+use base64::Engine;
+use percent_encoding::percent_decode_str;
+
+use super::error::ImportError;
+use super::settings::{self, Setting};
+use super::source_vm::{Content, Disk, Nic, SourceVm, plain, vlan};
+use crate::upload::ImageFormat;
+
+/// Where the default storage `local` keeps disks.
 const LOCAL: &str = "/var/lib/vz/images";
-/// And the other one, as devices.
+/// Where the default storage `local-lvm` has its devices.
 const LOCAL_LVM: &str = "/dev/pve";
 
-/// What says nothing of the machine itself, or is as everywhere here.
-const USUAL: [&str; 19] = [
-    "boot",
-    "bootdisk",
-    "scsihw",
-    "ostype",
-    "smbios1",
-    "vmgenid",
-    "meta",
-    "numa",
-    "onboot",
-    "description",
-    "cores",
-    "sockets",
-    "memory",
-    "name",
-    "tags",
-    "bios",
-    "machine",
-    "balloon",
-    "localtime",
+/// The buses, in the order in which Proxmox VE looks for a disk to boot from.
+const BUSES: [&str; 4] = ["ide", "scsi", "virtio", "sata"];
+/// Other keys whose values are lists of options, without their numbers.
+const WITH_OPTIONS: [&str; 10] = [
+    "net", "efidisk", "tpmstate", "smbios", "ipconfig", "agent", "cpu", "machine", "memory", "boot",
 ];
+/// Options of one key. A disk, which has the most, has about 50 to choose from.
+const OPTIONS_MAX: usize = 64;
+/// Settings of the old host, and devices that every VM has.
+const IGNORED: &str = "meta vmgenid digest parent scsihw hotplug rng0 agent/type";
+const IGNORED_OF_DISKS: &str = "cache aio iothread discard detect_zeroes queues";
 
-/// `key` without its number, where it is one of these.
-fn kind<'a>(key: &'a str, kinds: &[&str]) -> Option<&'a str> {
-    let kind = key.trim_end_matches(|c: char| c.is_ascii_digit());
-    (kind != key && kinds.contains(&kind)).then_some(kind)
-}
-
-/// The parts of a value: its first word, and its options.
-fn parts(value: &str) -> (&str, BTreeMap<&str, &str>) {
-    let mut words = value.split(',');
-    let first = words.next().unwrap_or_default();
-    (
-        first,
-        words.filter_map(|word| word.split_once('=')).collect(),
-    )
-}
-
-/// Where a disk lies on its host.
-fn file(volume: &str) -> PathBuf {
-    match volume.split_once(':') {
-        Some(("local", name)) => [LOCAL, name].iter().collect(),
-        Some(("local-lvm", name)) => [LOCAL_LVM, name].iter().collect(),
-        Some((_, name)) => name.into(),
-        None => volume.into(),
+/// Reads a `.conf` file.
+pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
+    let lines = settings::lines(text);
+    let end = lines.iter().position(|(_, line)| line.starts_with('['));
+    let (current, sections) = lines.split_at(end.unwrap_or(lines.len()));
+    let config = read_keys(current)?;
+    if config.find("rootfs").is_some() {
+        return Err(ImportError::Unsupported(
+            "this is an LXC container, which cannot boot as a VM",
+        ));
     }
-}
-
-/// Reads a `.conf` file; the sections behind the first are snapshots.
-pub(super) fn parse(text: &str) -> Result<SourceVm, String> {
-    let lines = text
-        .lines()
-        .map(str::trim)
-        .take_while(|line| !line.starts_with('['));
-    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let mut all = BTreeMap::new();
-    for line in lines {
-        let (key, value) = line.split_once(':').ok_or_else(|| {
-            format!("invalid configuration line `{line}`; use /etc/pve/qemu-server/ID.conf")
-        })?;
-        all.insert(key.trim(), value.trim());
+    if let Some(architecture) = config.text("arch").filter(|it| *it != "x86_64") {
+        return Err(ImportError::Architecture(architecture.into()));
     }
-    let number = |key: &str, usual: u64| match all.get(key) {
-        Some(text) => text
-            .parse()
-            .map_err(|_| format!("`{key}: {text}` is not a number")),
-        None => Ok(usual),
+    let memory = if config.find("memory/current").is_some() {
+        "memory/current"
+    } else {
+        "memory"
     };
-    let vcpus = number("cores", 1)?.saturating_mul(number("sockets", 1)?);
-    let mut found = SourceVm {
-        name: (*all.get("name").ok_or("the definition has no name")?).to_owned(),
-        vcpus: u32::try_from(vcpus).map_err(|_| "the definition has too many processors")?,
-        memory_mib: number("memory", 512)?,
-        uefi: all.get("bios") == Some(&"ovmf"),
-        uuid: all
-            .get("smbios1")
-            .and_then(|value| value.split(',').find_map(|part| part.strip_prefix("uuid=")))
-            .and_then(uuid),
+    let mut vm = SourceVm {
+        name: config.text("name").unwrap_or_default().to_owned(),
+        memory_mib: config.number(memory, "memory size")?.unwrap_or(512),
+        uefi: config.accept("bios", "ovmf"),
+        tpm: config
+            .text("tpmstate0")
+            .or(config.text("tpmstate0/file"))
+            .is_some(),
         ..SourceVm::default()
     };
-    if let Some(system) = all.get("ostype") {
-        found.runs(system);
-    }
-    found.rtc_local = match all.get("localtime") {
-        Some(local) => *local == "1",
-        None => found.os.is_windows(),
-    };
-    let tags = all
-        .get("tags")
-        .into_iter()
-        .flat_map(|tags| tags.split([';', ',']));
-    found.tags = tags.map(plain).filter(|tag| !tag.is_empty()).collect();
-    let order = all.get("boot").and_then(|boot| boot.split_once("order="));
-    let order: Vec<&str> = match order {
-        Some((_, order)) => order.split(';').collect(),
-        None => all.get("bootdisk").into_iter().copied().collect(),
-    };
-    let mut disks = Vec::new();
-    for (&key, &value) in &all {
-        let (first, options) = parts(value);
-        if let Some(bus) = kind(key, &["scsi", "virtio", "ide", "sata"]) {
-            if options.get("media") == Some(&"cdrom") {
-                found.has_cd_drive(Some(first).filter(|medium| *medium != "none"));
-                continue;
+    processors(&mut vm, &config)?;
+    vm.secure_boot = config.flag("efidisk0/pre-enrolled-keys") == Some(true) && vm.uefi;
+    vm.set_os(config.text("ostype").unwrap_or_default())?;
+    vm.rtc_local = config.flag("localtime").unwrap_or(vm.os.is_windows());
+    let tags = config
+        .text("tags")
+        .unwrap_or_default()
+        .split([';', ',', ' ']);
+    for tag in tags.filter(|tag| !tag.is_empty()) {
+        match plain(tag) {
+            name if name.is_empty() => vm.dropped.push(format!("tag {tag}")),
+            name => {
+                vm.changed
+                    .extend((name != tag).then(|| format!("tag {tag} becomes {name}")));
+                vm.tags.push(name);
             }
-            let controller = match bus {
-                "scsi" => all.get("scsihw").copied().unwrap_or("lsi"),
-                other => other,
-            };
-            let disk = Disk {
-                content: Content::File(file(first)),
-                bus: found.bus_for(key, controller),
-            };
-            let place = order.iter().position(|boots| *boots == key);
-            disks.push((place.unwrap_or(usize::MAX), disk));
-        } else if kind(key, &["net"]).is_some() {
-            interface(&mut found, key, value)?;
-        } else if key == "efidisk0" {
-            found.secure_boot = found.uefi && options.get("pre-enrolled-keys") == Some(&"1");
-        } else if key == "tpmstate0" {
-            found.tpm = true;
-        } else if !USUAL.contains(&key) {
-            found.dropped.push(format!("{key}: {value}"));
         }
     }
-    disks.sort_by_key(|(place, _)| *place);
-    found.disks = disks.into_iter().map(|(_, disk)| disk).collect();
-    Ok(found)
+    identity(&mut vm, &config);
+    let has_cloud_init = drives(&mut vm, &config)?;
+    let mut interfaces = Vec::new();
+    for (number, device) in numbered(&config, "net") {
+        interfaces.extend(interface(&mut vm, device)?.then_some(number));
+    }
+    if has_cloud_init {
+        cloud_init::read(&mut vm, &config, &interfaces);
+    }
+    for (path, values) in [
+        ("bios", "seabios"),
+        ("numa", "0"),
+        ("balloon", "0"),
+        ("onboot", "0"),
+        ("template", "0"),
+        ("acpi", "1"),
+        ("kvm", "1"),
+        ("tablet", "1"),
+        ("vga", "std"),
+        ("serial0", "socket"),
+        ("agent", "0 1"),
+        ("agent/enabled", "0 1"),
+        ("tpmstate0/version", "v2.0"),
+    ] {
+        config.accept(path, values);
+    }
+    config.ignore("efidisk0 tpmstate0/size");
+    config.ignore(IGNORED);
+    if text.lines().any(|line| line.starts_with('#')) {
+        vm.dropped.push("the notes".into());
+    }
+    vm = vm.account_for(&config);
+    report_sections(&mut vm, sections);
+    Ok(vm)
 }
 
-fn interface(found: &mut SourceVm, key: &str, value: &str) -> Result<(), String> {
-    let (first, options) = parts(value);
-    let (model, mac) = first.split_once('=').unzip();
-    match options.get("bridge") {
-        None => found
-            .dropped
-            .push(format!("{key}: an interface without a bridge")),
-        Some(bridge) if options.contains_key("trunks") => found.has_trunk(bridge),
-        Some(bridge) => {
-            let nic = Nic {
-                bridge: (*bridge).to_owned(),
-                mac: mac.map(str::to_ascii_lowercase),
-                vlan: options.get("tag").copied().map(vlan).transpose()?,
-                model: found.model_for(bridge, model.unwrap_or(first)),
-            };
-            found.nics.push(nic);
+fn read_keys(lines: &[(usize, &str)]) -> Result<Setting, ImportError> {
+    let is_key = |key: &str| {
+        !key.is_empty()
+            && key
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
+    };
+    let mut config = Setting::default();
+    for (key, value) in settings::pairs(lines, ':', is_key)? {
+        let kind = key.trim_end_matches(|c: char| c.is_ascii_digit());
+        let has_options = BUSES.contains(&kind) || WITH_OPTIONS.contains(&kind);
+        let mut setting = Setting::new(&key, if has_options { "" } else { &value });
+        for part in value
+            .split(',')
+            .filter(|part| has_options && !part.is_empty())
+        {
+            if setting.children.len() == OPTIONS_MAX {
+                return Err(ImportError::TooMany {
+                    what: "options in one line",
+                    limit: OPTIONS_MAX,
+                });
+            }
+            match part.split_once('=') {
+                Some((name, value)) => setting
+                    .children
+                    .push(Setting::new(name.trim(), value.trim())),
+                None if setting.value.is_empty() => setting.value = part.trim().to_owned(),
+                None => setting.children.push(Setting::new(part.trim(), "")),
+            }
         }
+        config.children.push(setting);
     }
-    if options.get("firewall") == Some(&"1") {
-        found.dropped.push(format!("{key}: firewall"));
+    match config.children.is_empty() {
+        true => Err(ImportError::Missing("settings")),
+        false => Ok(config),
+    }
+}
+
+/// The keys `KIND0`, `KIND1` and so on, by number.
+fn numbered<'a>(config: &'a Setting, kind: &str) -> Vec<(u32, &'a Setting)> {
+    let number =
+        |setting: &'a Setting| Some((setting.name.strip_prefix(kind)?.parse().ok()?, setting));
+    let mut found: Vec<_> = config.children.iter().filter_map(number).collect();
+    found.sort_by_key(|(number, _)| *number);
+    found
+}
+
+fn processors(vm: &mut SourceVm, config: &Setting) -> Result<(), ImportError> {
+    let count = |key| config.number::<u32>(key, "number of processors");
+    let sockets = count("sockets")?.unwrap_or(1);
+    let limit = count("cores")?.unwrap_or(1).saturating_mul(sockets);
+    vm.vcpus = count("vcpus")?.unwrap_or(limit);
+    if vm.vcpus < limit {
+        vm.dropped
+            .push(format!("hot-plugging of up to {limit} vCPUs"));
+    }
+    if sockets > 1 {
+        vm.changed
+            .push(format!("the {sockets} CPU sockets become one"));
+    }
+    if let Some(model) = config.text("cpu").or(config.text("cpu/cputype")) {
+        vm.changed.push(format!(
+            "the CPU model {model} becomes common (vm set --cpu-model)"
+        ));
+    }
+    let machine = config
+        .text("machine")
+        .or(config.text("machine/type"))
+        .unwrap_or("i440fx");
+    if !machine.contains("q35") {
+        vm.changed
+            .push(format!("the machine type {machine} becomes q35"));
     }
     Ok(())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::super::source_vm::{Bus, Os};
-    use super::*;
+fn identity(vm: &mut SourceVm, config: &Setting) {
+    vm.set_uuid(config.text("smbios1/uuid"));
+    let is_encoded = config.flag("smbios1/base64") == Some(true);
+    let serial = config.text("smbios1/serial").map(|serial| {
+        let decoded = base64::engine::general_purpose::STANDARD
+            .decode(serial)
+            .ok()
+            .filter(|_| is_encoded);
+        decoded.map_or(serial.to_owned(), |it| {
+            String::from_utf8_lossy(&it).into_owned()
+        })
+    });
+    vm.set_serial(serial.as_deref());
+}
 
-    const DB: &str = "\
-#the database
-agent: 1
-bios: ovmf
-boot: order=virtio1;net0
-cores: 2
-sockets: 2
-efidisk0: local-lvm:vm-100-disk-1,size=4M
-ide2: local:iso/debian.iso,media=cdrom,size=600M
-memory: 4096
-name: db.example.net
-net0: virtio=BC:24:11:2E:C1:01,bridge=vmbr0,firewall=1,tag=30
-scsi0: local-lvm:vm-100-disk-0,size=32G
-tags: prod;db
-virtio1: local:100/vm-100-disk-2.qcow2,size=8G
-
-[before-update]
-name: older
-";
-
-    #[test]
-    fn a_machine_boots_from_the_disk_that_it_did_and_its_snapshots_are_not_read() {
-        let found = parse(DB).unwrap();
-        assert_eq!((found.vcpus, found.memory_mib, found.uefi), (4, 4096, true));
-        assert_eq!(found.name, "db.example.net");
-        let files: Vec<_> = found
-            .disks
-            .iter()
-            .map(|disk| disk.content.to_string())
-            .collect();
-        assert_eq!(
-            files,
-            [
-                "/var/lib/vz/images/100/vm-100-disk-2.qcow2",
-                "/dev/pve/vm-100-disk-0"
-            ]
-        );
-        assert_eq!(
-            found.nics[0].to_string(),
-            "vmbr0, bc:24:11:2e:c1:01, virtio, VLAN 30"
-        );
-        assert_eq!(found.tags, ["prod", "db"]);
-        assert!(found.changed[0].contains("scsi0 moves from lsi"));
-        for word in ["agent", "firewall", "debian.iso"] {
-            assert!(
-                found.dropped.iter().any(|what| what.contains(word)),
-                "{word}: {found:?}"
-            );
+/// Reads the disks and CD drives, and returns whether one is a cloud-init drive.
+fn drives(vm: &mut SourceVm, config: &Setting) -> Result<bool, ImportError> {
+    let volume = |drive: &Setting| {
+        let named = drive.text("file").or(drive.text("volume"));
+        named.unwrap_or(drive.read()).to_owned()
+    };
+    let mut disks = Vec::new();
+    let mut has_cloud_init = false;
+    for bus in BUSES {
+        for (number, drive) in numbered(config, bus) {
+            let volume = volume(drive);
+            let stem = Path::new(&volume).with_extension("");
+            if stem.to_string_lossy().ends_with("cloudinit") {
+                has_cloud_init = true;
+                drive.take();
+            } else if drive.peek("media") == Some("cdrom") || matches!(&*volume, "none" | "cdrom") {
+                vm.add_cd_drive(Some(volume.as_str()).filter(|medium| *medium != "none"));
+                drive.take();
+            } else {
+                disks.push((bus, number, drive, volume));
+            }
         }
     }
-
-    #[test]
-    fn windows_keeps_what_it_needs_to_boot() {
-        let desk = "name: desk\nostype: win11\nbios: ovmf\nefidisk0: a:b,pre-enrolled-keys=1\ntpmstate0: a:c\n\
-                    scsihw: virtio-scsi-single\nscsi0: a:d\nide2: none,media=cdrom";
-        let found = parse(desk).unwrap();
-        assert!(found.secure_boot && found.tpm && found.rtc_local && found.cd_drive);
-        assert_eq!((found.os, found.disks[0].bus), (Os::Windows11, Bus::Scsi));
-        assert!(found.changed.is_empty() && found.dropped.is_empty());
+    let legacy = config.text("boot").or(config.text("boot/legacy"));
+    let boot_disk = config.text("bootdisk");
+    let first = disks.first().map(|(_, _, drive, _)| drive.name.as_str());
+    let order = config
+        .text("boot/order")
+        .or(boot_disk)
+        .or(first)
+        .unwrap_or_default();
+    if order.starts_with("net") || legacy.is_some_and(|it| it.starts_with('n')) {
+        vm.dropped.push("booting from the network".into());
     }
+    disks.sort_by_cached_key(|(bus, number, drive, _)| {
+        let place = order.split(';').position(|name| name == drive.name);
+        (place.unwrap_or(usize::MAX), *bus, *number)
+    });
+    for (bus, _, drive, volume) in disks {
+        let controller = match bus {
+            "scsi" => config.peek("scsihw").unwrap_or("lsi"),
+            other => other,
+        };
+        vm.add_disk(disk(drive, volume)?, controller)?;
+    }
+    Ok(has_cloud_init)
+}
 
-    #[test]
-    fn what_is_no_such_file_is_refused_by_its_line() {
-        for (text, word) in [
-            ("<domain>", "<domain>"),
-            ("cores: many\nname: a", "not a number"),
-            ("cores: 1", "no name"),
-            ("name: a\nnet0: virtio,bridge=b,tag=5000", "invalid VLAN"),
-        ] {
-            let refused = parse(text).unwrap_err();
-            assert!(refused.contains(word), "{refused}");
+fn disk(drive: &Setting, volume: String) -> Result<Disk, ImportError> {
+    let path: PathBuf = match volume.split_once(':').filter(|_| !volume.starts_with('/')) {
+        Some(("local", name)) => [LOCAL, name].iter().collect(),
+        Some(("local-lvm", name)) => [LOCAL_LVM, name].iter().collect(),
+        Some((_, name)) => name.into(),
+        None => volume.clone().into(),
+    };
+    // File storages name the format in the ending. Other volumes are devices.
+    let ending = path
+        .extension()
+        .and_then(|it| ImageFormat::from_name(it.to_str()?));
+    let size = |text| bytes(text).ok_or_else(|| ImportError::invalid("disk size", text));
+    drive.accept("media", "disk");
+    drive.ignore(IGNORED_OF_DISKS);
+    Ok(Disk {
+        id: drive.name.clone(),
+        format: drive
+            .text("format")
+            .and_then(ImageFormat::from_name)
+            .or(ending),
+        is_device: ending.is_none(),
+        content: Content::File(path),
+        location: volume,
+        serial: drive.text("serial").map(decode),
+        read_only: drive.flag("ro") == Some(true),
+        size_bytes: drive.text("size").map(size).transpose()?,
+        ..Disk::default()
+    })
+}
+
+/// Parses a size such as `32G`, `4.5G` or `512`.
+fn bytes(size: &str) -> Option<u64> {
+    let power = "KMGT"
+        .find(size.chars().last()?)
+        .map_or(0, |at| at as i32 + 1);
+    let number: f64 = size[..size.len() - usize::from(power > 0)].parse().ok()?;
+    (number >= 0.0).then(|| (number * 1024_f64.powi(power)) as u64)
+}
+
+fn decode(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
+}
+
+/// Reads a NIC, and returns whether the VM keeps it.
+fn interface(vm: &mut SourceVm, device: &Setting) -> Result<bool, ImportError> {
+    if device.find("trunks").is_some() {
+        vm.drop_trunk(device);
+        return Ok(false);
+    }
+    // The usual form is MODEL=MAC.
+    let models = [
+        "virtio", "e1000*", "vmxnet3", "rtl8139", "ne2k_*", "pcnet", "i825*",
+    ];
+    let card = models.into_iter().find_map(|model| device.find(model));
+    let mac = card.map(Setting::read).or(device.text("macaddr"));
+    let model = card.map(|card| card.name.as_str()).or(device.text("model"));
+    let inherits_mtu = device.peek("mtu") == Some("1");
+    let nic = Nic {
+        bridge: device.text("bridge").unwrap_or_default().to_owned(),
+        mac: mac.filter(|mac| !mac.is_empty()).map(str::to_owned),
+        vlan: device.text("tag").map(vlan).transpose()?,
+        mtu: if inherits_mtu {
+            None
+        } else {
+            device.number("mtu", "MTU")?
+        },
+        link_down: device.flag("link_down") == Some(true),
+        ..Nic::default()
+    };
+    device.accept("firewall", "0");
+    device.ignore("queues");
+    vm.add_nic(nic, model.unwrap_or_else(|| device.read()))?;
+    Ok(true)
+}
+
+/// Reports the sections after the current configuration: pending changes and snapshots.
+fn report_sections(vm: &mut SourceVm, lines: &[(usize, &str)]) {
+    for section in lines.chunk_by(|_, (_, next)| !next.starts_with('[')) {
+        let name = section[0].1.trim_matches(['[', ']']);
+        if name.eq_ignore_ascii_case("pending") {
+            let keys = section[1..]
+                .iter()
+                .filter_map(|(_, line)| line.split(':').next());
+            vm.dropped.push(format!(
+                "pending changes to: {}",
+                keys.collect::<Vec<_>>().join(", ")
+            ));
+        } else if name.starts_with("special:") {
+            vm.ignored.insert(name.to_owned());
+        } else {
+            vm.dropped.push(format!("snapshot {name}"));
         }
-    }
-
-    #[test]
-    fn the_smbios_uuid_is_read() {
-        let found = parse("name: a\nsmbios1: base64=1,uuid=5F0C1A7E-93D2-4B68-A1C4-0E7B2D9F3A56\n")
-            .unwrap();
-        assert_eq!(
-            found.uuid.as_deref(),
-            Some("5f0c1a7e-93d2-4b68-a1c4-0e7b2d9f3a56")
-        );
     }
 }

@@ -1,22 +1,27 @@
-//! A VM definition from another system, with the settings that an import keeps, changes and drops.
+//! A VM from another system, with the settings that an import keeps, changes and drops.
 
+use std::collections::BTreeSet;
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-pub(super) use proto::admin::{Bus, NicModel};
+use cluster_model::replicated::limits;
+pub(super) use proto::admin::{Bus, CloudInit, NicModel};
 use serde::Serialize;
 
-use super::plain;
+use super::error::ImportError;
+use super::settings::Setting;
+use crate::commands::vm::mac;
 use crate::output;
+use crate::upload::ImageFormat;
 
-/// Of a line that is shown: most of its words are somebody else's.
-const LINE_CHARS_MAX: usize = 500;
+/// Disks, and NICs, of a definition. This is far above what the cluster accepts, and only bounds the work before that check.
+const DEVICES_MAX: usize = 256;
 
 /// Words by which other systems name kinds of Linux.
 const LINUX: &str = "linux l24 l26 alma alpine centos coreos debian fedora gentoo oracle photon redhat rhel rocky sles suse ubuntu";
 
-/// A VM as its source system defines it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+/// A VM as Baton will create it. Its JSON form is the output of a dry run.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(super) struct SourceVm {
     pub name: String,
     pub vcpus: u32,
@@ -28,6 +33,9 @@ pub(super) struct SourceVm {
     pub os: Os,
     /// Its clock shows local time, and not UTC.
     pub rtc_local: bool,
+    /// The source has no clock setting, so the clock is what the guest OS expects.
+    #[serde(skip)]
+    pub rtc_follows_os: bool,
     /// It boots from the first.
     pub disks: Vec<Disk>,
     pub cd_drive: bool,
@@ -36,38 +44,76 @@ pub(super) struct SourceVm {
     /// Its SMBIOS UUID.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uuid: Option<String>,
-    /// What is otherwise here.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub smbios_serial: Option<String>,
+    /// Not shown, because it may contain a password hash.
+    #[serde(skip)]
+    pub cloud_init: Option<CloudInit>,
+    /// What differs from the original.
     pub changed: Vec<String>,
     /// What is left out.
     pub dropped: Vec<String>,
+    /// The settings that only concern the old host, or describe a device that every VM has.
+    pub ignored: BTreeSet<String>,
+    /// What could not be verified.
+    pub unchecked: Vec<String>,
 }
 
-/// The profile that is nearest to what it runs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+/// The profile that is nearest to its guest OS.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Os {
     Linux,
     #[serde(rename = "windows-11")]
+    #[value(name = "windows-11")]
     Windows11,
     #[serde(rename = "windows-2025")]
+    #[value(name = "windows-2025")]
     Windows2025,
     #[default]
     Other,
 }
 
 impl Os {
-    /// Whether it is any Windows.
     pub fn is_windows(self) -> bool {
         matches!(self, Os::Windows11 | Os::Windows2025)
     }
 }
 
-/// One of its disks.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+impl From<Os> for proto::admin::Os {
+    fn from(os: Os) -> Self {
+        match os {
+            Os::Linux => Self::Linux,
+            Os::Windows11 => Self::Windows11,
+            Os::Windows2025 => Self::Windows2025,
+            Os::Other => Self::Other,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(super) struct Disk {
+    /// Its name in the source, such as `scsi0` or `vda`.
+    pub id: String,
     pub content: Content,
     #[serde(serialize_with = "as_shown")]
     pub bus: Bus,
+    pub serial: Option<String>,
+    pub read_only: bool,
+    /// The size that the definition states, and after an inspection the size that the disk will have.
+    pub size_bytes: Option<u64>,
+    /// Where the source keeps it: a path, or a storage name and a volume.
+    #[serde(skip)]
+    pub location: String,
+    /// The format that the definition states.
+    #[serde(skip)]
+    pub format: Option<ImageFormat>,
+    /// It is a device or a network volume, so a copy of it may have any format.
+    #[serde(skip)]
+    pub is_device: bool,
+    /// Why it cannot be imported from its original file.
+    #[serde(skip)]
+    pub obstacle: Option<&'static str>,
 }
 
 /// What a disk is filled from.
@@ -76,86 +122,206 @@ pub(super) struct Disk {
 pub(super) enum Content {
     /// A file of this host.
     File(PathBuf),
-    /// A file of the package that the description came in.
+    /// A file of the package that the definition came in.
     Packed(Packed),
-    /// Nothing.
-    Empty { size_bytes: u64 },
+    Empty {
+        size_bytes: u64,
+    },
 }
 
-/// What a package says of one of its disks' files.
+impl Default for Content {
+    fn default() -> Content {
+        Content::File(PathBuf::new())
+    }
+}
+
+/// What a package says about a disk's file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Packed {
     pub name: String,
-    /// The size of the file, where it is said.
+    /// The size of the file, if it is stated.
     pub file_bytes: Option<u64>,
     /// The size of the disk.
     pub size_bytes: u64,
     pub gzip: bool,
     pub vmdk: bool,
     pub has_checksum: bool,
+    /// The file is split into `NAME.000000000` and so on.
+    pub chunked: bool,
 }
 
-/// One of its network interfaces.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct Nic {
+    /// Empty if the source does not connect it to a network.
     pub bridge: String,
     pub mac: Option<String>,
     pub vlan: Option<u16>,
     #[serde(serialize_with = "as_shown")]
     pub model: NicModel,
+    pub mtu: Option<u16>,
+    pub link_down: bool,
+    /// Other names of its network that `--bridge` can match, the most specific first.
+    #[serde(skip)]
+    pub aliases: Vec<String>,
 }
 
 impl SourceVm {
-    /// It runs the system of that name, in anybody's spelling: `win11`, `win/2k22`, `windows2019srv_64Guest`, `Debian_64`.
-    pub fn runs(&mut self, system: &str) {
+    /// Sets the guest OS from any system's spelling: `win11`, `win/2k22`, `windows2019srv_64Guest`, `Debian_64`.
+    pub fn set_os(&mut self, system: &str) -> Result<(), ImportError> {
         let name = system.to_ascii_lowercase();
+        let mut words = name.split(|c: char| !c.is_ascii_alphanumeric());
+        let others = ["arm", "aarch64", "ppc", "s390"];
+        let is_other = |word: &&str| {
+            word.ends_with("arm64guest")
+                || others.iter().any(|it| {
+                    word.strip_prefix(it)
+                        .is_some_and(|rest| matches!(rest, "" | "32" | "64" | "64le" | "x"))
+                })
+        };
+        if let Some(architecture) = words.find(is_other) {
+            return Err(ImportError::Architecture(architecture.into()));
+        }
         let has = |words: &str| words.split(' ').any(|word| name.contains(word));
         let windows = name.starts_with("win") || has("windows w2k wxp wvista");
-        let (os, is_that) = match (windows, has("srv server 2k 20")) {
+        let (os, is_exact) = match (windows, has("srv server 2k 20")) {
             (true, true) => (Os::Windows2025, has("2025 2k25 2022srvnext")),
             (true, false) => (Os::Windows11, has("11")),
             (false, _) if has(LINUX) && !has("solaris") => (Os::Linux, true),
             (false, _) => (Os::Other, true),
         };
         self.os = os;
-        if !is_that {
+        if !is_exact {
+            let os = proto::admin::Os::from(os);
             self.changed.push(format!(
-                "the guest OS {system} gets the closest profile: {}",
-                word(os)
+                "the guest OS {system} gets the closest profile: {os}"
             ));
+        }
+        Ok(())
+    }
+
+    /// Keeps a UUID, unless it is malformed or means "none".
+    pub fn set_uuid(&mut self, text: Option<&str>) {
+        let Some(text) = text else { return };
+        match uuid::Uuid::try_parse(text) {
+            Ok(uuid) if !uuid.is_nil() && !uuid.is_max() => self.uuid = Some(uuid.to_string()),
+            _ => self.changed.push(format!(
+                "`{text}` is not a usable UUID, so the VM gets a new one"
+            )),
         }
     }
 
-    /// The bus for a disk that was on such a controller. A guest that had no virtio may have no driver for it; all have one for SATA.
-    pub fn bus_for(&mut self, disk: &str, controller: &str) -> Bus {
-        match controller.to_ascii_lowercase().as_str() {
+    pub fn set_serial(&mut self, serial: Option<&str>) {
+        match serial {
+            Some(serial) if limits::is_smbios_serial(serial) => {
+                self.smbios_serial = Some(serial.into())
+            }
+            Some(serial) => self.dropped.push(format!(
+                "the SMBIOS serial number {serial}, which is too long or not ASCII"
+            )),
+            None => {}
+        }
+    }
+
+    /// Adds a disk that was on such a controller. A guest without virtio may lack the driver, so it gets SATA.
+    pub fn add_disk(&mut self, mut disk: Disk, controller: &str) -> Result<(), ImportError> {
+        if self.disks.len() == DEVICES_MAX {
+            return Err(ImportError::TooMany {
+                what: "disks",
+                limit: DEVICES_MAX,
+            });
+        }
+        if disk.id.is_empty() || self.disks.iter().any(|other| other.id == disk.id) {
+            disk.id = format!("disk{}", self.disks.len());
+        }
+        let id = &disk.id;
+        disk.bus = match controller.to_ascii_lowercase().as_str() {
             "virtio" => Bus::Virtio,
             name if name.starts_with("virtio") => Bus::Scsi,
             name if name.contains("sata") || name.contains("ahci") => Bus::Sata,
             _ => {
                 self.changed
-                    .push(format!("{disk} moves from {controller} to sata"));
+                    .push(format!("disk {id} moves from {controller} to sata"));
                 Bus::Sata
             }
+        };
+        if disk.read_only && disk.bus == Bus::Sata {
+            disk.read_only = false;
+            self.changed.push(format!(
+                "disk {id} becomes writable, because SATA has no read-only disks"
+            ));
         }
+        if let Some(serial) = disk
+            .serial
+            .take_if(|it| !it.chars().all(limits::is_serial_character))
+        {
+            self.dropped.push(format!(
+                "disk {id}: the serial number {serial}, which has unsupported characters"
+            ));
+        }
+        let bytes_max = cluster_model::Bus::from(disk.bus).serial_bytes_max();
+        if let Some(serial) = disk.serial.as_mut().filter(|it| it.len() > bytes_max) {
+            serial.truncate(bytes_max);
+            self.changed.push(format!(
+                "the serial number of disk {id} is shortened to {serial}, the limit of its bus"
+            ));
+        }
+        self.disks.push(disk);
+        Ok(())
     }
 
-    /// The model for an interface that was such a card, by the same rule.
-    pub fn model_for(&mut self, bridge: &str, card: &str) -> NicModel {
-        match card.to_ascii_lowercase().as_str() {
+    /// Adds a NIC that was such a card. A guest without virtio may lack the driver, so it gets an e1000e.
+    pub fn add_nic(&mut self, mut nic: Nic, card: &str) -> Result<(), ImportError> {
+        if self.nics.len() == DEVICES_MAX {
+            return Err(ImportError::TooMany {
+                what: "NICs",
+                limit: DEVICES_MAX,
+            });
+        }
+        let parse = |text: String| {
+            mac::parse(&text).ok_or_else(|| ImportError::invalid("MAC address", &text))
+        };
+        // Zeros stand for an address that has not been assigned yet.
+        nic.mac = nic
+            .mac
+            .map(parse)
+            .transpose()?
+            .filter(|mac| mac != "00:00:00:00:00:00");
+        let network = if nic.bridge.is_empty() {
+            "no network"
+        } else {
+            &nic.bridge
+        };
+        nic.model = match card.to_ascii_lowercase().as_str() {
             name if name.starts_with("virtio") => NicModel::Virtio,
             "e1000e" => NicModel::E1000e,
             _ => {
-                self.changed.push(format!(
-                    "the interface on {bridge} changes from {card} to e1000e; the guest sees a new device"
-                ));
+                self.changed.push(format!("the interface on {network} changes from {card} to e1000e; the guest sees a new device"));
                 NicModel::E1000e
             }
+        };
+        let is_virtio = nic.model == NicModel::Virtio;
+        if let Some(mtu) = nic
+            .mtu
+            .take_if(|mtu| !is_virtio || !limits::MTU.contains(mtu))
+        {
+            self.dropped.push(format!(
+                "the MTU {mtu} of the interface on {network}: set it in the guest"
+            ));
         }
+        self.nics.push(nic);
+        Ok(())
     }
 
-    /// It has a CD drive, with that in it.
-    pub fn has_cd_drive(&mut self, medium: Option<&str>) {
+    /// Drops a NIC that is in several VLANs. Without them it would be in a network where it never was.
+    pub fn drop_trunk(&mut self, nic: &Setting) {
+        let nic_summary = nic.summary().unwrap_or_default();
+        self.dropped.push(format!(
+            "a trunk or private VLAN interface; add one interface for each VLAN: {nic_summary}"
+        ));
+        nic.take();
+    }
+
+    pub fn add_cd_drive(&mut self, medium: Option<&str>) {
         if std::mem::replace(&mut self.cd_drive, true) {
             self.dropped.push("an additional CD drive".into());
         }
@@ -163,100 +329,12 @@ impl SourceVm {
             .extend(medium.map(|medium| format!("the medium in the CD drive: {medium}")));
     }
 
-    /// It has an interface in several VLANs. Without them that would be in a network where it never was.
-    pub fn has_trunk(&mut self, bridge: &str) {
-        self.dropped.push(format!(
-            "the trunk interface on {bridge}: add one interface for each of its VLANs"
-        ));
-    }
-
-    /// Names its networks as they are called here, looks for its disks where they were copied to, and notes what is otherwise
-    /// wherever it comes from.
-    pub fn settle(&mut self, bridges: &[(String, String)], folder: Option<&Path>) {
-        for nic in &mut self.nics {
-            let fits = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
-            let new = match bridges.iter().rfind(|(old, _)| *old == nic.bridge) {
-                Some((_, new)) => new.clone(),
-                None if nic.bridge.chars().all(fits) => continue,
-                None => plain(&nic.bridge),
-            };
-            self.changed.push(format!(
-                "network {} maps to the bridge {new} (--bridge OLD=NEW)",
-                nic.bridge
-            ));
-            nic.bridge = new;
-        }
-
-        for disk in &mut self.disks {
-            if let Content::File(file) = &mut disk.content
-                && let Some((folder, name)) = folder.zip(file.file_name())
-            {
-                *file = folder.join(name);
-            }
-        }
-        if self.uefi {
-            self.changed.push(
-                "UEFI variables are not imported: the VM boots from \\EFI\\BOOT\\BOOTX64.EFI"
-                    .into(),
-            );
-        }
-        if self.tpm {
-            self.changed.push(
-                "the TPM state is not imported: have the recovery keys of encrypted disks ready"
-                    .into(),
-            );
-        }
-    }
-
-    /// All of it, for a person.
-    pub fn tell(&self) -> String {
-        let mut lines = vec![printable(&self.name)];
-        for (fate, all) in [
-            ("kept", &self.kept()),
-            ("changed", &self.changed),
-            ("dropped", &self.dropped),
-        ] {
-            let all = all
-                .iter()
-                .map(String::as_str)
-                .chain(all.is_empty().then_some("nothing"));
-            lines.extend(all.map(|what| format!("  {fate:<8} {}", printable(what))));
-        }
-        lines.join("\n")
-    }
-
-    fn kept(&self) -> Vec<String> {
-        let more = if self.vcpus == 1 { "" } else { "s" };
-        let memory = output::bytes(self.memory_mib.saturating_mul(1 << 20));
-        let parts = [
-            (!self.uefi, "BIOS"),
-            (self.uefi, "UEFI"),
-            (self.secure_boot, "Secure Boot"),
-            (self.tpm, "a TPM"),
-            (self.cd_drive, "a CD drive"),
-            (self.rtc_local, "a clock in local time"),
-        ];
-        let parts = parts
-            .into_iter()
-            .filter_map(|(has, part)| has.then_some(part));
-        let mut kept = vec![
-            format!("{} vCPU{more}, {memory}, OS {}", self.vcpus, word(self.os)),
-            parts.collect::<Vec<_>>().join(", "),
-        ];
-        kept.extend(self.disks.iter().map(|disk| {
-            let remark = match &disk.content {
-                Content::File(file) => is_there(file).err(),
-                Content::Packed(packed) if !packed.has_checksum => Some("no checksum"),
-                Content::Packed(_) | Content::Empty { .. } => None,
-            };
-            let remark = remark
-                .map(|remark| format!(" ({remark})"))
-                .unwrap_or_default();
-            format!("disk {}, {}{remark}", disk.content, disk.bus)
-        }));
-        kept.extend(self.nics.iter().map(|nic| format!("network {nic}")));
-        kept.extend(self.tags.iter().map(|tag| format!("tag {tag}")));
-        kept
+    /// Reports the settings that the importer has not read.
+    pub fn account_for(mut self, definition: &Setting) -> SourceVm {
+        let remainder = definition.remainder();
+        self.dropped.extend(remainder.dropped);
+        self.ignored.extend(remainder.ignored);
+        self
     }
 }
 
@@ -270,84 +348,28 @@ impl fmt::Display for Content {
     }
 }
 
-impl fmt::Display for Nic {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mac = self.mac.as_deref().unwrap_or("with a new address");
-        write!(f, "{}, {mac}, {}", self.bridge, self.model)?;
-        self.vlan.map_or(Ok(()), |vlan| write!(f, ", VLAN {vlan}"))
-    }
-}
-
 fn as_shown<S: serde::Serializer>(choice: &impl fmt::Display, to: S) -> Result<S::Ok, S::Error> {
     to.collect_str(choice)
 }
 
-/// What a choice is called, for people as in JSON.
-fn word(choice: impl Serialize) -> String {
-    let value = serde_json::to_value(choice).unwrap_or_default();
-    value.as_str().unwrap_or_default().to_owned()
+/// Parses a VLAN ID.
+pub(super) fn vlan(text: &str) -> Result<u16, ImportError> {
+    let number = text
+        .parse()
+        .ok()
+        .filter(|vlan| limits::VLANS.contains(vlan));
+    number.ok_or_else(|| ImportError::invalid("VLAN", text))
 }
 
-/// A UUID in its canonical form, unless it is malformed or means "none".
-pub(super) fn uuid(text: &str) -> Option<String> {
-    let uuid = uuid::Uuid::try_parse(text.trim()).ok()?;
-    (!uuid.is_nil() && !uuid.is_max()).then(|| uuid.to_string())
-}
-
-/// The number of a VLAN.
-pub(super) fn vlan(text: &str) -> Result<u16, String> {
-    let number = text.parse().ok().filter(|vlan| (1..=4094).contains(vlan));
-    number.ok_or_else(|| format!("invalid VLAN `{text}`: expected 1 to 4094"))
-}
-
-/// Whether a disk can be read here.
-pub(super) fn is_there(disk: &Path) -> Result<(), &'static str> {
-    match std::fs::metadata(disk) {
-        Ok(metadata) if metadata.is_file() => Ok(()),
-        Ok(_) => Err(
-            "not a regular file: convert it with qemu-img convert -O qcow2, and give its directory with --disks",
-        ),
-        Err(_) => Err("not on this host: copy it here, and give its directory with --disks"),
-    }
-}
-
-/// A line that tells a terminal nothing.
-pub(super) fn printable(text: &str) -> String {
-    let shown = text.chars().take(LINE_CHARS_MAX);
-    shown
-        .map(|c| if c.is_control() { ' ' } else { c })
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_system_is_known_in_anybodys_spelling() {
-        for (os, names) in [
-            (
-                Os::Linux,
-                "l26 debian/12 ubuntu64Guest RedHat_64 other5xLinux64Guest",
-            ),
-            (
-                Os::Windows11,
-                "win11 win/10 windows9_64Guest Windows11_64 wxp",
-            ),
-            (
-                Os::Windows2025,
-                "win/2k22 windows9Server64Guest Windows2022_64 w2k8",
-            ),
-            (
-                Os::Other,
-                "other darwin20_64Guest freebsd/14.0 Solaris11_64",
-            ),
-        ] {
-            for name in names.split(' ') {
-                let mut found = SourceVm::default();
-                found.runs(name);
-                assert_eq!(found.os, os, "{name}");
-            }
+/// Converts any text to a name for a VM, tag or network, which may be empty.
+pub(super) fn plain(name: &str) -> String {
+    let replace = |c: char| {
+        if c.is_ascii_alphanumeric() {
+            c.to_ascii_lowercase()
+        } else {
+            '-'
         }
-    }
+    };
+    let name: String = name.chars().map(replace).take(60).collect();
+    name.trim_matches('-').to_owned()
 }

@@ -1,6 +1,9 @@
-//! Parses untrusted XML within limits, and looks up elements without regard to namespaces.
+//! Parses untrusted XML, within limits, into a tree of settings without namespaces.
 
 use roxmltree::{Document, Error, Node};
+
+use super::error::ImportError;
+use super::settings::{DEPTH_MAX, Setting};
 
 /// How often each of these may stand in a document. The parser's stack grows with the tags, and its time with the square of the
 /// others; the largest machines have a tenth as many.
@@ -12,64 +15,68 @@ const MARKS_MAX: [(&str, &str, usize); 3] = [
 /// Enough for all those tags, one within the other.
 const STACK_BYTES: usize = 256 << 20;
 
-/// Reads a document. One with a DTD is refused: its entities may grow without end, or name files.
-pub(super) fn parse(text: &str) -> Result<Document<'_>, String> {
-    for (mark, what, most) in MARKS_MAX {
-        if text.matches(mark).nth(most).is_some() {
-            return Err(format!(
-                "the file has too many {what} for a VM definition (limit: {most})"
-            ));
+/// Returns the root element. A document with a DTD is refused: its entities may grow without end, or name files.
+pub(super) fn parse(text: &str) -> Result<Setting, ImportError> {
+    for (mark, what, limit) in MARKS_MAX {
+        if text.matches(mark).nth(limit).is_some() {
+            return Err(ImportError::TooMany { what, limit });
         }
     }
+    let text = text.trim_start();
+    let malformed = |why: &str| Err(ImportError::Malformed(why.into()));
     std::thread::scope(|scope| {
         let parser = std::thread::Builder::new().stack_size(STACK_BYTES);
-        let parser = parser.spawn_scoped(scope, || Document::parse(text));
-        match parser.map_err(|error| error.to_string())?.join() {
-            Ok(Ok(document)) => Ok(document),
+        match parser.spawn_scoped(scope, || Document::parse(text))?.join() {
+            Ok(Ok(document)) => convert(document.root_element(), 0),
             Ok(Err(Error::DtdDetected)) => {
-                Err("the file has a DOCTYPE, which is not allowed in a VM definition".into())
+                malformed("the file has a DOCTYPE, which is not allowed in a VM definition")
             }
-            Ok(Err(error)) => Err(format!("invalid XML: {error}")),
-            Err(_) => Err("the file cannot be parsed as XML".into()),
+            Ok(Err(error)) => malformed(&format!("invalid XML: {error}")),
+            Err(_) => malformed("the file cannot be parsed as XML"),
         }
     })
 }
 
-/// The elements of that name right below a node.
-pub(super) fn children<'a>(node: Node<'a, 'a>, name: &str) -> impl Iterator<Item = Node<'a, 'a>> {
-    node.children()
-        .filter(move |child| child.has_tag_name(name))
-}
-
-/// The first of them.
-pub(super) fn child<'a>(node: Node<'a, 'a>, name: &str) -> Option<Node<'a, 'a>> {
-    children(node, name).next()
-}
-
-/// The elements of that name, however far below.
-pub(super) fn all_below<'a>(node: Node<'a, 'a>, name: &str) -> impl Iterator<Item = Node<'a, 'a>> {
-    node.descendants().filter(move |one| one.has_tag_name(name))
-}
-
-/// The first of them.
-pub(super) fn below<'a>(node: Node<'a, 'a>, name: &str) -> Option<Node<'a, 'a>> {
-    all_below(node, name).next()
-}
-
-/// The text of a child.
-pub(super) fn text<'a>(node: Node<'a, 'a>, name: &str) -> Option<&'a str> {
-    child(node, name)?.text().map(str::trim)
-}
-
-/// An attribute.
-pub(super) fn attribute<'a>(node: Node<'a, 'a>, name: &str) -> Option<&'a str> {
-    let named = node.attributes().find(|one| one.name() == name);
-    named.map(|one| one.value())
-}
-
-/// An attribute of a child.
-pub(super) fn of_child<'a>(node: Node<'a, 'a>, element: &str, name: &str) -> Option<&'a str> {
-    attribute(child(node, element)?, name)
+fn convert(element: Node<'_, '_>, depth: usize) -> Result<Setting, ImportError> {
+    if depth > DEPTH_MAX {
+        return Err(ImportError::TooMany {
+            what: "levels of nesting",
+            limit: DEPTH_MAX,
+        });
+    }
+    let attribute = |name| element.attributes().find(|it| it.name() == name);
+    let tag = element.tag_name().name();
+    // These generic elements are named by an attribute: VMware's and libvirt's key-value pairs, and sections before OVF 1.0.
+    let (name_from, value_from) = match tag {
+        "Config" | "ExtraConfig" => (attribute("key"), attribute("value")),
+        "entry" => (attribute("name"), None),
+        "Section" | "Content" => (attribute("type"), None),
+        _ => (None, None),
+    };
+    let name = name_from.map_or(tag, |it| match it.name() {
+        "type" => it
+            .value()
+            .trim_start_matches("ovf:")
+            .trim_end_matches("_Type"),
+        _ => it.value(),
+    });
+    let text: String = element
+        .children()
+        .filter(Node::is_text)
+        .filter_map(|it| it.text())
+        .collect();
+    let mut setting = Setting::new(name, value_from.map_or(text.trim(), |it| it.value()));
+    for attribute in element
+        .attributes()
+        .filter(|it| ![name_from, value_from].contains(&Some(*it)))
+    {
+        let name = format!("@{}", attribute.name());
+        setting.children.push(Setting::new(name, attribute.value()));
+    }
+    for child in element.children().filter(Node::is_element) {
+        setting.children.push(convert(child, depth + 1)?);
+    }
+    Ok(setting)
 }
 
 #[cfg(test)]
@@ -88,6 +95,10 @@ mod tests {
                 "DOCTYPE",
             ),
             (&"<a>".repeat(20_000), "invalid XML"),
+            (
+                &("<a>".repeat(300) + &"</a>".repeat(300)),
+                "too many levels",
+            ),
             (&"<a>".repeat(20_001), "too many tags"),
             (
                 &format!("<a {}/>", "b='' ".repeat(20_001)),
@@ -95,7 +106,7 @@ mod tests {
             ),
             (&"<a xmlns:b='c'>".repeat(1_001), "too many namespaces"),
         ] {
-            let refused = parse(text).unwrap_err();
+            let refused = parse(text).unwrap_err().to_string();
             assert!(refused.contains(word), "{refused}");
         }
     }

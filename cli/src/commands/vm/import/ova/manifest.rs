@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
+use percent_encoding::percent_decode_str;
 use ring::digest::{self, Algorithm};
+
+use super::super::error::ImportError;
 
 /// What is read at a time.
 const PIECE_BYTES: usize = 1 << 20;
@@ -14,7 +17,7 @@ pub(super) struct Manifest(BTreeMap<String, (&'static Algorithm, String)>);
 
 impl Manifest {
     /// Reads an .mf file.
-    pub fn parse(text: &str) -> Result<Manifest, String> {
+    pub fn parse(text: &str) -> Result<Manifest, ImportError> {
         let entry = |line: &str| {
             let (algorithm, rest) = line.split_once('(')?;
             let (name, sum) = rest.rsplit_once(')')?;
@@ -25,14 +28,14 @@ impl Manifest {
                 _ => return None,
             };
             let sum = sum.trim().strip_prefix('=')?.trim().to_ascii_lowercase();
-            Some((name.to_owned(), (algorithm, sum)))
+            Some((key(name), (algorithm, sum)))
         };
         let lines = text.lines().filter(|line| !line.trim().is_empty());
         let entries = lines.map(|line| {
             entry(line).ok_or_else(|| {
-                format!(
+                ImportError::Malformed(format!(
                     "the manifest has a line that is not a SHA1, SHA256 or SHA512 checksum: {line}"
-                )
+                ))
             })
         });
         entries.collect::<Result<_, _>>().map(Manifest)
@@ -40,12 +43,12 @@ impl Manifest {
 
     /// Whether it has a checksum of that file.
     pub fn has(&self, name: &str) -> bool {
-        self.0.contains_key(name)
+        self.0.contains_key(&key(name))
     }
 
     /// Compares a file with its checksum, if it has one.
     pub fn check(&self, name: &str, mut content: impl Read) -> io::Result<()> {
-        let Some((algorithm, expected)) = self.0.get(name) else {
+        let Some((algorithm, expected)) = self.0.get(&key(name)) else {
             return Ok(());
         };
         let (mut sum, mut piece) = (digest::Context::new(algorithm), vec![0; PIECE_BYTES]);
@@ -59,6 +62,13 @@ impl Manifest {
             )),
         }
     }
+}
+
+/// Manifests and descriptors do not always encode a name in the same way.
+fn key(name: &str) -> String {
+    percent_decode_str(name.trim_start_matches("./"))
+        .decode_utf8_lossy()
+        .into_owned()
 }
 
 /// A checksum as a manifest has it.

@@ -1,5 +1,7 @@
 //! Packages that are whole, damaged, or made to get at other files.
 
+use std::process::Command;
+
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 
 use super::manifest::hex;
@@ -20,12 +22,19 @@ fn archive(files: &[(&str, &[u8])]) -> Vec<u8> {
 
 /// What the first disk of the package at `path` unpacks to.
 fn disk_at(path: &Path) -> Result<Vec<u8>, String> {
-    let (found, mut package) = Package::open(path, None)?;
-    let files = super::super::files(&found, Some(&mut package))?;
-    let content = std::fs::read(&files[0]).unwrap();
-    drop(package);
-    assert!(!files[0].exists());
-    Ok(content)
+    let unpack = || {
+        let (mut vm, mut package) = Package::open(path, None)?;
+        package.inspect(&mut vm)?;
+        let Content::Packed(disk) = &vm.disks[0].content else {
+            panic!("{vm:?}")
+        };
+        let file = package.unpack(disk)?;
+        let content = std::fs::read(&file).unwrap();
+        drop(package);
+        assert!(!file.exists());
+        Ok(content)
+    };
+    unpack().map_err(|error: ImportError| error.to_string())
 }
 
 fn disk_in(archive: &[u8]) -> Result<Vec<u8>, String> {
@@ -133,19 +142,57 @@ fn what_is_no_package_or_has_no_end_is_refused() {
 
 #[test]
 fn a_packed_disk_is_unpacked_to_no_more_than_it_holds() {
-    let gzip = |content: &[u8]| {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, content).unwrap();
-        Command::new("gzip")
-            .arg("-c")
-            .arg(file.path())
-            .output()
-            .unwrap()
-            .stdout
-    };
     let ovf = OVF.replace("<File ", "<File ovf:compression='gzip' ");
     assert_eq!(check(&ovf, "", &gzip(DISK)).unwrap(), DISK);
     refused(check(&ovf, "", &gzip(DISK)[..30]), "gzip");
     let bomb = gzip(&vec![0; 1 << 20]).repeat(1_000);
     refused(check(&ovf, "", &bomb), "more than the size of its disk");
+}
+
+fn gzip(content: &[u8]) -> Vec<u8> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, content).unwrap();
+    Command::new("gzip")
+        .arg("-c")
+        .arg(file.path())
+        .output()
+        .unwrap()
+        .stdout
+}
+
+#[test]
+fn files_may_be_in_directories_encoded_or_compressed_together() {
+    for (href, descriptor, disk) in [
+        ("box.vmdk", "export/box.ovf", "export/box.vmdk"),
+        ("disks/box.vmdk", "box.ovf", "disks/box.vmdk"),
+        ("my%20disk.vmdk", "box.ovf", "my disk.vmdk"),
+        ("my%20disk.vmdk", "box.ovf", "my%20disk.vmdk"),
+    ] {
+        let ovf = OVF.replace("box.vmdk", href);
+        let package = archive(&[(descriptor, ovf.as_bytes()), (disk, DISK)]);
+        assert_eq!(disk_in(&package).unwrap(), DISK, "{disk}");
+        assert_eq!(disk_in(&gzip(&package)).unwrap(), DISK, "{disk}");
+    }
+    let escaping = OVF.replace("box.vmdk", "%2e%2e%2fbox.vmdk");
+    refused(check(&escaping, "", DISK), "are not followed");
+}
+
+#[test]
+fn chunks_are_verified_and_joined() {
+    let ovf = OVF.replace("<File ", "<File ovf:chunkSize='9' ovf:size='17' ");
+    let manifest = format!(
+        "SHA256(box.vmdk.000000001)= {}",
+        hex(digest(&SHA256, &DISK[9..]))
+    );
+    let with_last = |name, chunk| {
+        disk_in(&archive(&[
+            ("box.ovf", ovf.as_bytes()),
+            ("box.mf", manifest.as_bytes()),
+            ("box.vmdk.000000000", &DISK[..9]),
+            (name, chunk),
+        ]))
+    };
+    assert_eq!(with_last("box.vmdk.000000001", &DISK[9..]).unwrap(), DISK);
+    refused(with_last("box.vmdk.000000001", b"the pest"), "checksum");
+    refused(with_last("box.vmdk.000000002", &DISK[9..]), "9 of 17 bytes");
 }

@@ -1,0 +1,177 @@
+//! Reads the disks of an OVF descriptor.
+//!
+//! ```text
+//!  Item (a disk) ─ HostResource ─► DiskSection/Disk ─ fileRef ─► References/File ─ href ─► a file of the package
+//!        └─ Parent ─► Item (its controller)
+//! ```
+
+use super::super::error::ImportError;
+use super::super::settings::Setting;
+use super::super::source_vm::{Content, Disk, Packed, SourceVm};
+use super::{IDE, bytes, ovirt};
+use crate::upload::ImageFormat;
+
+/// The parts of a descriptor that disks refer to.
+pub(super) struct Descriptor<'a> {
+    pub envelope: &'a Setting,
+    pub system: &'a Setting,
+    pub items: &'a [&'a Setting],
+    pub is_ovirt: bool,
+}
+
+/// Adds the disks in their boot order, and reports those that are not attached.
+pub(super) fn read(
+    vm: &mut SourceVm,
+    descriptor: &Descriptor<'_>,
+    drives: Vec<&Setting>,
+) -> Result<(), ImportError> {
+    let Descriptor {
+        envelope, system, ..
+    } = descriptor;
+    let (entries, order) = (
+        envelope.all("DiskSection/Disk"),
+        system.all("BootOrderSection/@instanceId"),
+    );
+    let mut disks = Vec::new();
+    for item in drives {
+        let resource = item.text("HostResource").unwrap_or_default();
+        let id = resource.rsplit('/').next().unwrap_or_default();
+        let entry = entries.iter().find(|it| it.peek("@diskId") == Some(id));
+        let entry = *entry.ok_or_else(|| unlisted(id, "DiskSection"))?;
+        let listed = order
+            .iter()
+            .position(|it| Some(it.value.as_str()) == item.peek("InstanceID"));
+        let numbered = item
+            .text("BootOrder")
+            .and_then(|it| it.parse().ok())
+            .filter(|it| *it > 0);
+        let is_bootable = entry.flag("@boot") == Some(true);
+        disks.push((
+            (listed.or(numbered).unwrap_or(usize::MAX), !is_bootable),
+            item,
+            entry,
+        ));
+    }
+    disks.sort_by_key(|(place, ..)| *place);
+    for (_, item, entry) in &disks {
+        let mut disk = descriptor.disk(entry)?;
+        if descriptor.is_ovirt {
+            ovirt::read_disk(vm, &mut disk, item, entry);
+        }
+        item.accept("AutomaticAllocation", "true");
+        let controller = entry
+            .text("@disk-interface")
+            .or(descriptor.controller(item));
+        vm.add_disk(disk, controller.unwrap_or("an unnamed controller"))?;
+    }
+    let unattached = entries.iter().filter(|entry| {
+        disks
+            .iter()
+            .all(|(_, _, used)| !std::ptr::eq(**entry, *used))
+    });
+    let unattached: Vec<&str> = unattached
+        .map(|entry| {
+            entry.take();
+            entry.peek("@diskId").unwrap_or_default()
+        })
+        .collect();
+    if !unattached.is_empty() {
+        vm.dropped.push(format!(
+            "disks that are not attached to the VM: {}",
+            unattached.join(", ")
+        ));
+    }
+    envelope.ignore("References/File/@id References/File/@size References/File/@description");
+    Ok(())
+}
+
+fn unlisted(id: &str, section: &str) -> ImportError {
+    ImportError::Malformed(format!(
+        "a disk refers to `{id}`, which is not in the {section}"
+    ))
+}
+
+impl Descriptor<'_> {
+    fn controller(&self, disk: &Setting) -> Option<&str> {
+        let parent = disk.peek("Parent")?;
+        let controller = self
+            .items
+            .iter()
+            .find(|item| item.peek("InstanceID") == Some(parent))?;
+        match controller.peek("ResourceType")? {
+            IDE => Some("IDE"),
+            _ => controller.peek("ResourceSubType"),
+        }
+    }
+
+    /// A disk's size, which may be the default value of a property: `${name}`.
+    fn capacity(&self, entry: &Setting) -> Result<u64, ImportError> {
+        let Some(capacity) = entry.text("@capacity") else {
+            // Older oVirt descriptors state only this.
+            return bytes(entry.text("@size").unwrap_or_default(), "GB");
+        };
+        let property = capacity
+            .strip_prefix("${")
+            .and_then(|it| it.strip_suffix('}'));
+        let properties = self.system.all("ProductSection/Property");
+        let value = property.and_then(|name| {
+            properties
+                .iter()
+                .find(|it| it.peek("@key") == Some(name))?
+                .peek("@value")
+        });
+        bytes(
+            value.unwrap_or(capacity),
+            entry.text("@capacityAllocationUnits").unwrap_or("byte"),
+        )
+    }
+
+    fn disk(&self, entry: &Setting) -> Result<Disk, ImportError> {
+        let size_bytes = self.capacity(entry)?;
+        let vmdk = entry
+            .text("@format")
+            .is_some_and(|format| format.contains("vmdk"));
+        let mut disk = Disk {
+            id: entry.text("@diskId").unwrap_or_default().to_owned(),
+            content: Content::Empty { size_bytes },
+            size_bytes: Some(size_bytes),
+            format: vmdk.then_some(ImageFormat::Vmdk),
+            obstacle: entry.text("@parentRef").map(|_| "is based on another disk; delete the VM's snapshots, and export it with complete disks"),
+            ..Disk::default()
+        };
+        entry.label(format!("disk {}", disk.id));
+        entry.ignore("@populatedSize @uuid");
+        let Some(id) = entry.text("@fileRef") else {
+            return Ok(disk);
+        };
+        let files = self.envelope.all("References/File");
+        let file = files
+            .iter()
+            .find(|it| it.peek("@id") == Some(id) || it.peek("@href") == Some(id));
+        let file = file.ok_or_else(|| unlisted(id, "References"))?;
+        disk.location = file.text("@href").unwrap_or_default().to_owned();
+        disk.content = Content::Packed(Packed {
+            name: disk.location.clone(),
+            // oVirt states the space that the disk took on its storage.
+            file_bytes: file
+                .text("@size")
+                .and_then(|size| size.parse().ok())
+                .filter(|_| !self.is_ovirt),
+            size_bytes,
+            gzip: match file.text("@compression").unwrap_or("identity") {
+                "identity" => false,
+                "gzip" => true,
+                other => {
+                    return Err(ImportError::Malformed(format!(
+                        "{} is compressed with {other}; only gzip is supported",
+                        disk.location
+                    )));
+                }
+            },
+            vmdk,
+            has_checksum: false,
+            chunked: file.text("@chunkSize").is_some(),
+        });
+        Ok(disk)
+    }
+}

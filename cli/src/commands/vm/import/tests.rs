@@ -1,0 +1,164 @@
+//! Imports definitions up to their report. Each source system has its cases in a file of its own.
+
+mod hyperv;
+mod libvirt;
+mod ovf;
+mod properties;
+mod proxmox;
+mod vmx;
+
+use clap::Parser;
+
+use super::source_vm::Os;
+use super::*;
+
+const MIB: u64 = 1 << 20;
+
+/// A directory with a definition and sparse raw disks.
+struct Source {
+    directory: tempfile::TempDir,
+    system: &'static str,
+    file: PathBuf,
+}
+
+impl Source {
+    fn new(system: &'static str, definition: impl AsRef<[u8]>) -> Source {
+        let directory = tempfile::tempdir().unwrap();
+        let ending = <System as clap::ValueEnum>::from_str(system, false)
+            .unwrap()
+            .ending();
+        let file = directory.path().join(format!("100.{ending}"));
+        std::fs::write(&file, definition).unwrap();
+        Source {
+            directory,
+            system,
+            file,
+        }
+    }
+
+    fn disk(self, name: &str, size_mib: u64) -> Source {
+        let path = self.directory.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        File::create(path).unwrap().set_len(size_mib * MIB).unwrap();
+        self
+    }
+
+    /// `DIR` stands for the directory, in the options and in the errors.
+    fn import(&self, options: &str) -> Result<Import, String> {
+        #[derive(Parser)]
+        struct Line {
+            #[command(flatten)]
+            args: ImportArgs,
+        }
+        let directory = self.directory.path().to_str().unwrap();
+        let options = options.replace("DIR", directory);
+        let line = ["import", self.system, self.file.to_str().unwrap()];
+        let args = Line::parse_from(line.into_iter().chain(options.split_whitespace())).args;
+        let import = Import::read(&args).and_then(|mut import| {
+            networks::map(
+                &mut import.vm,
+                &args.bridge,
+                &["a-network-of-the-cluster".into()],
+            )?;
+            Ok(import)
+        });
+        import.map_err(|error| error.to_string().replace(directory, "DIR"))
+    }
+
+    #[track_caller]
+    fn vm(&self, options: &str) -> SourceVm {
+        self.import(options).unwrap().vm
+    }
+
+    /// Checks that the report has these fragments, in this order.
+    #[track_caller]
+    fn reports(&self, options: &str, fragments: &[&str]) {
+        let report = self
+            .vm(options)
+            .report()
+            .replace(self.directory.path().to_str().unwrap(), "DIR")
+            + "\n";
+        let mut rest = report.as_str();
+        for fragment in fragments {
+            let Some((_, after)) = rest.split_once(fragment) else {
+                panic!("no `{fragment}` in:\n{report}");
+            };
+            rest = after;
+        }
+    }
+
+    #[track_caller]
+    fn refuses(&self, options: &str, words: &str) {
+        let why = self.import(options).unwrap_err();
+        assert!(why.contains(words), "{why}");
+    }
+}
+
+/// A valid definition for each importer.
+const SAMPLES: [(&str, &str); 7] = [
+    ("libvirt", libvirt::DESK),
+    ("proxmox", proxmox::DB),
+    ("ova", ovf::VMWARE),
+    ("ova", ovf::VIRTUALBOX),
+    ("ova", ovf::OVIRT),
+    ("vmx", vmx::MAIL),
+    ("hyperv", hyperv::APP),
+];
+
+#[test]
+fn a_file_for_another_importer_names_that_importer() {
+    for (right, definition) in SAMPLES {
+        for (wrong, _) in SAMPLES.into_iter().filter(|(system, _)| *system != right) {
+            Source::new(wrong, definition)
+                .refuses("", &format!("use: clusterctl vm import {right}"));
+        }
+    }
+    Source::new("libvirt", b"QFI\xfb\0\0\0\x03").refuses("", "vm create NAME --image");
+}
+
+#[test]
+fn a_guest_os_is_known_in_any_spelling() {
+    for (os, names) in [
+        (
+            Some(Os::Linux),
+            "l26 debian/12 ubuntu64Guest RedHat_64 other5xLinux64Guest",
+        ),
+        (
+            Some(Os::Windows11),
+            "win11 win/10 windows9_64Guest Windows11_64 wxp",
+        ),
+        (
+            Some(Os::Windows2025),
+            "win/2k22 windows9Server64Guest Windows2022_64 w2k8",
+        ),
+        (
+            Some(Os::Other),
+            "other darwin20_64Guest freebsd/14.0 Solaris11_64 armbian",
+        ),
+        (
+            None,
+            "arm-ubuntu-64 Ubuntu_arm64 rhel_8ppc/ppc64 sles_12_s390x",
+        ),
+    ] {
+        for name in names.split(' ') {
+            let mut vm = SourceVm::default();
+            assert_eq!(vm.set_os(name).ok().map(|()| vm.os), os, "{name}");
+        }
+    }
+}
+
+#[test]
+fn the_json_report_keeps_its_keys() {
+    let json = serde_json::json!(Source::new("ova", ovf::VMWARE).vm(""));
+    let keys = "name vcpus memory_mib uefi secure_boot tpm os rtc_local cd_drive tags changed dropped disks/0/bus \
+        disks/0/content/packed/has_checksum disks/1/content/empty/size_bytes nics/0/bridge nics/0/mac nics/0/vlan nics/0/model";
+    for key in keys.split_whitespace() {
+        assert!(json.pointer(&format!("/{key}")).is_some(), "{key}: {json}");
+    }
+}
+
+#[test]
+fn the_manual_has_the_powershell_command() {
+    let page = include_str!("../../../../../docs/from-hyper-v.md");
+    assert!(page.contains(super::hyperv::COMMAND));
+}

@@ -1,0 +1,161 @@
+//! OVF descriptors in each dialect.
+
+use super::*;
+
+pub(super) const VMWARE: &str = include_str!("../ovf/vmware.ovf");
+pub(super) const VIRTUALBOX: &str = include_str!("../ovf/virtualbox.ovf");
+pub(super) const OVIRT: &str = include_str!("../ovf/ovirt.ovf");
+
+fn vmware_with(old: &str, new: &str) -> Source {
+    assert!(VMWARE.contains(old), "{old}");
+    Source::new("ova", VMWARE.replace(old, new))
+}
+
+#[test]
+fn a_vm_from_vmware_gets_devices_that_its_guest_has_drivers_for() {
+    let source = Source::new("ova", VMWARE);
+    source.reports(
+        "",
+        &[
+            "mail-server\n",
+            "2 vCPUs, 4 GiB, OS windows-2025",
+            "UEFI, Secure Boot, a TPM, a CD drive, a clock in local time",
+            "disk system: mail-1.vmdk, sata (no checksum)",
+            "disk spool: 10 GiB (empty), sata",
+            "vm-network, 00:50:56:aa:01:02, e1000e",
+            "from VmxNet3 to e1000e",
+            "disk system moves from VirtualSCSI to sata",
+            "UEFI variables",
+            "TPM state",
+            "network VM Network maps to",
+        ],
+    );
+    assert_eq!(
+        source.vm("").dropped,
+        [
+            "configurations other than small",
+            "VMCI device",
+            "OVF properties (1), which are not passed to the guest"
+        ]
+    );
+}
+
+#[test]
+fn a_vm_from_virtualbox_follows_its_own_settings() {
+    let source = Source::new("ova", VIRTUALBOX);
+    source.reports(
+        "--bridge eno1=lan",
+        &[
+            "1 vCPU, 1 GiB, OS linux",
+            "BIOS\n",
+            "box.vmdk, scsi",
+            "lan, 08:00:27:ab:cd:ef, virtio\n",
+        ],
+    );
+    assert_eq!(source.vm("").dropped, ["sound"]);
+    let unplugged = VIRTUALBOX.replace("slot=\"0\"", "cable='false'");
+    assert!(Source::new("ova", unplugged).vm("").nics[0].link_down);
+}
+
+#[test]
+fn a_vm_from_an_ovirt_export_domain_keeps_its_identity() {
+    let source = Source::new("ova", OVIRT).disk("d15cd15c-0000-4000-8000-000000000001/volume", 1);
+    source.reports(
+        "",
+        &[
+            "6 vCPUs, 2 GiB, OS linux",
+            "UEFI, Secure Boot",
+            "UUID 0a0a0a0a-1111-4222-8333-444444444444",
+            "scsi, serial d15cd15c-0000-4000-8000-000000000001",
+            "ovirtmgmt, 56:6f:00:00:00:07, virtio, link down",
+            "dropped  nothing",
+        ],
+    );
+    let import = source.import("").unwrap();
+    assert!(import.missing.is_empty());
+    assert_eq!(import.vm.disks[0].format, Some(upload::ImageFormat::Raw));
+}
+
+#[test]
+fn an_ovirt_ova_keeps_uefi_virtio_and_its_address() {
+    let text = "<Envelope><References><File id='f' href='f'/></References>
+        <DiskSection><Disk diskId='a' fileRef='f' capacity='1048576' disk-interface='VirtIO' volume-format='COW'/></DiskSection>
+        <VirtualSystem id='0a0a0a0a-1111-4222-8333-444444444444'><Name>a</Name><BiosType>2</BiosType><VirtualHardwareSection>
+        <Item><ResourceType>4</ResourceType><VirtualQuantity>128</VirtualQuantity></Item>
+        <Item><ResourceType>17</ResourceType><HostResource>ovf:/disk/a</HostResource></Item>
+        <Item><ResourceType>10</ResourceType><ResourceSubType>3</ResourceSubType><Connection>lan</Connection><MACAddress>56:6f:00:00:00:01</MACAddress></Item>
+        </VirtualHardwareSection></VirtualSystem></Envelope>\0\0";
+    Source::new("ova", text).reports(
+        "",
+        &[
+            "UEFI\n",
+            "UUID 0a0a",
+            "disk a: f, virtio",
+            "lan, 56:6f:00:00:00:01, virtio",
+        ],
+    );
+}
+
+#[test]
+fn an_empty_disk_may_have_an_empty_reference_or_a_size_from_a_property() {
+    vmware_with("ovf:capacity=\"10\"", "ovf:fileRef='' ovf:capacity='3'")
+        .reports("", &["spool: 3 GiB (empty)"]);
+    let text = VMWARE
+        .replace("ovf:capacity=\"10\"", "ovf:capacity='${domain}'")
+        .replace("ovf:type=\"string\"", "ovf:value='8'");
+    Source::new("ova", text).reports("", &["spool: 8 GiB (empty)"]);
+}
+
+#[test]
+fn generated_network_names_are_valid_and_distinct() {
+    let names = [
+        "GigabitEthernet0_0",
+        "GigabitEthernet0_1",
+        "Production Network",
+        "сеть",
+        "a b",
+        "a-b",
+        "A Network of the Cluster",
+    ];
+    let nics = names.map(|name| {
+        format!("<Item><ResourceType>10</ResourceType><Connection>{name}</Connection></Item>")
+    });
+    let vm = vmware_with(
+        "</VirtualHardwareSection>",
+        &(nics.concat() + "</VirtualHardwareSection>"),
+    )
+    .vm("");
+    let mut bridges: std::collections::BTreeSet<_> =
+        vm.nics.iter().map(|nic| nic.bridge.as_str()).collect();
+    assert!(
+        bridges.len() == 8 && bridges.remove("a-network-of-the-cluster"),
+        "{bridges:?}"
+    );
+    assert!(
+        bridges.iter().all(|it| it.len() <= 15 && plain(it) == *it),
+        "{bridges:?}"
+    );
+}
+
+#[test]
+fn what_cannot_become_one_whole_vm_is_refused() {
+    for (right, wrong, words) in [
+        ("VirtualSystem", "Other", "no VM"),
+        ("</Envelope>", "<VirtualSystem/></Envelope>", "several VMs"),
+        ("2^20", "2^63", "invalid size"),
+        (
+            "ovf:/disk/system",
+            "ovf:/disk/other",
+            "not in the DiskSection",
+        ),
+        ("<File ", "<File ovf:compression='xz' ", "only gzip"),
+        ("<Disk ", "<Disk ovf:parentRef='base' ", "based on another"),
+        (
+            "ovf:diskId=\"spool\"",
+            "ovf:diskId='spool' ovf:fileRef='file1'",
+            "both resolve",
+        ),
+    ] {
+        vmware_with(right, wrong).refuses("", words);
+    }
+}
