@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 import pytest
-from websockets.exceptions import InvalidStatus
+from websocket import WebSocketBadStatusException
 
 from harness.access_rules import Route, protected_routes
 from harness.cluster import VOLUME, Cluster, dev_cluster
@@ -54,9 +54,9 @@ def send(client: Rest, route: Route, **objects: str) -> tuple[int, str]:
     if path.endswith(("/console", "/screen")):
         try:
             with web_socket(client, path) as socket:
-                return (close_code(socket) or 0) % 1000, ""
-        except InvalidStatus as refusal:
-            return refusal.response.status_code, ""
+                return close_code(socket) % 1000, ""
+        except WebSocketBadStatusException as refusal:
+            return refusal.status_code, ""
     name = route.operation["operationId"]
     options: Json = {"params": {"object": f"vm/{objects.get('vm')}"} if name == "Why" else QUERIES.get(name)}
     if name == "ImageUpload":

@@ -5,11 +5,11 @@ from http.cookies import SimpleCookie
 from urllib.parse import parse_qs
 
 import pytest
-from websockets.exceptions import InvalidStatus
+from websocket import ABNF, WebSocketBadStatusException
 
 from harness.cluster import Cluster, dev_cluster
 from harness.rest import Rest, error_of, small_spec
-from harness.streams import close_code, event_stream, from_now, web_socket
+from harness.streams import close_code, event_stream, from_now, next_frame, web_socket
 
 CONSOLE = "/v1/vms/web/console"
 SESSION_LIFETIME_S = 12 * 3600
@@ -98,9 +98,9 @@ def test_a_cookie_needs_the_same_origin_for_changes_and_consoles(cluster: Cluste
 
     assert browser.request("POST", "/v1/vms", json={"name": "forged", "spec": small_spec()}).status_code == 403
     assert browser.request("DELETE", "/v1/session").status_code == 403
-    with pytest.raises(InvalidStatus) as refusal:
+    with pytest.raises(WebSocketBadStatusException) as refusal:
         web_socket(browser, CONSOLE)
-    assert refusal.value.response.status_code == 403
+    assert refusal.value.status_code == 403
     read = browser.request("GET", "/v1/vms/forged")
     assert read.status_code in (403, 404)
     assert "Access-Control-Allow-Origin" not in read.headers
@@ -118,7 +118,8 @@ def check_streams_end(client: Rest, withdraw_access: Callable[[], object]) -> No
         event_stream(client, "/v1/events/watch", params=from_now(client)) as events,
         web_socket(client, CONSOLE) as console,
     ):
-        assert console.ping().wait(60)
+        console.ping("open")
+        assert next_frame(console, ABNF.OPCODE_PONG) == b"open"
         withdraw_access()
         *_, last = events
         assert (last.type, last.data["error"]["code"]) == ("failure", "E-TOKEN")

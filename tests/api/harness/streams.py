@@ -1,15 +1,13 @@
 """Reads server-sent events and opens WebSockets."""
 
 import json
-import ssl
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from websockets.exceptions import ConnectionClosed
-from websockets.sync.client import ClientConnection, connect
+from websocket import ABNF, WebSocket, create_connection
 
 from harness.rest import Json, Rest
 from harness.waiting import TIMEOUT_S
@@ -61,27 +59,30 @@ def from_now(client: Rest) -> Json:
     return {"after_index": client.get("/v1/cluster")["applied_index"], "after_sequence": 2**32 - 1}
 
 
-def web_socket(client: Rest, path: str) -> ClientConnection:
-    """Connects with the token, cookies and Origin header of `client`."""
+def web_socket(client: Rest, path: str) -> AbstractContextManager[WebSocket]:
+    """Connects with the token, cookies and Origin header of `client`.
+
+    The client must stay on one thread. Python's TLS sockets can lose a write that coincides with another thread's
+    read of a session ticket, which happens with the synchronous client of the `websockets` package.
+    """
     headers = {
         name: str(value) for name, value in client.session.headers.items() if name in ("Authorization", "Origin")
     }
     if client.session.cookies:
         headers["Cookie"] = "; ".join(f"{cookie.name}={cookie.value}" for cookie in client.session.cookies)
-    return connect(
-        client.url.replace("https:", "wss:") + path,
-        ssl=ssl.create_default_context(cafile=str(client.session.verify)),
-        additional_headers=headers,
-        open_timeout=TIMEOUT_S,
-        proxy=None,
-    )
+    url = client.url.replace("https:", "wss:") + path
+    trust = {"ca_certs": str(client.session.verify)}
+    return closing(create_connection(url, TIMEOUT_S, header=headers, sslopt=trust, suppress_origin=True))
 
 
-def close_code(socket: ClientConnection) -> int | None:
-    """Waits until the server closes the WebSocket, and returns its code."""
+def next_frame(socket: WebSocket, opcode: int) -> bytes:
+    """Skips frames until one of this kind arrives, and returns its payload."""
     deadline = time.monotonic() + TIMEOUT_S
-    try:
-        while True:
-            socket.recv(timeout=max(deadline - time.monotonic(), 0))
-    except ConnectionClosed as closed:
-        return closed.rcvd.code if closed.rcvd else None
+    while (frame := socket.recv_frame()).opcode != opcode:
+        assert time.monotonic() < deadline, f"no {ABNF.OPCODE_MAP[opcode]} frame arrived"
+    return bytes(frame.data)
+
+
+def close_code(socket: WebSocket) -> int:
+    """Waits until the server closes the WebSocket, and returns its code."""
+    return int.from_bytes(next_frame(socket, ABNF.OPCODE_CLOSE)[:2])
