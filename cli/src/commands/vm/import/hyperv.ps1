@@ -15,5 +15,7 @@ $bios = Get-CimInstance Msvm_VirtualSystemSettingData -Namespace root\virtualiza
     ControllerLocation, DiskNumber, SupportPersistentReservations, MaximumIOPS)
   DVDDrives = @($vm.DVDDrives | Select-Object Path)
   NetworkAdapters = @($vm.NetworkAdapters | Select-Object SwitchName, MacAddress, IsLegacy,
+    @{ n = 'IsolationMode'; e = { "$($_.IsolationSetting.IsolationMode)" } },
+    @{ n = 'DefaultIsolationID'; e = { $_.IsolationSetting.DefaultIsolationID } },
     @{ n = 'VlanSetting'; e = { $_.VlanSetting | Select-Object OperationMode, AccessVlanId } })
 } | ConvertTo-Json -Depth 5 | Out-File -Encoding utf8 app.json

@@ -26,11 +26,12 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
         ImportError::Malformed(format!("invalid JSON: {error}; for the PowerShell command that writes it, see: clusterctl vm import --help"))
     })?;
     let config = match <[Setting; 1]>::try_from(convert("", json)) {
-        Ok([config]) => config,
+        // If VMs share a name, PowerShell merges their properties into lists.
+        Ok([config]) if config.all("Name").len() <= 1 => config,
         Err(all) if all.is_empty() => return Err(ImportError::Missing("VM")),
-        Err(_) => {
+        _ => {
             return Err(ImportError::Unsupported(
-                "the file describes several VMs; export each one separately",
+                "the file describes several VMs; export each one separately, with Get-VM -Id if they share a name",
             ));
         }
     };
@@ -202,7 +203,7 @@ fn drives(vm: &mut SourceVm, config: &Setting) -> Result<(), ImportError> {
 
 fn interface(vm: &mut SourceVm, adapter: &Setting) -> Result<(), ImportError> {
     // The numbers are those of VMNetworkAdapterVlanMode.
-    let vlan = match adapter.peek("VlanSetting/OperationMode") {
+    let access = match adapter.peek("VlanSetting/OperationMode") {
         Some("Untagged" | "0") => None,
         Some("Access" | "1") => Some(vlan(
             adapter.peek("VlanSetting/AccessVlanId").unwrap_or_default(),
@@ -218,6 +219,17 @@ fn interface(vm: &mut SourceVm, adapter: &Setting) -> Result<(), ImportError> {
         }
         None => None,
     };
+    // Set-VMNetworkAdapterIsolation is a second way to assign a VLAN.
+    adapter.accept("IsolationMode", "None");
+    adapter.accept("DefaultIsolationID", "0");
+    let isolated = adapter.peek("DefaultIsolationID").filter(|id| *id != "0");
+    let tag = match (access, isolated) {
+        (None, Some(id)) if adapter.accept("IsolationMode", "Vlan") => {
+            adapter.accept("DefaultIsolationID", id);
+            Some(vlan(id)?)
+        }
+        _ => access,
+    };
     adapter
         .all("VlanSetting")
         .into_iter()
@@ -226,7 +238,7 @@ fn interface(vm: &mut SourceVm, adapter: &Setting) -> Result<(), ImportError> {
     let nic = Nic {
         bridge: switch.unwrap_or_default().to_owned(),
         mac: adapter.text("MacAddress").map(str::to_owned),
-        vlan,
+        vlan: tag,
         link_down: switch.is_none(),
         ..Nic::default()
     };

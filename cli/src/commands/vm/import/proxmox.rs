@@ -59,7 +59,13 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
         ..SourceVm::default()
     };
     processors(&mut vm, &config)?;
-    vm.secure_boot = config.flag("efidisk0/pre-enrolled-keys") == Some(true) && vm.uefi;
+    // The older, smaller firmware has no Secure Boot.
+    vm.secure_boot = config.flag("efidisk0/pre-enrolled-keys") == Some(true)
+        && config.accept("efidisk0/efitype", "4m")
+        && vm.uefi;
+    if vm.tpm && config.text("tpmstate0/version") != Some("v2.0") {
+        vm.changed.push("the TPM 1.2 becomes a TPM 2.0".into());
+    }
     vm.set_os(config.text("ostype").unwrap_or_default())?;
     vm.rtc_local = config.flag("localtime").unwrap_or(vm.os.is_windows());
     let tags = config
@@ -98,7 +104,6 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
         ("serial0", "socket"),
         ("agent", "0 1"),
         ("agent/enabled", "0 1"),
-        ("tpmstate0/version", "v2.0"),
     ] {
         config.accept(path, values);
     }
@@ -161,7 +166,7 @@ fn numbered<'a>(config: &'a Setting, kind: &str) -> Vec<(u32, &'a Setting)> {
 
 fn processors(vm: &mut SourceVm, config: &Setting) -> Result<(), ImportError> {
     let count = |key| config.number::<u32>(key, "number of processors");
-    let sockets = count("sockets")?.unwrap_or(1);
+    let sockets = count("sockets")?.or(count("smp")?).unwrap_or(1);
     let limit = count("cores")?.unwrap_or(1).saturating_mul(sockets);
     vm.vcpus = count("vcpus")?.unwrap_or(limit);
     if vm.vcpus < limit {

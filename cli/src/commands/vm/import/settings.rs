@@ -18,7 +18,16 @@ const SUMMARY_CHARS_MAX: usize = 160;
 /// Dropped settings share a line up to this length.
 const LINE_CHARS: usize = 100;
 /// The values of settings with these words in their names are never shown.
-const SECRETS: [&str; 5] = ["password", "passwd", "secret", "encryption", "keysafe"];
+const SECRETS: [&str; 8] = [
+    "password",
+    "passwd",
+    "secret",
+    "encryption",
+    "keysafe",
+    "winkey",
+    "customscript",
+    "externaldatacontent",
+];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Fate {

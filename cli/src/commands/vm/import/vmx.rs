@@ -39,6 +39,12 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
     };
     vm.secure_boot = config.flag("uefi/secureBoot.enabled") == Some(true) && vm.uefi;
     vm.set_os(config.text("guestOS").unwrap_or_default())?;
+    if config.find("encryption/keySafe").is_some() {
+        vm.unchecked.push(
+            "whether the disks are encrypted: the VM has an encryption key, possibly only for its TPM"
+                .into(),
+        );
+    }
     identity(&mut vm, &config);
     drives(&mut vm, &config)?;
     let number = |device: &Setting| device.name.get("ethernet".len()..)?.parse::<u32>().ok();
@@ -105,11 +111,14 @@ fn identity(vm: &mut SourceVm, config: &Setting) {
         return vm.set_uuid(Some(text));
     };
     // The file has the bytes of the SMBIOS table. Windows reads the first three fields as little-endian, and so does Linux
-    // from hardware version 13 on, which has SMBIOS 2.7.
+    // with SMBIOS 2.7, which is the default with UEFI and from hardware version 12 on.
     let version = config
         .peek("virtualHW/version")
         .and_then(|it| it.parse::<u32>().ok());
-    let seen = match vm.os.is_windows() || version >= Some(13) {
+    let has_smbios_2_7 = config
+        .flag("acpi/smbiosVersion2.7")
+        .unwrap_or(vm.uefi || version >= Some(12));
+    let seen = match vm.os.is_windows() || has_smbios_2_7 {
         true => uuid::Uuid::from_bytes_le(raw.into_bytes()),
         false => raw,
     };
@@ -187,7 +196,7 @@ fn interface(vm: &mut SourceVm, device: &Setting) -> Result<(), ImportError> {
     let (chosen, generated) = (device.text("address"), device.text("generatedAddress"));
     let mac = match device
         .text("addressType")
-        .is_none_or(|it| it.eq_ignore_ascii_case("static"))
+        .is_some_and(|it| it.eq_ignore_ascii_case("static"))
     {
         true => chosen.or(generated),
         false => generated.or(chosen),
@@ -209,5 +218,10 @@ fn interface(vm: &mut SourceVm, device: &Setting) -> Result<(), ImportError> {
             nic.bridge
         ));
     }
-    vm.add_nic(nic, device.text("virtualDev").unwrap_or("vlance"))
+    vm.add_nic(
+        nic,
+        device
+            .text("virtualDev")
+            .unwrap_or("the default VMware adapter"),
+    )
 }

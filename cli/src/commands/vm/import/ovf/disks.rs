@@ -128,9 +128,10 @@ impl Descriptor<'_> {
 
     fn disk(&self, entry: &Setting) -> Result<Disk, ImportError> {
         let size_bytes = self.capacity(entry)?;
+        // oVirt states the VMDK format for raw volumes.
         let vmdk = entry
             .text("@format")
-            .is_some_and(|format| format.contains("vmdk"));
+            .is_some_and(|format| format.contains("vmdk") && !self.is_ovirt);
         let mut disk = Disk {
             id: entry.text("@diskId").unwrap_or_default().to_owned(),
             content: Content::Empty { size_bytes },

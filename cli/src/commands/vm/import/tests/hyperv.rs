@@ -79,3 +79,24 @@ fn checkpoints_and_binary_configurations_name_the_next_step() {
         source.refuses("", "PowerShell command");
     }
 }
+
+#[test]
+fn vms_that_share_a_name_are_not_merged() {
+    let merged = APP.replace("\"APP01\"", "[\"app\", \"app\"]");
+    Source::new("hyperv", merged).refuses("", "Get-VM -Id");
+}
+
+#[test]
+fn an_isolation_id_is_a_vlan_only_in_vlan_mode() {
+    let isolated = |mode: &str| {
+        let access = r#""VlanSetting": {"OperationMode": 1, "AccessVlanId": 20}"#;
+        let setting = format!(
+            r#""IsolationMode": "{mode}", "DefaultIsolationID": 30, "VlanSetting": {{"OperationMode": 0}}"#
+        );
+        Source::new("hyperv", APP.replace(access, &setting)).vm("")
+    };
+    assert_eq!(isolated("Vlan").nics[0].vlan, Some(30));
+    let subnet = isolated("NativeVirtualSubnet");
+    assert_eq!(subnet.nics[0].vlan, None);
+    assert!(subnet.report().contains("DefaultIsolationID=30"));
+}

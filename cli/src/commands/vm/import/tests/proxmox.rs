@@ -9,7 +9,7 @@ boot: order=virtio1;net0
 cores: 2
 sockets: 2
 vcpus: 3
-efidisk0: local-lvm:vm-100-disk-1,pre-enrolled-keys=1,size=4M
+efidisk0: local-lvm:vm-100-disk-1,efitype=4m,pre-enrolled-keys=1,size=4M
 tpmstate0: local-lvm:vm-100-disk-3,size=4M,version=v2.0
 ide2: local:iso/debian.iso,media=cdrom,size=600M
 machine: pc-i440fx-8.1
@@ -144,4 +144,13 @@ fn what_is_no_vm_is_refused() {
     ] {
         Source::new("proxmox", text).refuses("", words);
     }
+}
+
+#[test]
+fn absent_options_have_the_defaults_of_proxmox() {
+    let old = DB.replace("efitype=4m,", "").replace(",version=v2.0", "");
+    let vm = Source::new("proxmox", old).vm("");
+    assert!(!vm.secure_boot);
+    assert!(vm.changed.iter().any(|it| it.contains("TPM 1.2")));
+    assert_eq!(Source::new("proxmox", "smp: 3\ncores: 2").vm("").vcpus, 6);
 }

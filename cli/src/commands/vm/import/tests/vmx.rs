@@ -78,3 +78,17 @@ fn a_windows_code_page_is_read() {
         "b-ro"
     );
 }
+
+#[test]
+fn the_byte_order_of_the_uuid_follows_the_smbios_version() {
+    let bios = MAIL.replace("\"efi\"", "\"bios\"");
+    for (text, start) in [
+        (MAIL.replace("\"19\"", "\"10\""), "02014d56"),
+        (bios.replace("\"19\"", "\"12\""), "02014d56"),
+        (bios.replace("\"19\"", "\"11\""), "564d0102"),
+        (format!("{MAIL}acpi.smbiosVersion2.7 = FALSE"), "564d0102"),
+    ] {
+        let uuid = Source::new("vmx", text).vm("").uuid.unwrap();
+        assert!(uuid.starts_with(start), "{uuid}");
+    }
+}
