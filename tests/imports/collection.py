@@ -60,7 +60,10 @@ def read_libvirt(text):
             (mac(attribute(nic, "mac", "address")), attribute(nic, "vlan/tag", "id"))
             for nic in domain.iterfind("devices/interface")
         ],
-        "disks": [(Path(path).name, attribute(disk, "driver", "type"), None) for path, disk in zip(sources, disks)],
+        "disks": [
+            (Path(path).name, attribute(disk, "driver", "type"), None)
+            for path, disk in zip(sources, disks, strict=True)
+        ],
     }
 
 
@@ -139,7 +142,9 @@ def expect(what, found, expected):
 def check_definition(ctl, file, work):
     system, text = file.parent.name, file.read_text()
     expected = {"libvirt": read_libvirt, "proxmox": read_proxmox, "ova": read_ova}[system](text)
-    contents = [write_stand_in(work / name, kind) if name else bytes(STAND_IN_BYTES) for name, kind, _ in expected["disks"]]
+    contents = [
+        write_stand_in(work / name, kind) if name else bytes(STAND_IN_BYTES) for name, kind, _ in expected["disks"]
+    ]
     if system == "ova":
         file = work / "descriptor.ovf"
         file.write_text(re.sub(r'ovf:size="\d+"', 'ovf:size="1"', text))
@@ -150,7 +155,7 @@ def check_definition(ctl, file, work):
     for key in ["vcpus", "memory_mib", "uefi", "tpm"]:
         expect(key, found[key], expected[key])
     expect("NICs", len(spec["nics"]), len(expected["nics"]))
-    for nic, (address, vlan) in zip(spec["nics"], expected["nics"]):
+    for nic, (address, vlan) in zip(spec["nics"], expected["nics"], strict=True):
         expect("NIC", (nic["mac"], nic["vlan"]), (address or nic["mac"], vlan and int(vlan)))
     sizes = [disk["size_bytes"] for disk in spec["disks"] if disk["bus"] != "nvram"]
     expect("disk sizes", sizes, [size or STAND_IN_BYTES for _, _, size in expected["disks"]])

@@ -101,7 +101,8 @@ fn check_console() -> anyhow::Result<()> {
 
 fn check_python() -> anyhow::Result<()> {
     let collection = build::root().join("deploy/ansible");
-    for directory in [&build::root().join("tests/api"), &collection] {
+    let [api, imports] = ["tests/api", "tests/imports"].map(|path| build::root().join(path));
+    for directory in [&api, &imports, &collection] {
         for arguments in [&["check"][..], &["format", "--check"]] {
             build::run(python("ruff")?.args(arguments).current_dir(directory))?;
         }

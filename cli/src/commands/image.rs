@@ -28,7 +28,7 @@ pub enum Command {
 Examples:
   clusterctl image import debian.qcow2 --volume vol-a
   clusterctl image import Win11.iso --volume vol-a --name win11
-  clusterctl image import https://example.com/os.raw.xz --checksum sha256:HEX")]
+  clusterctl image import https://example.com/os.raw.xz --checksum sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef")]
     Import {
         /// The local image file, or its HTTP or HTTPS URL.
         #[arg(value_name = "FILE|URL")]

@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use disk_image::signature::{self, HEAD_BYTES, Signature};
-use disk_image::{Compression, DiskImage, ImageFormat, Layout};
+use disk_image::{Compression, Defect, DiskImage, ImageFormat, Layout};
 use proto::admin::ImageKind;
 
 use super::error::OpenError;
@@ -158,6 +158,13 @@ impl Local {
 }
 
 fn open_image(path: &Path, declared: Option<ImageFormat>) -> Result<DiskImage, OpenError> {
+    if declared.is_none() && is_flat_extent(path) {
+        let defect = Defect::Unsupported {
+            what: "one extent of a split VMDK",
+            advice: "specify the descriptor, the small file without a number in its name",
+        };
+        return Err(OpenError::unusable(path, defect));
+    }
     let open = |copy: &Path, original: &Path| {
         let layout = Layout::of_copy(copy, original, declared)?;
         match layout.needs_conversion() {
@@ -179,6 +186,15 @@ fn open_image(path: &Path, declared: Option<ImageFormat>) -> Result<DiskImage, O
     let (_, contents) = open_stream(path, file, declared)?;
     let copy = scratch.store(&decompress::without_suffix(path), contents, path)?;
     open(&copy, path).map_err(|error| error.renamed(&copy, path))
+}
+
+/// Whether the file is named `NAME-f001.vmdk`. Nothing in its contents tells such a part from a whole raw disk.
+fn is_flat_extent(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let parts = name
+        .strip_suffix(".vmdk")
+        .and_then(|it| it.rsplit_once("-f"));
+    parts.is_some_and(|(_, it)| it.len() == 3 && it.bytes().all(|digit| digit.is_ascii_digit()))
 }
 
 /// Opens the file if it is compressed.

@@ -29,7 +29,7 @@ const DECOMPRESS: &str = "decompress it first";
 const CHECK_NAME: &str = "check the file name or URL";
 
 /// Files that are mistaken for disks: the magic number, what the file is, and the next step.
-const OTHER_FILES: [(&[u8], &str, &str); 13] = [
+const OTHER_FILES: [(&[u8], &str, &str); 15] = [
     (b"7z\xbc\xaf\x27\x1c", "a 7z archive", EXTRACT),
     (b"Rar!\x1a\x07", "a RAR archive", EXTRACT),
     (b"MSCF\0\0\0\0", "a cabinet archive", EXTRACT),
@@ -41,6 +41,8 @@ const OTHER_FILES: [(&[u8], &str, &str); 13] = [
     ),
     (b"\x04\x22\x4d\x18", "an LZ4 file", DECOMPRESS),
     (b"\x89LZO\0", "an lzop file", DECOMPRESS),
+    (b"\x5d\0\0", "an LZMA file", DECOMPRESS),
+    (b"\x7fELF", "a program", CHECK_NAME),
     (b"LZIP\x01", "an lzip file", DECOMPRESS),
     (
         b"MSWIM\0\0\0",

@@ -74,8 +74,13 @@ impl Ganesha {
                 export.display()
             ));
         }
+        // A local cluster in the same namespace needs the NFS port on other loopback addresses.
+        let bind = match address.ip() {
+            ip if ip.is_loopback() => format!("Bind_addr = {ip};"),
+            _ => String::new(),
+        };
         let configuration = format!(
-            "NFS_CORE_PARAM {{ NFS_Port = {NFS_PORT}; MNT_Port = {MOUNT_PORT}; Protocols = 3;
+            "NFS_CORE_PARAM {{ {bind} NFS_Port = {NFS_PORT}; MNT_Port = {MOUNT_PORT}; Protocols = 3;
                 Enable_NLM = false; Enable_RQUOTA = false; mount_path_pseudo = false; }}
              NFSV4 {{ Graceless = true; }}
              {exports}"

@@ -79,9 +79,10 @@ impl System {
             System::Proxmox => proxmox::parse(&decode(bytes)?),
             System::Ova => ovf::parse(&decode(bytes)?),
             // VMware on Windows writes its code page, which is usually close to Latin-1.
-            System::Vmx => vmx::parse(
-                &decode(bytes).unwrap_or_else(|_| bytes.iter().copied().map(char::from).collect()),
-            ),
+            System::Vmx => vmx::parse(&match decode(bytes) {
+                Err(_) if !bytes.contains(&0) => bytes.iter().copied().map(char::from).collect(),
+                decoded => decoded?,
+            }),
             System::Hyperv => hyperv::parse(&decode(bytes)?),
         }
     }
@@ -188,6 +189,11 @@ fn complete(vm: &mut SourceVm, args: &ImportArgs, file: &Path) {
         });
     }
     vm.os = args.os.unwrap_or(vm.os);
+    if args.from == System::Hyperv && args.os.is_none() {
+        vm.unchecked.push(
+            "the guest OS: Hyper-V does not record it, so it is guessed from the Secure Boot settings (--os)".into(),
+        );
+    }
     if vm.rtc_follows_os {
         vm.rtc_local = vm.os.is_windows();
     }

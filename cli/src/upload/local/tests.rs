@@ -431,3 +431,13 @@ fn only_a_boot_disk_needs_a_boot_record() {
     assert!(local.warnings(true).concat().contains("no boot record"));
     assert!(local.warnings(false).is_empty());
 }
+
+#[test]
+fn a_flat_extent_is_not_taken_for_a_disk() {
+    let directory = tempfile::tempdir().unwrap();
+    let extent = directory.path().join("big-f002.vmdk");
+    fs::write(&extent, [0; 4096]).unwrap();
+    let refusal = Local::open(&extent).unwrap_err().to_string();
+    assert!(refusal.contains("specify the descriptor"), "{refusal}");
+    Local::open_as(&extent, Some(ImageFormat::Raw)).unwrap();
+}

@@ -123,8 +123,6 @@ fn security(vm: &mut SourceVm, config: &Setting) {
     if config.text("SecureBootTemplate") == Some("MicrosoftWindows") && vm.secure_boot {
         vm.os = Os::Windows2025;
     }
-    vm.unchecked
-        .push("the guest OS, which Hyper-V does not record (--os)".into());
 }
 
 fn drives(vm: &mut SourceVm, config: &Setting) -> Result<(), ImportError> {

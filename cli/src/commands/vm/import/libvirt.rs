@@ -8,7 +8,7 @@ use super::source_vm::SourceVm;
 use super::xml;
 
 /// Settings of the old host, and features that every VM has.
-const IGNORED: &str = "@type @id resource seclabel iothreads genid os/bootmenu os/@firmware features/acpi features/apic features/pae features/smm clock/timer vcpu/@placement";
+const IGNORED: &str = "@type @id resource seclabel iothreads genid os/bootmenu features/acpi features/apic features/pae features/smm clock/timer vcpu/@placement";
 
 /// Reads the output of `virsh dumpxml`.
 pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
@@ -43,7 +43,7 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
     };
     processors(&mut vm, &domain)?;
     memory(&mut vm, &domain)?;
-    firmware(&mut vm, os);
+    firmware(&mut vm, os)?;
     identity(&mut vm, &domain);
     // libosinfo names systems like http://microsoft.com/win/11 and http://debian.org/debian/12.
     let system = domain.text("metadata/libosinfo/os/@id");
@@ -135,9 +135,9 @@ fn mib(memory: &Setting) -> Option<u64> {
     Some(number.checked_mul(bytes)?.div_ceil(1 << 20))
 }
 
-fn firmware(vm: &mut SourceVm, os: &Setting) {
+fn firmware(vm: &mut SourceVm, os: &Setting) -> Result<(), ImportError> {
     let loader = os.peek("loader").unwrap_or_default().to_ascii_lowercase();
-    vm.uefi = os.peek("@firmware") == Some("efi")
+    vm.uefi = os.is_uefi("@firmware", ["bios", "efi"])?
         || os.peek("loader/@type") == Some("pflash")
         || loader.contains("ovmf");
     let feature = |name| {
@@ -154,6 +154,7 @@ fn firmware(vm: &mut SourceVm, os: &Setting) {
     if vm.uefi {
         os.ignore("loader nvram");
     }
+    Ok(())
 }
 
 fn identity(vm: &mut SourceVm, domain: &Setting) {

@@ -72,7 +72,7 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
     match machine {
         Some(machine) => virtualbox::read(&mut vm, machine)?,
         None if is_ovirt => ovirt::read_system(&mut vm, system)?,
-        None => vmware(&mut vm, hardware),
+        None => vmware(&mut vm, hardware)?,
     }
     let items = items(&mut vm, &envelope, hardware);
     let mut drives = Vec::new();
@@ -174,16 +174,16 @@ fn items<'a>(vm: &mut SourceVm, envelope: &Setting, hardware: &'a Setting) -> Ve
     items
 }
 
-fn vmware(vm: &mut SourceVm, hardware: &Setting) {
-    vm.uefi = hardware.accept("firmware", "efi");
+fn vmware(vm: &mut SourceVm, hardware: &Setting) -> Result<(), ImportError> {
+    vm.uefi = hardware.is_uefi("firmware", ["bios", "efi"])?;
     let keys = [
         "bootOptions.efiSecureBootEnabled",
         "uefi.secureBoot.enabled",
     ];
     vm.secure_boot = keys.map(|key| hardware.flag(key)).contains(&Some(true)) && vm.uefi;
     vm.set_uuid(hardware.text("uuid"));
-    hardware.accept("firmware", "bios");
     hardware.ignore(IGNORED_OF_VMWARE);
+    Ok(())
 }
 
 fn processors(item: &Setting) -> Result<u32, ImportError> {
@@ -213,6 +213,13 @@ fn interface(vm: &mut SourceVm, item: &Setting, is_ovirt: bool) -> Result<(), Im
         ..Nic::default()
     };
     item.ignore("connectable.* wakeOnLanEnabled uptCompatibilityEnabled");
+    let note = format!(
+        "the VLAN of {}, which the descriptor does not state",
+        nic.bridge
+    );
+    if !nic.bridge.is_empty() && !vm.unchecked.contains(&note) {
+        vm.unchecked.push(note);
+    }
     let card = item.text("ResourceSubType").unwrap_or("an unnamed card");
     vm.add_nic(nic, if is_ovirt { ovirt::card(card) } else { card })
 }

@@ -51,7 +51,7 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
     let mut vm = SourceVm {
         name: config.text("name").unwrap_or_default().to_owned(),
         memory_mib: config.number(memory, "memory size")?.unwrap_or(512),
-        uefi: config.accept("bios", "ovmf"),
+        uefi: config.is_uefi("bios", ["seabios", "ovmf"])?,
         tpm: config
             .text("tpmstate0")
             .or(config.text("tpmstate0/file"))
@@ -92,7 +92,6 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
         cloud_init::read(&mut vm, &config, &interfaces);
     }
     for (path, values) in [
-        ("bios", "seabios"),
         ("numa", "0"),
         ("balloon", "0"),
         ("onboot", "0"),

@@ -126,6 +126,17 @@ impl Setting {
         (is_true || self.accept(path, "0 false no off")).then_some(is_true)
     }
 
+    /// Reads a firmware type that is either absent, `bios` or `uefi`. A guest would not boot with a wrong guess.
+    pub fn is_uefi(&self, path: &str, [bios, uefi]: [&str; 2]) -> Result<bool, ImportError> {
+        match self.text(path) {
+            Some(value) if value.eq_ignore_ascii_case(uefi) => Ok(true),
+            Some(value) if !value.eq_ignore_ascii_case(bios) => {
+                Err(ImportError::invalid("firmware type", value))
+            }
+            _ => Ok(false),
+        }
+    }
+
     /// Reads the settings at a path that have one of the space-separated `values`, and returns whether there is one.
     pub fn accept(&self, path: &str, values: &str) -> bool {
         let mut matches = self.all(path);

@@ -162,3 +162,23 @@ fn the_manual_has_the_powershell_command() {
     let page = include_str!("../../../../../docs/from-hyper-v.md");
     assert!(page.contains(super::hyperv::COMMAND));
 }
+
+#[test]
+fn an_unknown_firmware_type_is_refused() {
+    for (system, definition) in [
+        ("proxmox", "bios: ovmf # uefi"),
+        ("vmx", "memsize = 64\nfirmware = uefi"),
+        (
+            "libvirt",
+            "<domain><name>a</name><memory>65536</memory><os firmware='uefi'><type>hvm</type></os></domain>",
+        ),
+    ] {
+        Source::new(system, definition).refuses("", "firmware type");
+    }
+}
+
+#[test]
+fn a_disk_with_large_sectors_is_refused() {
+    let large = libvirt::DESK.replace("</disk>", "<blockio logical_block_size='4096'/></disk>");
+    Source::new("libvirt", large).refuses("", "512-byte sectors");
+}

@@ -32,7 +32,7 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
             .number("numvcpus", "number of processors")?
             .unwrap_or(1),
         memory_mib,
-        uefi: config.accept("firmware", "efi"),
+        uefi: config.is_uefi("firmware", ["bios", "efi"])?,
         tpm: config.flag("vtpm/present") == Some(true),
         rtc_follows_os: true,
         ..SourceVm::default()
@@ -54,7 +54,6 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
     for device in devices {
         interface(&mut vm, device)?;
     }
-    config.accept("firmware", "bios");
     config.ignore("vtpm");
     config.ignore(IGNORED);
     config.ignore_where(&|it| {

@@ -122,6 +122,13 @@ fn disk(vm: &mut SourceVm, devices: &Setting, drive: &Setting) -> Result<(), Imp
         Some("has no source that can be read as a file; copy it to one")
     } else if drive.find("source/slices").is_some() {
         Some("is only a part of its file; copy that part to a file of its own")
+    } else if drive
+        .text("blockio/@logical_block_size")
+        .is_some_and(|it| it != "512")
+    {
+        Some(
+            "has sectors other than 512 bytes, so the guest would misread it; copy its data to a disk with 512-byte sectors",
+        )
     } else if format == Some(None) {
         Some("has an unsupported format; convert it with qemu-img convert -O qcow2")
     } else {
