@@ -152,7 +152,13 @@ pub async fn read(files: &VolumeFiles) -> io::Result<Definitions> {
         if !name.ends_with(".json") {
             continue;
         }
-        match files.read_small(&format!("{DIRECTORY}/{name}")).await {
+        let path = format!("{DIRECTORY}/{name}");
+        let read = match files.read_small(&path).await {
+            // NFS reports a stale handle if the file is replaced or removed during the read.
+            Err(error) if error.kind() != io::ErrorKind::TimedOut => files.read_small(&path).await,
+            read => read,
+        };
+        match read {
             Ok(json) => match serde_json::from_slice(&json) {
                 Ok(stored) => drop(found.insert(name, stored)),
                 // The error's text could quote cloud-init secrets.

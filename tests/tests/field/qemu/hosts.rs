@@ -94,9 +94,13 @@ async fn qemu_is_confined_its_death_is_a_crash_and_a_node_without_it_says_so() -
     cluster
         .refuses("vm set pc --firmware-image lost", "is neither an image")
         .await?;
-    cluster
-        .refuses("image import /bin/sh --name cd --kind iso", "ISO")
-        .await
+    let blank = tempfile::NamedTempFile::new()?;
+    blank.as_file().set_len(1 << 20)?;
+    let import = format!(
+        "image import {} --name cd --kind iso",
+        blank.path().display()
+    );
+    cluster.refuses(&import, "ISO").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
