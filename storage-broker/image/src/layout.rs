@@ -315,15 +315,19 @@ impl Origin<'_> {
         let mut is_outside = recorded
             .components()
             .any(|it| matches!(it, Component::RootDir | Component::ParentDir));
+        let mut is_itself = false;
         for candidate in [recorded, Path::new(OsStr::from_bytes(last))] {
             match directory.join(candidate).canonicalize() {
                 Ok(real) if !real.starts_with(boundary) => is_outside = true,
                 Ok(real) if real != file => return Ok(real),
-                _ => {}
+                Ok(_) => is_itself = true,
+                Err(_) => {}
             }
         }
         Err(if is_outside {
             Defect::Outside(shown)
+        } else if is_itself {
+            Defect::Damaged("its backing chain or data file leads back to itself")
         } else {
             Defect::Missing(shown)
         }

@@ -307,7 +307,7 @@ async fn a_qcow2_image_becomes_a_disk_with_what_it_is_based_on_and_leads_nowhere
     for (bad, word) in [
         (&there, "outside the image's directory"),
         (&round, "backing chain"),
-        (&cut, "cannot read"),
+        (&cut, "is truncated"),
         (&large, "L1 table is too large"),
     ] {
         let refused = storage

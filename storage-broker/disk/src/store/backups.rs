@@ -53,7 +53,7 @@ impl Store {
 
     /// Copies a file of this host there, in place of one of that name.
     pub async fn add_backup(&self, volume: &VolumeRef, name: &DiskPath, file: &Path) -> Result<()> {
-        let image = Image::open(file, DISK_BYTES_MAX).await?;
+        let image = Image::open_verbatim(file, DISK_BYTES_MAX).await?;
         match self.open(volume) {
             Open::Nfs(open) => open.add_backup(plain(name)?, &image).await,
             Open::Dir(open) => open.add_backup(plain(name)?, file).await,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use disk_image::DiskImage;
 pub use disk_image::ImageError;
+use disk_image::{ImageFormat, Layout};
 
 use super::Source;
 use crate::disk::Disk;
@@ -47,10 +48,24 @@ impl Image {
 
     /// Opens an image of this host that fits into a disk.
     pub(crate) async fn open(path: &Path, disk_bytes: u64) -> Result<Image, ImageError> {
+        Image::open_with(DiskImage::open, path, disk_bytes).await
+    }
+
+    /// Opens a file to copy it byte for byte, whatever it contains.
+    pub(crate) async fn open_verbatim(path: &Path, bytes_max: u64) -> Result<Image, ImageError> {
+        let open = |path: &Path| DiskImage::of(&Layout::of(path, Some(ImageFormat::Raw))?);
+        Image::open_with(open, path, bytes_max).await
+    }
+
+    async fn open_with(
+        open: fn(&Path) -> Result<DiskImage, ImageError>,
+        path: &Path,
+        disk_bytes: u64,
+    ) -> Result<Image, ImageError> {
         let path = path.to_owned();
         let opened = {
             let path = path.clone();
-            tokio::task::spawn_blocking(move || DiskImage::open(&path)).await
+            tokio::task::spawn_blocking(move || open(&path)).await
         };
         let opened = opened.unwrap_or_else(|error| {
             Err(ImageError::Read {
