@@ -20,6 +20,8 @@ use crate::parse::{token, volume};
 
 /// What a sum goes by: [`Sum`].
 const BLOCK_BYTES: usize = 64 << 10;
+/// Comparing with this is much faster than testing each byte.
+static ZERO_BLOCK: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 /// The longest piece that is taken.
 const PIECE_BYTES_MAX: usize = 4 << 20;
 /// Pieces written or read at once.
@@ -75,7 +77,7 @@ impl Sum {
     fn add(&mut self, offset: u64, piece: &[u8]) {
         let first = offset / BLOCK_BYTES as u64;
         for (block, number) in piece.chunks(BLOCK_BYTES).zip(first..) {
-            if block.iter().any(|byte| *byte != 0) {
+            if *block != ZERO_BLOCK[..block.len()] {
                 self.0.update(&number.to_be_bytes());
                 self.0.update(block);
             }
