@@ -96,7 +96,10 @@ impl HardwareRevision {
     pub fn vcpus(self) -> RangeInclusive<u32> {
         match self {
             HardwareRevision::V1 => VCPUS,
-            HardwareRevision::V2 | HardwareRevision::V3 | HardwareRevision::V4 => QEMU_VCPUS,
+            HardwareRevision::V2
+            | HardwareRevision::V3
+            | HardwareRevision::V4
+            | HardwareRevision::V5 => QEMU_VCPUS,
         }
     }
 
@@ -104,7 +107,10 @@ impl HardwareRevision {
     pub fn disks_max(self) -> usize {
         match self {
             HardwareRevision::V1 => DISKS_MAX,
-            HardwareRevision::V2 | HardwareRevision::V3 | HardwareRevision::V4 => QEMU_DISKS_MAX,
+            HardwareRevision::V2
+            | HardwareRevision::V3
+            | HardwareRevision::V4
+            | HardwareRevision::V5 => QEMU_DISKS_MAX,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The levels that hardware revisions, device options and guest timeouts need.
 
+use super::range::HARDWARE_REVISION_5;
 use super::{DEVICE_OPTIONS, GUEST_TIMEOUTS, HARDWARE_REVISIONS};
 use crate::replicated::command::{Command, ReleaseReason};
 use crate::replicated::state::{DiskSpec, HardwareFacts, HardwareRevision, SnapshotChange, VmSpec};
@@ -7,15 +8,24 @@ use crate::replicated::state::{DiskSpec, HardwareFacts, HardwareRevision, Snapsh
 impl HardwareRevision {
     /// The newest revision that every node of a cluster at `level` can run.
     pub fn newest_at(level: u32) -> HardwareRevision {
-        match level >= HARDWARE_REVISIONS {
-            true => HardwareRevision::V4,
-            false => HardwareRevision::V1,
+        match level {
+            HARDWARE_REVISION_5.. => HardwareRevision::V5,
+            HARDWARE_REVISIONS => HardwareRevision::V4,
+            _ => HardwareRevision::V1,
         }
     }
 }
 
 pub(super) fn level_of(command: &Command) -> Option<u32> {
     match command {
+        Command::CreateVm { spec, .. } | Command::DefineVm { spec, .. }
+            if spec
+                .boot
+                .pc()
+                .is_some_and(|pc| pc.hardware_revision >= HardwareRevision::V5) =>
+        {
+            Some(HARDWARE_REVISION_5)
+        }
         Command::CreateVm { spec, disks, .. } | Command::DefineVm { spec, disks, .. }
             if has_device_options(spec, disks) =>
         {

@@ -14,6 +14,9 @@ pub struct Levels {
 /// The first level there was.
 pub const FIRST: u32 = 1;
 
+/// VMs can have hardware revision 5.
+pub(crate) const HARDWARE_REVISION_5: u32 = 4;
+
 /// Snapshots of backups and clones are marked as temporary.
 pub const TEMPORARY_SNAPSHOTS: u32 = 3;
 
@@ -136,7 +139,7 @@ pub const DAILY_VERBS: u32 = 2;
 /// What this build can work at.
 pub const LEVELS: Levels = Levels {
     oldest: FIRST,
-    newest: 3,
+    newest: 4,
 };
 
 /// What is assumed of a node that has not said it.

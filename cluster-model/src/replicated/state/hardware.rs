@@ -18,6 +18,8 @@ pub enum HardwareRevision {
     V3 = 3,
     /// Virtio disks and NICs are on PCI bridges that support hot-plugging.
     V4 = 4,
+    /// A CPU with exact features, KVM's and Hyper-V's accelerations, and crash reporting.
+    V5 = 5,
 }
 
 /// A revision number that this release does not know.
@@ -27,7 +29,7 @@ pub struct UnknownRevision(u32);
 
 impl HardwareRevision {
     /// The newest revision of this release.
-    pub const NEWEST: HardwareRevision = HardwareRevision::V4;
+    pub const NEWEST: HardwareRevision = HardwareRevision::V5;
 }
 
 impl TryFrom<u32> for HardwareRevision {
@@ -39,6 +41,7 @@ impl TryFrom<u32> for HardwareRevision {
             2 => Ok(HardwareRevision::V2),
             3 => Ok(HardwareRevision::V3),
             4 => Ok(HardwareRevision::V4),
+            5 => Ok(HardwareRevision::V5),
             other => Err(UnknownRevision(other)),
         }
     }
