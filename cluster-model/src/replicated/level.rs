@@ -11,9 +11,14 @@
 //!                                level 2: a node of 1–1 is not let in any more
 //! ```
 
-mod guests;
+mod cluster;
+mod commands;
 mod range;
+mod table;
+mod vms;
+mod workflows;
 
+use self::range::HARDWARE_REVISION_5;
 pub use self::range::{
     ASKS_FOR_DISKS, CPU_FEATURES, DAILY_VERBS, DEVICE_OPTIONS, DEVICES, DISCARDS, DISK_BOOTS,
     EXCLUSIVE_EXPORTS, EXPORTS, FENCING, FIRST, FREE_PAGES, GROWTH, GUEST_ANNOUNCES,
@@ -23,127 +28,17 @@ pub use self::range::{
     SCHEDULER, SNAPSHOT_MERGES, SNAPSHOTS, STORAGE_MOVES, TEMPORARY_SNAPSHOTS, TRANSPORTS,
     UNIQUE_FILE_NAMES, USED_TRANSPORTS, WATCHDOGS,
 };
-use crate::replicated::command::{Command, ReleaseReason};
-use crate::replicated::event::AlertKind;
+use self::table::Leveled;
+use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{Bus, ClusterState, MigrationCause, NicModel, Node, Rule};
+use crate::replicated::state::{ClusterState, HardwareRevision, Node};
 
 impl Command {
-    /// The level that brought this command, or a field that it uses: nodes of an older one cannot read it.
+    /// The lowest level whose nodes can read this command: the maximum over all of its variants and fields.
+    ///
+    /// It is checked before a command enters the log. `apply` does not use it.
     pub fn level(&self) -> u32 {
-        // The first match wins, so newer levels come first.
-        if let Some(level) = guests::level_of(self) {
-            return level;
-        }
-        match self {
-            Command::Remote(_) => REMOTES,
-            Command::Hotplug { .. } => HOTPLUG,
-            Command::SwitchDisks { .. } => IN_PLACE_MOVES,
-            Command::QueueMigration { options, .. } if options.is_in_place() => IN_PLACE_MOVES,
-            Command::Operation(_) => OPERATIONS,
-            Command::Scheduling(_)
-            | Command::SetRule {
-                rule: Some(Rule::General(_)),
-                ..
-            }
-            | Command::QueueMigration {
-                cause: MigrationCause::MakeRoom(_) | MigrationCause::Repair,
-                ..
-            }
-            | Command::SetAlert {
-                kind: AlertKind::FailoverCapacity | AlertKind::RuleViolated(_),
-                ..
-            } => SCHEDULER,
-            Command::SetSettings { settings } if settings.configures_scheduler() => SCHEDULER,
-            Command::CreateVm { spec, .. } | Command::DefineVm { spec, .. }
-                if spec.scheduling != Default::default() =>
-            {
-                SCHEDULER
-            }
-            Command::ReportMigration { summary, .. } if summary.transport.is_some() => {
-                USED_TRANSPORTS
-            }
-            Command::VolumeMeasured { .. } => LOSSLESS_RECOVERY,
-            Command::EndExport { .. } => EXCLUSIVE_EXPORTS,
-            Command::CreateVm { spec, disks, .. } | Command::DefineVm { spec, disks, .. }
-                if spec.uuid.is_some() || disks.iter().any(|disk| disk.slot.is_some()) =>
-            {
-                IDENTITY
-            }
-            Command::Snapshot { change, .. } => change.level(),
-            Command::RegisterNode { facts, .. } if facts.migration_support.is_some() => {
-                MIGRATION_SUPPORT
-            }
-            Command::ChangeVm { change, .. } if change.accept_disks => ASKS_FOR_DISKS,
-            Command::Release {
-                reason: ReleaseReason::NotItsDisks(_),
-                ..
-            } => ASKS_FOR_DISKS,
-            Command::AddVolume { url, .. } if crate::replicated::state::is_device(url) => DEVICES,
-            Command::CreateVm { spec, .. } if spec.boot.pc().is_some() => DISK_BOOTS,
-            Command::RegisterNode { facts, .. } if facts.qemu.is_some() => DISK_BOOTS,
-            Command::CreateVm { disks, .. } if disks.iter().any(|disk| disk.bus != Bus::Virtio) => {
-                DISK_BOOTS
-            }
-            Command::CreateVm { spec, .. }
-                if spec.nics.iter().any(|nic| {
-                    (nic.vlan, nic.slot, nic.model) != (None, None, NicModel::Virtio)
-                }) =>
-            {
-                DAILY_VERBS
-            }
-            Command::DefineVm { .. } | Command::Wish { .. } | Command::SetNetwork { .. } => {
-                DAILY_VERBS
-            }
-            Command::CreateVm { spec, .. } if spec.hot_guest.is_some() => HOT_GUESTS,
-            Command::ChangeVm { change, .. } if change.hot_guest.is_some() => HOT_GUESTS,
-            Command::QueueMigration { options, .. } if options.hot_guest.is_some() => HOT_GUESTS,
-            Command::SetSettings { settings } if !settings.hot_guest.is_usual() => HOT_GUESTS,
-            Command::CreateVm { spec, .. } if !spec.cpu_model.is_usual() => CPU_FEATURES,
-            Command::ChangeVm { change, .. } if change.cpu_model.is_some() => CPU_FEATURES,
-            Command::RegisterNode { facts, .. } if !facts.cpu_features.is_unknown() => CPU_FEATURES,
-            Command::CreateVm { spec, .. } if spec.migration_transport.is_some() => TRANSPORTS,
-            Command::ChangeVm { change, .. } if change.migration_transport.is_some() => TRANSPORTS,
-            Command::RegisterNode { facts, .. }
-                if facts.migration_transport.is_some() || facts.link_mbit_s != 0 =>
-            {
-                TRANSPORTS
-            }
-            Command::QueueMigration { options, .. } if options.transport.is_some() => TRANSPORTS,
-            Command::SetSettings { settings }
-                if settings.migrations_out_max == 0
-                    || settings.migrations_in_max == 0
-                    || !settings.migration_transport.is_usual()
-                    || settings.migration_bandwidth_mib_s != 0
-                    || !settings.migration_networks.is_empty() =>
-            {
-                TRANSPORTS
-            }
-            Command::SetAlert {
-                kind: AlertKind::OffNetworks(_),
-                ..
-            }
-            | Command::LimitMigration { .. } => TRANSPORTS,
-            Command::Cutover {
-                post_copy: true, ..
-            }
-            | Command::Release {
-                reason: ReleaseReason::MemoryLost(_),
-                ..
-            }
-            | Command::EndPostCopy { .. } => POST_COPY,
-            Command::QueueMigration { options, .. } if options.storage.is_some() => STORAGE_MOVES,
-            Command::StartDrain {
-                with_storage: true, ..
-            }
-            | Command::LeaveCopies { .. } => STORAGE_MOVES,
-            Command::Redirect { .. } => REDIRECTS,
-            Command::HostOff { .. } | Command::CertifyVolume { .. } => FENCING,
-            Command::Image { .. } => IMAGES,
-            Command::ExportDisks { .. } => EXPORTS,
-            Command::GrowDisk { .. } | Command::DisksGrown { .. } => GROWTH,
-            _ => FIRST,
-        }
+        self.min_level()
     }
 
     /// Whether this command shows that a level 0 cluster has been upgraded.
@@ -152,6 +47,17 @@ impl Command {
             Command::RegisterNode { facts, .. } => facts.levels.include(FIRST),
             Command::Recover { .. } => true,
             _ => false,
+        }
+    }
+}
+
+impl HardwareRevision {
+    /// The newest revision that every node of a cluster at `level` can run.
+    pub fn newest_at(level: u32) -> HardwareRevision {
+        match level {
+            HARDWARE_REVISION_5.. => HardwareRevision::V5,
+            HARDWARE_REVISIONS => HardwareRevision::V4,
+            _ => HardwareRevision::V1,
         }
     }
 }

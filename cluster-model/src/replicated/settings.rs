@@ -199,10 +199,10 @@ pub struct Settings {
 }
 
 // Defaults of level 3 settings. They are omitted from JSON, because older nodes refuse unknown keys.
-const ADMISSION_NODES: u32 = 1;
-const BALANCE_HOLD_S: u32 = 180;
-const STARTS_MAX: u32 = 8;
-const QUARANTINE_S: u32 = 7_200;
+pub(super) const ADMISSION_NODES: u32 = 1;
+pub(super) const BALANCE_HOLD_S: u32 = 180;
+pub(super) const STARTS_MAX: u32 = 8;
+pub(super) const QUARANTINE_S: u32 = 7_200;
 
 fn equals<const DEFAULT: u32>(value: &u32) -> bool {
     *value == DEFAULT
@@ -294,16 +294,6 @@ impl Settings {
             balance_auto: true,
             ..self
         }
-    }
-
-    /// Whether a setting of the level 3 scheduler differs from its default.
-    pub(crate) fn configures_scheduler(&self) -> bool {
-        self.admission_policy != AdmissionPolicy::Warn
-            || self.admission_nodes != ADMISSION_NODES
-            || self.admission_domain
-            || self.balance_hold_s != BALANCE_HOLD_S
-            || self.starts_max != STARTS_MAX
-            || self.quarantine_s != QUARANTINE_S
     }
 
     /// Checks that the times stand in the order that safety and liveness need.

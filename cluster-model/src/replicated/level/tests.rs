@@ -6,11 +6,13 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::access::every_command;
-use crate::ids::NodeId;
+use crate::ids::{NodeId, VmId};
+use crate::operations::{NewVm, OperationCommand, Task};
 use crate::replicated::reply::Outcome;
-use crate::testing::World;
+use crate::replicated::state::Desired;
+use crate::testing::{World, name, pc};
 
-/// What each level wrote, from the first on.
+/// What each frozen level wrote, from the first on.
 const GOLDEN: [&str; 3] = [
     include_str!("../../../tests/levels/1.json"),
     include_str!("../../../tests/levels/2.json"),
@@ -44,7 +46,8 @@ fn golden() {
 
 #[test]
 fn what_every_level_wrote_is_read_and_what_came_later_is_not_written_below_it() {
-    assert_eq!(GOLDEN.len(), LEVELS.newest as usize, "a file for each");
+    let open = LEVELS.newest as usize - GOLDEN.len();
+    assert!(open <= 1, "every level except the open one needs a file");
     for (level, text) in (FIRST..).zip(GOLDEN) {
         let golden: Value = serde_json::from_str(text).unwrap();
         for command in golden["commands"].as_array().unwrap() {
@@ -123,4 +126,43 @@ fn what_a_level_brought_is_refused_below_it() {
         Err(Rejection::TooNew { needs: 2, .. })
     ));
     assert_eq!(world.state.may_write(&change(false)), Ok(()));
+}
+
+#[test]
+fn frozen_levels_gain_no_field_or_variant() {
+    const COUNTS: [usize; GOLDEN.len()] = [360, 177, 463];
+    let listed = [
+        cluster::listed(),
+        commands::listed(),
+        vms::listed(),
+        workflows::listed(),
+    ]
+    .concat();
+    let count = |level| listed.iter().filter(|own| **own == level).count();
+    let counts: Vec<usize> = (FIRST..).take(COUNTS.len()).map(count).collect();
+    assert_eq!(
+        counts, COUNTS,
+        "list each addition as `name = LEVEL`, with the open level"
+    );
+}
+
+#[test]
+fn a_nested_field_raises_the_level_of_its_command() {
+    for (revision, level) in [(HardwareRevision::V4, 3), (HardwareRevision::V5, 4)] {
+        let target = NewVm {
+            name: name("copy"),
+            spec: pc(|pc| pc.hardware_revision = revision),
+            disks: Vec::new(),
+            desired: Desired::Stopped,
+        };
+        let start = OperationCommand::Start {
+            task: Box::new(Task::Clone {
+                source: VmId(1),
+                target,
+            }),
+            client_key: None,
+            resume: false,
+        };
+        assert_eq!(Command::Operation(Box::new(start)).level(), level);
+    }
 }

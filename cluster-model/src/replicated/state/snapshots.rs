@@ -6,7 +6,6 @@ use super::Disk;
 use super::hardware::CpuExtras;
 use super::pc::{Qemu, is_default};
 use crate::ids::{LogIndex, Name, SnapshotId, Token};
-use crate::replicated::level::{SNAPSHOT_MERGES, SNAPSHOTS, TEMPORARY_SNAPSHOTS};
 use crate::scheduling::cpu::CpuFeatures;
 
 /// What a snapshot keeps of a disk that goes on being written.
@@ -229,15 +228,6 @@ pub enum SnapshotChange {
 }
 
 impl SnapshotChange {
-    /// The format level that introduced this change.
-    pub(crate) fn level(&self) -> u32 {
-        match self {
-            SnapshotChange::TakeTemporary { .. } => TEMPORARY_SNAPSHOTS,
-            SnapshotChange::Merge(_) => SNAPSHOT_MERGES,
-            _ => SNAPSHOTS,
-        }
-    }
-
     /// Whether it is the owner that says so, and not a person who asks.
     pub fn is_owners(&self) -> bool {
         match self {

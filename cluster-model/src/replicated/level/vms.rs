@@ -1,0 +1,162 @@
+//! The levels of the types that describe VMs, their hardware and their storage.
+
+use super::range::*;
+use super::table::levels;
+use crate::replicated::state::{
+    Boot, Bus, CloudInit, CpuExtras, Desired, Device, Disk, DiskSource, DiskSpec, DrainStrategy,
+    FenceClass, Firmware, HardwareFacts, HardwareRevision, HotplugStep, ImageChange, ImageKind,
+    Keeps, MergeChange, MergeStage, NicModel, NicSpec, OnEnd, OnIsolation, Os, Pc, PowerAction,
+    Qemu, QemuFacts, Quiesce, Readiness, Redirect, SavedMemory, SchedulingPolicy, Snapshot,
+    SnapshotChange, VmChange, VmSpec, Volume,
+};
+use crate::scheduling::cpu::CpuModel;
+
+levels! {
+    enum FenceClass { GidToken = FIRST, Time = FIRST, None = FIRST }
+    struct VmSpec = FIRST {
+        vcpus, memory_mib, boot, nics, priority, failover, on_isolation, on_reboot, on_crash,
+        downtime_max_ms, witness, tags,
+        hot_guest = HOT_GUESTS,
+        migration_transport = TRANSPORTS,
+        cpu_model = CPU_FEATURES,
+        uuid = IDENTITY,
+        scheduling = SCHEDULER,
+    }
+    struct DiskSpec = FIRST {
+        volume, path, size_bytes, source,
+        bus = DISK_BOOTS,
+        slot = IDENTITY,
+        serial = DEVICE_OPTIONS,
+        read_only = DEVICE_OPTIONS,
+    }
+    enum Desired { Running = FIRST, Stopped = FIRST }
+    struct VmChange = FIRST {
+        vcpus, memory_mib, priority, failover, on_reboot, on_crash, downtime_max_ms,
+        hot_guest = HOT_GUESTS,
+        migration_transport = TRANSPORTS,
+        cpu_model = CPU_FEATURES,
+        accept_disks = ASKS_FOR_DISKS,
+    }
+    enum PowerAction {
+        Pause = DAILY_VERBS,
+        Resume = DAILY_VERBS,
+        Reset = DAILY_VERBS,
+        Shutdown = DAILY_VERBS,
+        Reboot = DAILY_VERBS,
+    }
+    enum SnapshotChange {
+        Take { name, keeps } = SNAPSHOTS,
+        TakeTemporary { name } = TEMPORARY_SNAPSHOTS,
+        TakeWithMemory { name } = SNAPSHOTS,
+        Resume { snapshot } = SNAPSHOTS,
+        Resumed { token } = SNAPSHOTS,
+        Delete { snapshot } = SNAPSHOTS,
+        Revert { snapshot } = SNAPSHOTS,
+        Stay = SNAPSHOTS,
+        Made { token, until } = SNAPSHOTS,
+        Kept { token, snapshots, saved, quiesce = GUEST_TIMEOUTS } = SNAPSHOTS,
+        Reverted { token } = SNAPSHOTS,
+        Merge(change) = SNAPSHOT_MERGES,
+    }
+    enum HotplugStep {
+        Prepare = HOTPLUG,
+        Attach { device, defined } = HOTPLUG,
+        Attached = HOTPLUG,
+        Failed { why } = HOTPLUG,
+        Detach { device } = HOTPLUG,
+    }
+    enum ImageChange {
+        Begin { kind, volume, size_bytes, through } = IMAGES,
+        Whole { token, content } = IMAGES,
+        Leave { token, keep } = IMAGES,
+        Delete = IMAGES,
+    }
+    struct QemuFacts = DISK_BOOTS {
+        qemu, machine_types, cpus, firmwares, tpm, vsock,
+        hardware = HARDWARE_REVISIONS,
+    }
+    enum Boot {
+        SelfCheck { working_set_mib, dirty_mib_s } = FIRST,
+        Linux { kernel, initrd, cmdline } = FIRST,
+        Disk(pc) = DISK_BOOTS,
+    }
+    struct NicSpec = FIRST {
+        bridge, mac,
+        vlan = DAILY_VERBS,
+        model = DAILY_VERBS,
+        slot = DAILY_VERBS,
+        mtu = HARDWARE_REVISIONS,
+        link_down = DEVICE_OPTIONS,
+    }
+    enum OnIsolation { Freeze = FIRST, RunUntilFenced = FIRST }
+    enum OnEnd { Restart = FIRST, Stop = FIRST }
+    enum CpuModel { Common = CPU_FEATURES, Host = CPU_FEATURES }
+    struct SchedulingPolicy = SCHEDULER {
+        drain, auto_migrate, preemptible, start_order, ready, ready_delay_s, ready_timeout_s,
+    }
+    enum DiskSource { Blank = FIRST, Image(text) = FIRST, Existing = FIRST }
+    enum Bus { Virtio = DISK_BOOTS, Scsi = DISK_BOOTS, Sata = DISK_BOOTS, Nvram = DISK_BOOTS }
+    enum Keeps { Contents = SNAPSHOTS, Changes = SNAPSHOTS }
+    struct Quiesce = GUEST_TIMEOUTS { first, last, frozen }
+    enum MergeChange {
+        Retire { token, snapshots } = SNAPSHOT_MERGES,
+        Release { token, sealed, closed } = SNAPSHOT_MERGES,
+        Copied { snapshot, remaining } = SNAPSHOT_MERGES,
+    }
+    enum Device { Disk(slot) = HOTPLUG, Nic(slot) = HOTPLUG }
+    enum ImageKind { Disk = IMAGES, Iso = IMAGES, Firmware = IMAGES }
+    struct Volume = REMOTES {
+        id, name, url, uuid, fence, settle_ms, nodes, size_bytes, tls_ca, redirected,
+    }
+    struct Qemu = DISK_BOOTS { version, kvm }
+    enum Firmware { Bios = DISK_BOOTS, Uefi = DISK_BOOTS, UefiSecure = DISK_BOOTS }
+    struct HardwareFacts = HARDWARE_REVISIONS { cpu, uefi_kib, uefi_secure_kib, lacks_hpet }
+    struct Pc = DISK_BOOTS {
+        firmware, firmware_image, cloud_init, os, tpm, local_time, vsock, cdroms, cdrom_first,
+        machine_type, cpu,
+        hardware_revision = HARDWARE_REVISIONS,
+        flash_kib = HARDWARE_REVISIONS,
+        shutdown_timeout_s = GUEST_TIMEOUTS,
+        freeze_timeout_s = GUEST_TIMEOUTS,
+        smbios_serial = DEVICE_OPTIONS,
+    }
+    enum NicModel { Virtio = DAILY_VERBS, E1000e = DAILY_VERBS }
+    enum DrainStrategy {
+        Live = SCHEDULER,
+        WithStorage = SCHEDULER,
+        Shutdown = SCHEDULER,
+        Stay = SCHEDULER,
+    }
+    enum Readiness { Running = SCHEDULER, Agent = SCHEDULER }
+    struct Redirect = REMOTES { through, ticket, since_ms }
+    struct Disk = REMOTES {
+        id, volume, path, size_bytes, made, image, grows_to, grown_under, since, bus, slot, serial,
+        read_only,
+    }
+    struct Snapshot = REMOTES {
+        id, name, keeps, temporary, at_ms, files, disk_bytes, taken, deleted, memory, quiesced,
+        merge, claimed_under,
+    }
+    struct CpuExtras = REMOTES { flags, phys_bits }
+    struct CloudInit = DISK_BOOTS { user_data, network_config }
+    enum Os {
+        Linux = DISK_BOOTS,
+        Windows11 = DISK_BOOTS,
+        Windows2025 = DISK_BOOTS,
+        Other = DISK_BOOTS,
+    }
+    enum HardwareRevision {
+        V1 = HARDWARE_REVISIONS,
+        V2 = HARDWARE_REVISIONS,
+        V3 = HARDWARE_REVISIONS,
+        V4 = HARDWARE_REVISIONS,
+        V5 = HARDWARE_REVISION_5,
+    }
+    struct SavedMemory = REMOTES { hardware, qemu, cpu, qemu_cpu, qemu_cpu_extras }
+    enum MergeStage {
+        Retired = REMOTES,
+        Sealed = REMOTES,
+        Copying { remaining } = REMOTES,
+        Merged = REMOTES,
+    }
+}
