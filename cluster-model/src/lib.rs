@@ -55,6 +55,7 @@ pub use replicated::level::{LEVELS, Levels};
 pub use replicated::limits::parse_mac;
 pub use replicated::rejection::Rejection;
 pub use replicated::reply::{Outcome, Reply};
+pub use replicated::rules::cpu::{CpuFeatures, CpuModel};
 pub use replicated::settings::{
     AdmissionPolicy, BalanceLevel, HotGuest, Settings, SettingsError, Transport,
 };
@@ -67,7 +68,6 @@ pub use replicated::state::{
     PowerRequests, Qemu, QemuFacts, QemuVersion, Readiness, Rule, RuleEffect, SchedulingPolicy,
     Snapshot, SnapshotChange, Vm, VmChange, VmSpec, VmUuid, Volume,
 };
-pub use scheduling::cpu::{CpuFeatures, CpuModel};
 pub use scheduling::fleet::{Fleet, NodeLoad, Observed};
 pub use scheduling::placement::{Choice, PlacementError, Score};
 

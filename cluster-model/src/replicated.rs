@@ -7,6 +7,7 @@ pub mod level;
 pub mod limits;
 pub mod rejection;
 pub mod reply;
+pub(crate) mod rules;
 pub mod settings;
 pub mod state;
 pub(crate) mod text;

@@ -13,7 +13,6 @@ pub mod backoff;
 pub mod balance;
 pub mod capacity;
 pub mod controller;
-pub mod cpu;
 pub mod decision;
 pub mod demand;
 pub mod description;
@@ -22,16 +21,16 @@ pub mod failback;
 pub mod failover;
 pub mod fleet;
 pub mod forecast;
-pub mod memory;
 pub mod moves;
 pub mod observed;
 pub mod placement;
 mod planner;
-pub mod qemu;
 mod repair;
-pub mod requirements;
 mod reserve;
 pub mod rules;
 mod search;
 #[cfg(test)]
 mod tests;
+
+// `apply` depends on these modules, so they cannot change without a level.
+pub use crate::replicated::rules::{cpu, memory, qemu, requirements};

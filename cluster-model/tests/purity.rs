@@ -1,6 +1,9 @@
 //! The pure sources read no clock, file, socket, environment or random number, and start no task; and what is replicated
 //! is computed without floating point, whose results are the compiler's and the processor's own.
 
+#[path = "purity/replay.rs"]
+mod replay;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 

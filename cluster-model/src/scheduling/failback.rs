@@ -11,14 +11,11 @@
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Reverse;
-
 use crate::ids::NodeId;
 use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{
-    ClusterState, Desired, DrainStrategy, Failback, Key, MigrationCause, Vm,
-};
+pub use crate::replicated::rules::failback::away;
+use crate::replicated::state::{ClusterState, DrainStrategy, Failback, MigrationCause, Vm};
 use crate::scheduling::drain::{Method, PlannedMachine, Step, ahead_max};
 use crate::scheduling::failover::Intentions;
 use crate::scheduling::fleet::{Count, Fleet, Item, Observed};
@@ -27,23 +24,6 @@ use crate::scheduling::moves::{self, not_live, not_now};
 use crate::scheduling::placement::takes_machines;
 
 const RULE: &str = "failback: return to the node that it was drained from";
-
-/// The machines that are to return to a node and are not back yet, the important ones first. One that stopped,
-/// is held, or that a person moved is not among them.
-pub fn away<'s>(state: &'s ClusterState, failback: &Failback) -> Vec<&'s Vm> {
-    let mut away: Vec<&Vm> = state
-        .vms
-        .with(Key::Home(failback.node))
-        .filter(|vm| {
-            vm.ownership.owner != Some(failback.node)
-                && vm.desired == Desired::Running
-                && vm.held.is_none()
-                && !failback.stays.contains_key(&vm.id)
-        })
-        .collect();
-    away.sort_by_key(|vm| (Reverse(vm.spec.priority), vm.id));
-    away
-}
 
 /// The next steps of every fail-back that is under way.
 pub fn next(state: &ClusterState, observed: &Observed) -> Vec<Command> {

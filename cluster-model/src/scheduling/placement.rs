@@ -5,24 +5,20 @@ mod tests;
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
-use std::iter::{once, once_with};
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{MigrationId, Name, NodeId, VmId};
+use crate::ids::{MigrationId, NodeId, VmId};
 use crate::replicated::event::{Why, counted};
-use crate::replicated::level::{HARDWARE_REVISIONS, SCHEDULER};
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{ClusterState, Desired, Disk, Node, NodeRole, RuleEffect, Vm};
-use crate::replicated::text::text;
-use crate::scheduling::cpu::{CpuFeatures, CpuModel};
-use crate::scheduling::fleet::{Fleet, Item, permille};
-use crate::scheduling::qemu;
-pub use crate::scheduling::requirements::{Check, compatible, on_networks, takes_machines};
-use crate::scheduling::requirements::{
-    passage, requirements, snapshots_can_follow, takes_machines_at,
+pub use crate::replicated::rules::placement::{
+    applies, forbidding_rule, may_run, preflight, told_of_cpu,
 };
-use crate::scheduling::rules;
+use crate::replicated::rules::placement::{binds_affinity, check_room, check_rule};
+pub use crate::replicated::rules::requirements::{Check, compatible, on_networks, takes_machines};
+use crate::replicated::rules::requirements::{requirements, snapshots_can_follow};
+use crate::replicated::state::{ClusterState, Node, Vm};
+use crate::scheduling::fleet::{Fleet, Item, permille};
 use crate::storage::migration::StorageMove;
 
 // Names in earlier releases.
@@ -37,198 +33,7 @@ const CROWDED_PERMILLE: u16 = 800;
 /// Fills within one step of this, thousandths, are alike, so that smaller matters decide between them.
 const FILL_STEP_PERMILLE: u16 = 50;
 
-/// All that has to be so for a running machine to move, each thing only looked at when it is asked for.
-pub fn preflight(
-    state: &ClusterState,
-    vm: &Vm,
-    source: &Node,
-    destination: &Node,
-) -> impl Iterator<Item = Check> {
-    let (id, to) = (vm.id, destination.id);
-    let running = match vm.desired {
-        // Its disks may go to other volumes there.
-        _ if source.id == to && vm.disks_made() => Err(Rejection::SameNode { vm: id, node: to }),
-        Desired::Running => Ok(()),
-        Desired::Stopped => Err(Rejection::NotDesired { vm: id }),
-    };
-    let whole = match &vm.remainder {
-        None => Ok(()),
-        Some(left) => Err(Rejection::NodeUnfit {
-            node: source.id,
-            reason: text!(
-                state.level,
-                "it is still receiving the memory of {vm} from {source}; wait until post-copy has finished",
-                vm = vm.name,
-                source = state.node_label(left.with)
-            ),
-        }),
-    };
-    let snapshots = match vm.saving() {
-        Some(_) => Err(Rejection::Saving { vm: id }),
-        None => snapshots_can_follow(state, vm),
-    };
-    once(("running", running))
-        .chain(once(("memory", whole)))
-        .chain(once(("snapshots", snapshots)))
-        .chain(once_with(move || {
-            ("destination", takes_machines_at(state.level, destination))
-        }))
-        .chain(passage(state.level, vm, source, destination))
-        .chain(constraints_now(
-            state,
-            vm,
-            destination,
-            binds_affinity(state),
-        ))
-}
-
-/// Whether a check of [`preflight`] applies to a move. One in place starts no second monitor, and needs no room for it.
-pub fn applies(check: &str, storage: Option<&StorageMove>) -> bool {
-    check != "room" || !storage.is_some_and(|storage| storage.in_place)
-}
-
-/// The nodes that may ever run a machine with these disks. Others' machines forbid a node for a time; its own rules do so for good.
-pub(crate) fn possible_owners<'s>(
-    state: &'s ClusterState,
-    vm: VmId,
-    disks: &[Disk],
-) -> impl Iterator<Item = &'s Node> + use<'s> {
-    let tags = state
-        .vms
-        .get(&vm)
-        .map_or(const { &BTreeSet::new() }, |vm| &vm.spec.tags);
-    let owners: Vec<_> = (state.rules.values().map(|rule| rule.terms()))
-        .filter(|terms| terms.effect == RuleEffect::Nodes && !terms.soft && terms.covers(vm, tags))
-        .collect();
-    let volumes = disks.iter().map(|disk| state.volumes.get(&disk.volume));
-    let volumes: Vec<_> = volumes.collect();
-    state.nodes.values().filter(move |node| {
-        node.role != NodeRole::Witness
-            && owners
-                .iter()
-                .all(|terms| rules::selects(state, terms, node.id))
-            && volumes
-                .iter()
-                .all(|volume| volume.is_some_and(|volume| volume.reaches(node.id)))
-    })
-}
-
-/// What the guest of a machine that starts on `node` is told of its processor: [`Vm::cpu`] and [`Vm::qemu_cpu`].
-pub fn told_of_cpu(state: &ClusterState, vm: &Vm, node: &Node) -> (CpuFeatures, Option<String>) {
-    if let Some(saved) = vm.resumed().and_then(|known| known.memory.as_ref()) {
-        return (saved.cpu.clone(), saved.qemu_cpu.clone());
-    }
-    let own = node.facts.cpu_features.clone();
-    let others = possible_owners(state, vm.id, &vm.disks);
-    let others = others.filter(|other| other.facts.cpu_vendor == node.facts.cpu_vendor);
-    if vm.pc().is_some() {
-        let by_kvm = node.facts.qemu.as_ref().is_some_and(|facts| facts.qemu.kvm);
-        return match qemu::cpu_of(vm, node, others) {
-            None if by_kvm => (own, None),
-            model => (CpuFeatures::default(), model),
-        };
-    }
-    let told = match vm.spec.cpu_model {
-        CpuModel::Host => own,
-        CpuModel::Common => others.fold(own, |common, other| {
-            common.common(&other.facts.cpu_features)
-        }),
-    };
-    match state.level >= HARDWARE_REVISIONS {
-        true => (told.without_nesting(), None),
-        false => (told, None),
-    }
-}
-
-/// Whether an affinity rule keeps a VM from migrating away from the others.
-///
-/// The members of a group migrate one after another, so from level 3 it does not. The caller must queue
-/// the whole group, and the scheduler reunites a group that a failure has split.
-fn binds_affinity(state: &ClusterState) -> bool {
-    state.level < SCHEDULER
-}
-
-fn check_rule(rule: Option<&Name>, vm: &Vm, node: &Node) -> Result<(), Rejection> {
-    rule.map_or(Ok(()), |rule| {
-        Err(Rejection::RuleForbids {
-            rule: rule.clone(),
-            vm: vm.id,
-            node: node.id,
-        })
-    })
-}
-
-/// `free` returns the node's free memory and vCPUs.
-fn check_room(
-    state: &ClusterState,
-    vm: &Vm,
-    node: &Node,
-    free: impl FnOnce() -> (u64, u64),
-) -> Result<(), Rejection> {
-    // A VM is not counted twice on its own node, unless a storage move runs a second monitor there.
-    if vm.ownership.owner == Some(node.id) && vm.disks_made() {
-        return Ok(());
-    }
-    let (memory_mib, vcpus) = free();
-    let needs = [
-        ("memory (MiB)", state.footprint_mib(vm), memory_mib),
-        ("virtual processors", u64::from(vm.spec.vcpus), vcpus),
-    ];
-    let short = needs.into_iter().find(|(_, needs, free)| needs > free);
-    short.map_or(Ok(()), |(what, needs, free)| {
-        Err(Rejection::NoRoom {
-            node: node.id,
-            what: what.into(),
-            needs,
-            free,
-        })
-    })
-}
-
-/// Requirements, rules and capacity, according to the log alone.
-fn constraints_now(
-    state: &ClusterState,
-    vm: &Vm,
-    node: &Node,
-    with_affinity: bool,
-) -> impl Iterator<Item = Check> {
-    let rule = move || {
-        check_rule(
-            rules::forbidding(state, vm, node.id, with_affinity),
-            vm,
-            node,
-        )
-    };
-    let free = move || {
-        let (memory_mib, vcpus) = state.committed(node.id);
-        let settings = &state.settings;
-        let offered_mib = node
-            .facts
-            .memory_mib
-            .saturating_sub(settings.memory_reserve_mib);
-        let offered_vcpus = u64::from(node.facts.cpus) * u64::from(settings.cpu_overcommit);
-        (
-            offered_mib.saturating_sub(memory_mib),
-            offered_vcpus.saturating_sub(vcpus),
-        )
-    };
-    requirements(state, vm, node, |_| false)
-        .chain(once_with(move || ("rules", rule())))
-        .chain(once_with(move || {
-            ("room", check_room(state, vm, node, free))
-        }))
-}
-
-/// Whether `vm` may run on `node`: duty, volumes, rules and room, counting what runs there now.
-///
-/// # Errors
-/// The first constraint that forbids it.
-pub fn may_run(state: &ClusterState, vm: &Vm, node: &Node) -> Result<(), Rejection> {
-    takes_machines_at(state.level, node)?;
-    constraints_now(state, vm, node, true).try_for_each(|(_, result)| result)
-}
-
-/// The same in a plan: counts what the plan has promised, and which volumes nodes report as unreachable.
+/// [`may_run`] in a plan: counts what the plan has promised, and which volumes nodes report as unreachable.
 ///
 /// # Errors
 /// The first constraint that forbids it.
@@ -260,13 +65,6 @@ fn constraints_in(
     check_room(fleet.state, vm, node, || {
         (fleet.memory_free_mib(node), fleet.vcpus_free(node))
     })
-}
-
-/// The hard rule that keeps `vm` off `node`, if there is one.
-///
-/// An affinity rule forbids a node only while another of its VMs runs elsewhere and none runs there.
-pub fn forbidding_rule<'s>(state: &'s ClusterState, vm: &Vm, node: NodeId) -> Option<&'s Name> {
-    rules::forbidding(state, vm, node, true)
 }
 
 /// Orders the hosts that can take an item; smaller is better.

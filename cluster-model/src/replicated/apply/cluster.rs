@@ -342,7 +342,7 @@ impl ClusterState {
         if to == crate::replicated::level::LOSSLESS_RECOVERY && self.last_recovery().is_some() {
             self.distrust_disk_sizes();
         }
-        if to == crate::scheduling::memory::OVERHEAD_LEVEL {
+        if to == crate::replicated::rules::memory::OVERHEAD_LEVEL {
             self.overhead_since = Some(entry.index);
         }
         self.note(

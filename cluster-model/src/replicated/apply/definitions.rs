@@ -20,12 +20,12 @@ use crate::replicated::event::{Object, Severity};
 use crate::replicated::level::{PENDING_DISKS_FOLLOW, SNAPSHOT_MERGES};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
+use crate::replicated::rules::placement;
 use crate::replicated::state::{
     ClusterState, Definition, Disk, DiskSpec, HardwareRevision, LEFTOVERS_MAX, OwnershipCause, Vm,
     VmSpec, own_ending,
 };
 use crate::replicated::text::text;
-use crate::scheduling::placement;
 
 fn are_same_disks(one: &[Disk], other: &[Disk]) -> bool {
     one.iter()

@@ -7,9 +7,9 @@ use crate::ids::{NodeId, VmId};
 use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
+use crate::replicated::rules::failback::away;
 use crate::replicated::state::{ClusterState, Failback, Key};
 use crate::replicated::text::text;
-use crate::scheduling::failback::away;
 
 impl ClusterState {
     pub(super) fn begin_failback(

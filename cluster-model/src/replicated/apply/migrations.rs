@@ -7,6 +7,7 @@ use crate::replicated::event::{Object, Severity, Why};
 use crate::replicated::level::TRANSPORTS;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
+use crate::replicated::rules::placement;
 use crate::replicated::state::remotes::ExportState;
 use crate::replicated::state::{
     ClusterState, ENDED_MIGRATIONS_MAX, Liveness, Migration, MigrationCause, MigrationOptions,
@@ -14,7 +15,6 @@ use crate::replicated::state::{
 };
 use crate::replicated::text::text;
 use crate::safeguards::Safeguard;
-use crate::scheduling::placement;
 use crate::storage::migration::StorageMove;
 use crate::{RENEWALS_MAX, SUMMARY_BYTES_MAX};
 

@@ -5,13 +5,13 @@ use crate::ids::{DiskId, LogIndex, Name, Token, VmId};
 use crate::replicated::level::IDENTITY;
 use crate::replicated::limits::{self, NVRAM_BYTES, VLANS};
 use crate::replicated::rejection::Rejection;
+use crate::replicated::rules::{placement, qemu};
 use crate::replicated::state::{
     Boot, Bus, ClusterState, DEVICE_DISK, Definition, Disk, DiskSource, DiskSpec, FenceClass,
     HardwareRevision, ImageKind, Key, Leftover, NicModel, NicSpec, OnIsolation, Pc, Vm, VmSpec,
     Volume, own_file,
 };
 use crate::replicated::text::text;
-use crate::scheduling::{placement, qemu};
 
 impl ClusterState {
     /// The records of a machine, new or known, that the entry `index` asks to be so.

@@ -11,14 +11,14 @@ use crate::replicated::level::IDENTITY;
 use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
+use crate::replicated::rules::placement;
+use crate::replicated::rules::qemu;
 use crate::replicated::state::{
     Boot, ClusterState, Definition, Desired, DiskSpec, LEFTOVERS_MAX, MigrationState, OnEnd,
     Ownership, OwnershipCause, Vm, VmChange, VmSpec,
 };
 use crate::replicated::text::text;
 use crate::safeguards::Safeguard;
-use crate::scheduling::placement;
-use crate::scheduling::qemu;
 
 /// Machines in a cluster at most.
 pub(super) const VMS_MAX: usize = 100_000;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{Call, Sha256};
 use crate::ids::{MigrationId, Name, NodeId, SnapshotId, Token, VmId, VolumeId};
+use crate::replicated::rules::cpu::CpuFeatures;
 use crate::replicated::settings::Transport;
 use crate::replicated::state::remotes::{
     Allowance, Birth, ClusterIdentity, MoveKey, Target, VolumeOwner,
@@ -13,7 +14,6 @@ use crate::replicated::state::remotes::{
 use crate::replicated::state::{
     CpuExtras, Disk, MigrationCause, MigrationOptions, Node, Snapshot, VmSpec, VmUuid, Volume,
 };
-use crate::scheduling::cpu::CpuFeatures;
 
 /// A change that concerns another cluster. `cluster` is always that cluster's ID.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -8,8 +8,8 @@ use crate::ids::{
     DiskId, Incarnation, LogIndex, MigrationId, Name, NodeId, OperationId, RequestId, SnapshotId,
     Token, VmId, VolumeId,
 };
+use crate::replicated::rules::cpu::CpuFeatures;
 use crate::replicated::state::{QemuVersion, VmUuid};
-use crate::scheduling::cpu::CpuFeatures;
 
 /// A part of a log entry.
 pub(super) trait Leveled {

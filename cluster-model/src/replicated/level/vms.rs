@@ -2,6 +2,7 @@
 
 use super::range::*;
 use super::table::levels;
+use crate::replicated::rules::cpu::CpuModel;
 use crate::replicated::state::{
     Boot, Bus, CloudInit, CpuExtras, Desired, Device, Disk, DiskSource, DiskSpec, DrainStrategy,
     FenceClass, Firmware, HardwareFacts, HardwareRevision, HotplugStep, ImageChange, ImageKind,
@@ -9,7 +10,6 @@ use crate::replicated::state::{
     Qemu, QemuFacts, Quiesce, Readiness, Redirect, SavedMemory, SchedulingPolicy, Snapshot,
     SnapshotChange, VmChange, VmSpec, Volume,
 };
-use crate::scheduling::cpu::CpuModel;
 
 levels! {
     enum FenceClass { GidToken = FIRST, Time = FIRST, None = FIRST }

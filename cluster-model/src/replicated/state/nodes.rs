@@ -8,8 +8,8 @@ use crate::ids::{Incarnation, LogIndex, Name, NodeId, NodeRole};
 use crate::replicated::level::{
     CPU_FEATURES, DISK_BOOTS, HARDWARE_REVISIONS, Levels, MIGRATION_SUPPORT, TRANSPORTS,
 };
+use crate::replicated::rules::cpu::CpuFeatures;
 use crate::replicated::settings::Transport;
-use crate::scheduling::cpu::CpuFeatures;
 
 /// Whether the log counts a node among the living.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use super::Disk;
 use super::hardware::CpuExtras;
 use super::pc::{Qemu, is_default};
 use crate::ids::{LogIndex, Name, SnapshotId, Token};
-use crate::scheduling::cpu::CpuFeatures;
+use crate::replicated::rules::cpu::CpuFeatures;
 
 /// What a snapshot keeps of a disk that goes on being written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

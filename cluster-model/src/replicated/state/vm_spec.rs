@@ -17,8 +17,8 @@ use crate::cluster::recovery::UnknownTokens;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, SnapshotId, Token, VmId, VolumeId};
 use crate::ownership::fencing::Unfenced;
 use crate::replicated::event::Event;
+use crate::replicated::rules::cpu::{CpuFeatures, CpuModel};
 use crate::replicated::settings::{HotGuest, Transport};
-use crate::scheduling::cpu::{CpuFeatures, CpuModel};
 
 /// A network interface of a machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use super::*;
 use crate::ids::{MigrationId, VmId};
 use crate::migration::queue;
 use crate::replicated::event::Object;
-use crate::replicated::state::Duty;
+use crate::replicated::state::{Desired, Duty};
 use crate::scheduling::drain::AHEAD_MAX;
 use crate::scheduling::fleet::NodeLoad;
 use crate::testing::{World, spec};

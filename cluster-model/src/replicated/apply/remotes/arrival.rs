@@ -13,11 +13,11 @@ use super::refuse;
 use crate::ids::{DiskId, LogIndex, NodeId, Token, VmId, VolumeId};
 use crate::replicated::command::remote::Offer;
 use crate::replicated::rejection::Rejection;
+use crate::replicated::rules::{placement, requirements};
 use crate::replicated::state::remotes::Allowance;
 use crate::replicated::state::{
     ClusterState, Definition, Desired, Key, Node, NodeRole, PowerRequests, Vm,
 };
-use crate::scheduling::placement;
 
 /// The refusals of this many nodes are reported.
 const REFUSALS_MAX: usize = 4;
@@ -267,8 +267,8 @@ impl Importer<'_> {
             result => result?,
         }
         if self.offer.is_live {
-            placement::compatible(&arrival.vm, source, node)?;
-            placement::on_networks(state, &[node.id])?;
+            requirements::compatible(&arrival.vm, source, node)?;
+            requirements::on_networks(state, &[node.id])?;
         }
         Ok(arrival)
     }

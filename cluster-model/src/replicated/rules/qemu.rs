@@ -8,11 +8,11 @@ mod tests;
 
 use crate::replicated::level::LEVELS;
 use crate::replicated::limits::XAPIC_VCPUS_MAX;
+use crate::replicated::rules::cpu::CpuModel;
 use crate::replicated::state::{
     CpuExtras, Firmware, HardwareRevision, Node, Pc, Qemu, QemuFacts, QemuVersion, Vm,
 };
 use crate::replicated::text::text;
-use crate::scheduling::cpu::CpuModel;
 
 /// Before it, a QEMU that emulates the processor loses pages of a guest that it sends (QEMU's commit 03bfc2188f).
 const EMULATED_MOVES_FROM: QemuVersion = QemuVersion(9, 0);

@@ -8,9 +8,9 @@ use crate::ids::{NodeId, VolumeId};
 use crate::replicated::level::{HARDWARE_REVISIONS, LEVELS};
 use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
+use crate::replicated::rules::qemu;
 use crate::replicated::state::{ClusterState, Duty, Liveness, Node, NodeRole, Vm};
 use crate::replicated::text::text;
-use crate::scheduling::qemu;
 
 /// Whether a node takes machines at all.
 ///
@@ -133,7 +133,7 @@ pub fn compatible(vm: &Vm, source: &Node, destination: &Node) -> Result<(), Reje
 }
 
 /// The checks of a node's hardware, software, storage and networks, evaluated lazily.
-pub(super) fn requirements(
+pub(crate) fn requirements(
     state: &ClusterState,
     vm: &Vm,
     node: &Node,
@@ -195,7 +195,7 @@ pub(super) fn requirements(
 }
 
 /// Whether a VM's snapshots can follow the disks that move. `along` is the result of [`ClusterState::along`].
-pub(super) fn snapshots_can_follow(state: &ClusterState, along: &Vm) -> Result<(), Rejection> {
+pub(crate) fn snapshots_can_follow(state: &ClusterState, along: &Vm) -> Result<(), Rejection> {
     match along.disks_made() {
         true => Ok(()),
         false => state.check_snapshots_can_move(along),
