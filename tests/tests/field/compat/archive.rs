@@ -16,6 +16,8 @@ const ARCHIVE: &str = "cluster.tar.zst";
 const MANIFEST: &str = "manifest.json";
 const EXPORT: &str = "nfs/export";
 const CLUSTER_BACKUP: &str = "cluster.backup";
+/// The cluster's three nodes, and the only node of its remote.
+const STORED_NODES: [&str; 4] = ["n1", "n2", "n3", "n5"];
 /// The durable parts of a node's data directory.
 const NODE_FILES: [&str; 5] = ["node.json", "age.json", "trust", "raft", "backups"];
 
@@ -43,7 +45,7 @@ pub fn pack(release: &Release, folder: &Path, variables: Variables) -> anyhow::R
     encoder.long_distance_matching(true)?;
     encoder.window_log(26)?;
     let mut archive = tar::Builder::new(encoder);
-    let nodes = ["n1", "n2", "n3"].map(|node| NODE_FILES.map(|file| Path::new(node).join(file)));
+    let nodes = STORED_NODES.map(|node| NODE_FILES.map(|file| Path::new(node).join(file)));
     let shared = [MANIFEST, EXPORT, CLUSTER_BACKUP, "vm-backups", "config"].map(PathBuf::from);
     let parts = shared.into_iter().chain(nodes.concat());
     for part in parts.filter(|part| folder.join(part).exists()) {

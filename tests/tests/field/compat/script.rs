@@ -29,7 +29,7 @@ const DAY_NS: i64 = 86_400_000_000_000;
 
 pub type Variables = BTreeMap<String, String>;
 
-/// A cluster of up to four nodes and the state of the script that drives it.
+/// Up to five nodes, and the state of the script that drives them.
 pub struct Session {
     pub cluster: TestCluster,
     pub variables: Variables,
@@ -48,7 +48,7 @@ impl Session {
             Some(old) => Programs(old.to_owned()),
             None => Programs::current()?,
         };
-        let names = ["nfs", "n1", "n2", "n3", "n4"];
+        let names = ["nfs", "n1", "n2", "n3", "n4", "n5"];
         let clock = folder.path().join("clock");
         proto::clock::write_shifts(&clock, 0, 0)?;
         let plan = Plan {
@@ -68,7 +68,7 @@ impl Session {
             pid: 0,
         };
         let local = LocalCluster {
-            nodes: (1..=4).map(|number| member(number, API_PORT)).collect(),
+            nodes: (1..=5).map(|number| member(number, API_PORT)).collect(),
             nfs: member(0, NFS_PORT),
             plan,
             access_token: None,
@@ -149,6 +149,7 @@ impl Session {
                 let hash = proto::tls::sha256(&fs::read(self.folder().join(file))?);
                 self.bind(name, cluster_model::Sha256(hash).to_string())?;
             }
+            ["@mkdir", directory] => fs::create_dir(self.folder().join(directory))?,
             ["@write", file, content] => {
                 clusterctl::private_file::write(&self.folder().join(file), content.as_bytes())?
             }

@@ -1,10 +1,12 @@
-//! Upgrades a cluster with running guests from the last release, one node at a time, as docs/upgrade.md describes.
+//! Upgrades a cluster with running guests from a release, one node at a time, as docs/upgrade.md describes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, ensure};
-use proto::admin::{MigrationState, NodeState};
+use anyhow::{Context, bail, ensure};
+use cluster_model::replicated::level::IN_PLACE_MOVES;
+use cluster_model::replicated::state::HardwareRevision;
+use proto::admin::{MigrationState, NodeState, vm_spec};
 use tests::cluster::{Machine, Setup, TestCluster};
 use tests::pc::WORKER_DISK;
 
@@ -18,7 +20,7 @@ const PC: &str = "pc";
 const BUILTIN: &str = "builtin";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs QEMU and the programs of the last release: cargo xtask upgrade"]
+#[ignore = "needs QEMU and the programs of a release: cargo xtask upgrade"]
 async fn a_rolling_upgrade_keeps_guests_running_and_migrating() -> anyhow::Result<()> {
     let old = PathBuf::from(
         std::env::var_os("BATON_OLD_PROGRAMS").context("BATON_OLD_PROGRAMS is not set")?,
@@ -45,17 +47,17 @@ async fn a_rolling_upgrade_keeps_guests_running_and_migrating() -> anyhow::Resul
         .create_on(&Machine::small("moved"), Some("n3"))
         .await?;
     guests_work(&cluster).await?;
+    let old_level = level(&cluster).await?;
+    let old_revision = hardware_revision(&cluster).await?;
 
     // A mixed cluster migrates in both directions and cannot be finalized.
     install(&mut cluster, "n2", &new).await?;
     let early = cluster
         .ctl_at("n2", &["-y", "cluster", "upgrade", "finalize"])
         .await?;
-    ensure!(
-        level(&cluster).await? < cluster_model::LEVELS.newest,
-        "{early:?}"
-    );
-    let new_hardware = ["vm", "set", PC, "--hardware-revision", "2"];
+    ensure!(level(&cluster).await? == old_level, "{early:?}");
+    let newest = HardwareRevision::NEWEST.to_string();
+    let new_hardware = ["vm", "set", PC, "--hardware-revision", &newest];
     let refused = cluster.ctl_at("n2", &new_hardware).await?;
     ensure!(refused.refuses_with(&["E-LEVEL"]), "{refused:?}");
     migrate(&cluster, "n2", &new).await?;
@@ -76,8 +78,8 @@ async fn a_rolling_upgrade_keeps_guests_running_and_migrating() -> anyhow::Resul
     let folder = tempfile::tempdir()?;
     let add = format!("volume add own dir:{} --nodes n3", folder.path().display());
     cluster.does(&add).await?;
-    // The first move replaces the old monitor, which cannot move disks in place.
-    for (volume, in_place) in [("own", false), ("vol-a", true)] {
+    // If the old monitor cannot move disks in place, the first move replaces it.
+    for (volume, in_place) in [("own", old_level >= IN_PLACE_MOVES), ("vol-a", true)] {
         let line = format!("vm move-storage moved --to-volume {volume}");
         let said = cluster.does(&line).await?;
         ensure!(said.contains("no memory copied") == in_place, "{said}");
@@ -94,7 +96,7 @@ async fn a_rolling_upgrade_keeps_guests_running_and_migrating() -> anyhow::Resul
         "figure: 5 daemon replacements and 4 migrations; longest pause of the QEMU guest: {} ms",
         before.gap_ms
     );
-    ensure!(cluster.does("vm show pc").await?.contains("revision 1"));
+    ensure!(hardware_revision(&cluster).await? == old_revision);
     cluster.does("vm stop pc").await?;
     cluster.ctl(&new_hardware).await?.ended(0)?;
     cluster.does("vm start pc").await?;
@@ -165,6 +167,14 @@ async fn guests_work(cluster: &TestCluster) -> anyhow::Result<()> {
         "{BUILTIN} rebooted"
     );
     Ok(())
+}
+
+/// The QEMU guest's hardware revision. Releases below level 3 report none, which means revision 1.
+async fn hardware_revision(cluster: &TestCluster) -> anyhow::Result<u32> {
+    match cluster.vm(PC).await?.spec.and_then(|spec| spec.boot) {
+        Some(vm_spec::Boot::Disk(boot)) => Ok(boot.hardware_revision.unwrap_or(1)),
+        other => bail!("{PC} does not boot from a disk: {other:?}"),
+    }
 }
 
 async fn level(cluster: &TestCluster) -> anyhow::Result<u32> {
