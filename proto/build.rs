@@ -44,7 +44,7 @@ const WRITTEN: [&str; 12] = [
 ];
 
 /// Fields of those messages that JSON omits when unset, so that older releases can read the file.
-const OMITTED_IF_UNSET: [&str; 21] = [
+const OMITTED_IF_UNSET: &[&str] = &[
     "VmSpec.scheduling",
     "SchedulingPolicy.drain",
     "SchedulingPolicy.auto_migrate",
@@ -57,6 +57,8 @@ const OMITTED_IF_UNSET: [&str; 21] = [
     "DiskSpec.slot",
     "VmSpec.os_defaults",
     "VmSpec.uuid",
+    "DiskBoot.cpu_flags",
+    "DiskBoot.nested",
     "DiskBoot.hardware_revision",
     "DiskBoot.flash_kib",
     "DiskBoot.shutdown_timeout_s",

@@ -6,6 +6,7 @@ pub mod balance;
 pub mod capacity;
 pub mod cluster;
 pub mod context;
+pub(crate) mod cpu;
 pub mod dev;
 pub mod events;
 pub mod explain;

@@ -38,8 +38,8 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use client::{CliError, Connection, Endpoint, exit};
 use commands::{
-    audit, backup, balance, capacity, cluster, context, dev, events, explain, ha, image, lease,
-    migration, network, node, operation, plan, rule, token, ui, vm, volume, why,
+    audit, backup, balance, capacity, cluster, context, cpu, dev, events, explain, ha, image,
+    lease, migration, network, node, operation, plan, rule, token, ui, vm, volume, why,
 };
 use contexts::{Contexts, Given};
 use output::Format;
@@ -197,6 +197,8 @@ enum Command {
     Ha(ha::Command),
     /// Show how many more VMs of a size fit in the cluster.
     Capacity(capacity::Args),
+    /// Show the CPU that VMs get, and preview adding or removing hosts.
+    Cpu(cpu::Args),
     /// Run the scheduler offline, on an exported cluster.
     Plan(plan::Args),
     /// Manage access tokens.
@@ -478,6 +480,7 @@ async fn run(args: Args, output: Format) -> Result<ExitCode, CliError> {
         Command::Balance(command) => balance::run(c, command).await,
         Command::Ha(command) => ha::run(c, command).await,
         Command::Capacity(args) => capacity::run(c, args).await,
+        Command::Cpu(args) => cpu::run(c, args).await,
         Command::Plan(args) => plan::run(c, args).await,
         Command::Token(command) => token::run(c, command).await,
         Command::Context(command) => context::run(c, command).await,

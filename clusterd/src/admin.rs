@@ -9,6 +9,7 @@ mod backend;
 mod backups;
 mod bridges;
 mod cluster;
+mod cpus;
 mod definitions;
 mod discovery;
 mod disk_parts;

@@ -13,6 +13,7 @@ pub mod answer;
 pub mod bridges;
 pub mod confinement;
 mod finding;
+mod guest_cpu;
 pub mod host;
 pub mod join;
 mod kvm;

@@ -43,7 +43,7 @@ struct Cli {
     #[arg(long, exclusive = true, num_args = 2, value_names = ["PROGRAM", "ACCELERATOR"])]
     qemu_facts: Vec<String>,
     /// Start a QEMU binary with the hardware of each guest profile, print the failures as JSON, and exit.
-    #[arg(long, exclusive = true, num_args = 2, value_names = ["PROGRAM", "ACCELERATOR"])]
+    #[arg(long, exclusive = true, num_args = 2..=3, value_names = ["PROGRAM", "ACCELERATOR", "CPU"])]
     qemu_probe: Vec<String>,
     /// Create the tap of a NIC, given as JSON, pass it to a running monitor, and exit.
     #[arg(long, exclusive = true, num_args = 3, value_names = ["CONFIG", "CONTROL", "NIC"])]
@@ -75,8 +75,13 @@ fn main() -> ExitCode {
     }
     confine::close_inherited();
     let cli = Cli::parse();
-    if let [program, accelerator] = &cli.qemu_probe[..] {
-        let failures = probe::failures(program.as_ref(), accelerator == "kvm");
+    if let [program, accelerator, cpu @ ..] = &cli.qemu_probe[..] {
+        let cpu = cpu
+            .first()
+            .map_or(Ok(None), |cpu| serde_json::from_str(cpu));
+        let failures = cpu
+            .map_err(Into::into)
+            .and_then(|cpu| probe::failures_with_cpu(program.as_ref(), accelerator == "kvm", cpu));
         return print(failures.map(|failures| serde_json::json!(failures)));
     }
     if let [config, control, nic] = &cli.pass_tap[..] {

@@ -84,9 +84,14 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
         Command::Set { settings } => {
             let (settings, names) = parse_settings(&settings).map_err(CliError::Local)?;
-            let reply = c
-                .connect()
-                .await?
+            let mut connection = c.connect().await?;
+            if names
+                .iter()
+                .any(|name| name.starts_with("cpu_baseline") || name == "allow_emulation")
+            {
+                super::cpu::require_level(&mut connection).await?;
+            }
+            let reply = connection
                 .api
                 .settings_set(SettingsSetRequest {
                     change: c.change(),

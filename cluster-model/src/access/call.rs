@@ -192,6 +192,8 @@ calls! {
     TrustAdd:        Admin,    Cluster, Changes;
     TrustList:       Viewer,   Look,    Reads;
     TrustRemove:     Admin,    Cluster, Changes;
+
+    CpuReport:       Viewer,   Cluster, Reads;
 }
 
 impl Call {

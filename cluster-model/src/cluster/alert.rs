@@ -9,12 +9,12 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::quorum;
+use crate::cluster::{cpu_report, quorum};
 use crate::ids::{NodeId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::event::{AlertKind, counted};
 use crate::replicated::state::{
-    ClusterState, Desired, Duty, Key, Liveness, Node, NodeRole, Volume,
+    ClusterState, Desired, Duty, Key, Liveness, NicModel, Node, NodeRole, Vm, Volume,
 };
 use crate::scheduling::fleet::Observed;
 
@@ -277,6 +277,9 @@ pub fn of_state(state: &ClusterState) -> Vec<Shown> {
             Liveness::Joining | Liveness::Up => {}
         }
     }
+    for (kind, says) in of_hardware(state) {
+        say(kind, says);
+    }
     if let Some(disarmed) = &state.scheduling.disarmed {
         let says = format!(
             "failover was disarmed by {}; to arm it: clusterctl ha arm",
@@ -344,6 +347,38 @@ pub fn of_state(state: &ClusterState) -> Vec<Shown> {
         .count();
     shown.splice(nodes..nodes, written);
     shown
+}
+
+/// The alerts for nodes that cannot run VMs as the others do.
+fn of_hardware(state: &ClusterState) -> Vec<(&'static str, String)> {
+    let mut alerts = Vec::new();
+    for node in state.nodes.values() {
+        let name = &node.name;
+        if state.lacks_kvm(node) {
+            alerts.push(("kvm-missing", format!(
+                "node {name} does not use KVM and accepts no VMs; enable VT-x or AMD-V, check qemu-accel in its clusterd.toml, and restart clusterd"
+            )));
+        }
+        let has_virtio_nic = |vm: &Vm| {
+            vm.pc().is_some() && vm.spec.nics.iter().any(|nic| nic.model == NicModel::Virtio)
+        };
+        if node
+            .facts
+            .qemu
+            .as_ref()
+            .is_some_and(|facts| facts.hardware.lacks_vhost_net)
+            && state.owned_by(node.id).any(has_virtio_nic)
+        {
+            alerts.push(("vhost-net-missing", format!(
+                "node {name} cannot open /dev/vhost-net, so its VMs have slower networking; run `modprobe vhost_net` there, restart clusterd, and migrate or restart the VMs"
+            )));
+        }
+    }
+    alerts.extend(cpu_report::below_baseline(state).map(|(node, lacks)| {
+        let (name, lacks) = (&node.name, lacks.join(", "));
+        ("cpu-baseline", format!("node {name} accepts no VMs that use the CPU baseline, because it lacks {lacks}; see: clusterctl cpu"))
+    }));
+    alerts
 }
 
 /// Through whom a node reaches a volume.

@@ -37,6 +37,12 @@ impl ClusterState {
         let images =
             images.filter_map(|name| Some((name.clone(), self.images.get(name)?.content?)));
         let snapshots = vm.snapshots.iter().filter(|it| it.keeps == Keeps::Contents);
+        let mut node = node.clone();
+        if let Some(facts) = &mut node.facts.qemu {
+            facts.qemu = vm.replaced_qemu.unwrap_or(facts.qemu);
+            // The destination checks the VM's CPU, and the catalog would take a quarter of the log entry.
+            facts.hardware.cpu_catalog = None;
+        }
         Ok(Offer {
             key,
             level: self.level,
@@ -46,7 +52,7 @@ impl ClusterState {
             transport: options.in_force(vm, self).transport,
             node: Node {
                 id: NodeId::REMOTE,
-                ..node.clone()
+                ..node
             },
             is_live: vm.ownership.owner.is_some(),
             name: vm.name.clone(),

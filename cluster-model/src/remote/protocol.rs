@@ -17,7 +17,6 @@ use crate::replicated::settings::AdmissionPolicy;
 use crate::replicated::state::{ClusterState, Migration, MigrationState};
 use crate::scheduling::admission;
 use crate::scheduling::fleet::Observed;
-use crate::scheduling::placement::takes_machines;
 
 /// How a destination refuses an abort after an administrator has let both clusters keep the VM.
 const HAS_COPY: &str = "it has the VM as";
@@ -456,7 +455,7 @@ pub fn own_load(state: &ClusterState) -> Load {
         load.vms += u32::try_from(state.owned_by(node.id).count()).unwrap_or_default();
         load.used_memory_mib += memory_mib;
         load.used_vcpus += vcpus;
-        if takes_machines(node).is_ok() {
+        if state.accepts_vms(node) {
             load.nodes += 1;
             load.memory_mib += (node.facts.memory_mib).saturating_sub(settings.memory_reserve_mib);
             load.vcpus += u64::from(node.facts.cpus) * u64::from(settings.cpu_overcommit);

@@ -28,6 +28,7 @@ pub use self::range::{
     SCHEDULER, SNAPSHOT_MERGES, SNAPSHOTS, STORAGE_MOVES, TEMPORARY_SNAPSHOTS, TRANSPORTS,
     UNIQUE_FILE_NAMES, USED_TRANSPORTS, WATCHDOGS,
 };
+pub(crate) use self::range::{CPU_BASELINES, QEMU_CHANGES};
 use self::table::Leveled;
 use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;

@@ -354,6 +354,12 @@ fn check_pc(level: u32, pc: &Pc, disks: usize) -> Result<(), OutOfLimits> {
             format!("use 1 to {SMBIOS_SERIAL_BYTES_MAX} printable ASCII characters"),
         );
     }
+    if pc.has_cpu_options() && pc.hardware_revision < HardwareRevision::V2 {
+        return out(
+            "hardware_revision",
+            "CPU flags and nested virtualization need hardware revision 2 or later",
+        );
+    }
     // They become parts of QEMU's command line, where a comma begins another option.
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     for (field, name) in [("machine_type", &pc.machine_type), ("cpu", &pc.cpu)] {

@@ -6,7 +6,9 @@
 
 pub(crate) mod affinity;
 pub mod cpu;
+pub(crate) mod cpu_features;
 pub(crate) mod failback;
+pub(crate) mod guest_cpu;
 pub mod memory;
 pub(crate) mod placement;
 pub mod qemu;

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::Name;
 use crate::migration::networks::Networks;
 use crate::replicated::level::LEVELS;
+use crate::replicated::state::CpuBaseline;
 use crate::replicated::text::text;
 
 /// No settle is shorter, ms: late landings were measured up to 108 ms (and none after 50 ms of waiting), so
@@ -196,6 +197,15 @@ pub struct Settings {
     /// How long a quarantine lasts; 0: until the node is uncordoned.
     #[serde(skip_serializing_if = "equals::<QUARANTINE_S>")]
     pub quarantine_s: u32,
+    /// The CPU of VMs on Intel hosts, unless they choose a model.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cpu_baseline_intel: CpuBaseline,
+    /// The CPU of VMs on AMD hosts, unless they choose a model.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cpu_baseline_amd: CpuBaseline,
+    /// Whether nodes without KVM take VMs in a cluster that uses KVM.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allow_emulation: bool,
 }
 
 // Defaults of level 3 settings. They are omitted from JSON, because older nodes refuse unknown keys.
@@ -250,6 +260,9 @@ impl Default for Settings {
             balance_hold_s: BALANCE_HOLD_S,
             starts_max: STARTS_MAX,
             quarantine_s: QUARANTINE_S,
+            cpu_baseline_intel: CpuBaseline::default(),
+            cpu_baseline_amd: CpuBaseline::default(),
+            allow_emulation: false,
         }
     }
 }

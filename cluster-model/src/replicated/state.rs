@@ -3,6 +3,8 @@
 //! Only [`ClusterState::apply`] changes the state. Its timestamps (`at_ms`, milliseconds since the Unix epoch) come
 //! from commands, and no safety decision depends on them.
 
+mod cpu_catalog;
+mod cpu_options;
 mod disks;
 mod hardware;
 mod hotplug;
@@ -27,6 +29,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::cpu_catalog::CpuCatalog;
+pub(crate) use self::cpu_catalog::{CatalogModel, FeatureMask};
+pub use self::cpu_options::{CpuBaseline, CpuFlags, CpuSyntaxError};
 pub(crate) use self::disks::is_device;
 pub(crate) use self::disks::own_ending;
 pub use self::disks::{

@@ -13,7 +13,6 @@ use crate::replicated::state::{
     ClusterState, Desired, Labels, Liveness, Node, NodeRole, RuleEffect, SchedulingPolicy, Vm,
 };
 use crate::scheduling::fleet::{Count, Fleet, Observed};
-use crate::scheduling::requirements::takes_machines;
 
 /// What the planners need to know of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -213,7 +212,7 @@ fn describe_node(state: &ClusterState, node: &Node) -> NodeDescription {
         memory_mib: node.facts.memory_mib,
         status: match node.liveness {
             Liveness::Up if node.role == NodeRole::Witness => NodeStatus::Witness,
-            Liveness::Up if takes_machines(node).is_ok() => NodeStatus::Up,
+            Liveness::Up if state.accepts_vms(node) => NodeStatus::Up,
             Liveness::Up => NodeStatus::Cordoned,
             Liveness::Joining | Liveness::Lost | Liveness::Quarantined => NodeStatus::Lost,
         },

@@ -21,7 +21,6 @@ use crate::scheduling::failover::Intentions;
 use crate::scheduling::fleet::{Count, Fleet, Item, Observed};
 use crate::scheduling::forecast::{Forecast, Work};
 use crate::scheduling::moves::{self, not_live, not_now};
-use crate::scheduling::placement::takes_machines;
 
 const RULE: &str = "failback: return to the node that it was drained from";
 
@@ -115,7 +114,7 @@ fn attempt<'s>(fleet: &mut Fleet<'s>, vm: &'s Vm, failback: &Failback) -> Attemp
     // The node may be lost meanwhile, and come back.
     let Some(host) = fleet
         .position(node)
-        .filter(|at| takes_machines(fleet.hosts[*at].node).is_ok())
+        .filter(|at| fleet.state.accepts_vms(fleet.hosts[*at].node))
     else {
         return Attempt::Later("its node is not up yet");
     };

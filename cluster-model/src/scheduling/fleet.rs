@@ -13,7 +13,6 @@ use self::occupancy::Occupancy;
 use crate::ids::{Name, NodeId, VmId, VolumeId};
 use crate::replicated::state::{ClusterState, Node, Rule, Vm};
 pub use crate::scheduling::observed::{NodeLoad, Observed, Reported};
-use crate::scheduling::requirements::takes_machines;
 
 /// Which migrations count as room spoken for at their destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -339,7 +338,7 @@ fn hosts<'s>(state: &'s ClusterState, observed: &'s Observed) -> Vec<Host<'s>> {
         Host {
             node,
             load,
-            accepts: takes_machines(node).is_ok(),
+            accepts: state.accepts_vms(node),
             is_hidden: false,
             is_silent: observed.silent.contains(&node.id),
             domain: domain.map_or(at, |name| *domains.entry(name).or_insert(at)),

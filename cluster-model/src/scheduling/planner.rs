@@ -16,7 +16,7 @@ use self::room::RoomMaker;
 use crate::ids::VmId;
 use crate::replicated::event::Why;
 use crate::scheduling::fleet::{Fleet, Item, Placed};
-use crate::scheduling::placement::{best_node_along, takes_machines};
+use crate::scheduling::placement::best_node_along;
 use crate::scheduling::search::{self, Budget, Failure};
 
 /// Items that are placed all together or not at all.
@@ -145,7 +145,7 @@ pub(crate) fn refusal(
     let closed = fleet
         .hosts
         .iter()
-        .filter(|host| host.is_hidden || !host.accepts && takes_machines(host.node).is_ok());
+        .filter(|host| host.is_hidden || !host.accepts && state.accepts_vms(host.node));
     let closed: BTreeSet<_> = closed.map(|host| host.node.id).collect();
     let storage = item.storage();
     let refused =

@@ -11,12 +11,14 @@ use super::soft_state::SoftState;
 pub const NO_QUORUM: &str = "no-quorum";
 
 /// Every kind of alert.
-pub const KINDS: [&str; 23] = [
+pub const KINDS: [&str; 26] = [
     NO_QUORUM,
     "backups-fail",
+    "cpu-baseline",
     "disk-full",
     "failover-capacity",
     "ha-disarmed",
+    "kvm-missing",
     "machine-held",
     "machine-waits",
     "move-unfinished",
@@ -31,6 +33,7 @@ pub const KINDS: [&str; 23] = [
     "rule-violated",
     "storage-refuses",
     "token-ends",
+    "vhost-net-missing",
     "vm-backup-failed",
     "vm-backup-overdue",
     "volume-silent",

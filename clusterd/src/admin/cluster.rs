@@ -114,7 +114,7 @@ impl AdminService {
         let working: Vec<_> = state
             .nodes
             .values()
-            .filter(|node| node.role != NodeRole::Witness)
+            .filter(|node| node.role != NodeRole::Witness && !state.lacks_kvm(node))
             .collect();
         let owned = || state.vms.values().filter(|vm| vm.ownership.owner.is_some());
         let migrations = |active: bool| {

@@ -117,6 +117,9 @@ impl AdminService {
             before.spec.nics.iter().all(|had| had.bridge != nic.bridge)
         };
         self.has_bridges(spec.nics.iter().filter(is_new))?;
+        if spec.boot != before.spec.boot {
+            self.check_cpu_flags(&spec)?;
+        }
         if spec.boot != before.spec.boot && vm.goes_on() {
             self.has_qemu(&spec)?;
         }

@@ -474,6 +474,7 @@ hand_on! {
     rule_set(RuleSetRequest) -> Done;
     rule_list(RuleListRequest) -> RuleListReply;
     node_label(NodeLabelRequest) -> Done;
+    cpu_report(CpuReportRequest) -> CpuReportReply;
     ha_status(HaStatusRequest) -> HaStatusReply;
     ha_simulate(HaSimulateRequest) -> HaSimulateReply;
     ha_disarm(HaDisarmRequest) -> Done;

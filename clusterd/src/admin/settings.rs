@@ -1,5 +1,6 @@
 //! Converts cluster settings between the API and the replicated state, whose fields have the same names.
 
+use cluster_model::cluster::cpu_report::check_baselines;
 use cluster_model::{Command, Settings};
 use proto::admin::{self as wire, SettingsGetRequest, SettingsReply, SettingsSetRequest};
 use serde_json::Value;
@@ -27,7 +28,9 @@ impl AdminService {
         let asked_for = request
             .settings
             .ok_or_else(|| invalid("no setting was specified"))?;
-        let settings = with(&self.cluster_state()?.settings, &asked_for)?;
+        let state = self.cluster_state()?;
+        let settings = with(&state.settings, &asked_for)?;
+        check_baselines(&state, &settings).map_err(|error| invalid(error.to_string()))?;
         self.propose(&change, Command::SetSettings { settings })
             .await?;
         reply(&self.cluster_state()?.settings)
@@ -87,6 +90,9 @@ fn reply(settings: &Settings) -> Result<SettingsReply, Status> {
     settings.balance_hold_s = Some(stored.balance_hold_s);
     settings.starts_max = Some(stored.starts_max);
     settings.quarantine_s = Some(stored.quarantine_s);
+    settings.cpu_baseline_intel = Some(stored.cpu_baseline_intel.to_string());
+    settings.cpu_baseline_amd = Some(stored.cpu_baseline_amd.to_string());
+    settings.allow_emulation = Some(stored.allow_emulation);
     Ok(SettingsReply {
         settings: Some(settings),
     })

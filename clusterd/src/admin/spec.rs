@@ -140,7 +140,12 @@ fn pc(boot: wire::DiskBoot) -> Result<Pc, Status> {
     let revision = revision
         .transpose()
         .map_err(|error| invalid(error.to_string()))?;
+    let cpu_flags = boot
+        .cpu_flags()
+        .parse::<cluster_model::replicated::state::CpuFlags>();
     Ok(Pc {
+        cpu_flags: cpu_flags.map_err(|error| invalid(error.to_string()))?,
+        nested: boot.nested(),
         hardware_revision: revision.unwrap_or_default(),
         flash_kib: boot.flash_kib,
         smbios_serial: boot
@@ -199,6 +204,8 @@ fn pc_of(pc: Pc) -> wire::DiskBoot {
         cdrom_first: pc.cdrom_first,
         machine_type: pc.machine_type,
         cpu: pc.cpu,
+        cpu_flags: Some(pc.cpu_flags.to_string()).filter(|flags| !flags.is_empty()),
+        nested: pc.nested.then_some(true),
     }
 }
 
@@ -455,6 +462,8 @@ pub(super) fn infer_uuid(spec: &mut wire::VmSpec) {
 pub(super) fn keep_device_options(spec: &mut wire::VmSpec, current: &wire::VmSpec) {
     use wire::vm_spec::Boot::Disk;
     if let (Some(Disk(boot)), Some(Disk(current))) = (&mut spec.boot, &current.boot) {
+        boot.cpu_flags = boot.cpu_flags.take().or(current.cpu_flags.clone());
+        boot.nested = boot.nested.or(current.nested);
         boot.smbios_serial = boot.smbios_serial.take().or(current.smbios_serial.clone());
     }
     for disk in &mut spec.disks {

@@ -191,6 +191,7 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
             .unwrap_or_default(),
         qemu_cpu: vm.qemu_cpu.clone().unwrap_or_default(),
         qemu_cpu_flags: vm.qemu_cpu_extras.flags.iter().cloned().collect(),
+        qemu_cpu_removed: vm.qemu_cpu_extras.disabled.iter().cloned().collect(),
         phys_bits: vm.qemu_cpu_extras.phys_bits.into(),
         shutdown_timed_out: vm.shutdown_timed_out,
         shutdown_timeout_s: vm.shutdown_timeout_s().unwrap_or(0),

@@ -180,8 +180,9 @@ impl AdminService {
             }
             return Ok(());
         };
-        let offers =
-            hosts(&state).map(|node| (node, cluster_model::scheduling::qemu::offers(node, pc)));
+        let offers = hosts(&state)
+            .filter(|node| !state.lacks_kvm(node))
+            .map(|node| (node, cluster_model::scheduling::qemu::offers(node, pc)));
         match offers.min_by_key(|(node, offer)| (offer.is_err(), node.facts.qemu.is_none())) {
             Some((node, Err(why))) => Err(status(
                 Code::FailedPrecondition,
@@ -228,6 +229,7 @@ impl AdminService {
             );
             return Err(status(Code::NotFound, "E-KERNEL", what));
         }
+        self.check_cpu_flags(spec)?;
         self.has_qemu(spec)?;
         self.has_bridges(spec.nics.iter())
     }

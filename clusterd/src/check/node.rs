@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_model::cluster::cpu_report::default_cpu;
 use cluster_model::replicated::level::DISK_BOOTS;
 use cluster_model::{ClusterState, Liveness, NodeId, NodeRole, VmId};
 use proto::admin::FindingState;
@@ -15,7 +16,7 @@ use super::{Finding, State};
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::host::Host;
-use crate::host::monitors::qemu_probe;
+use crate::host::monitors::qemu_probe_with_cpu;
 use crate::identity::Identity;
 use crate::log::Log;
 use crate::net::Dialer;
@@ -59,7 +60,12 @@ pub async fn check(
 ) -> NodeChecked {
     let state = log.state();
     let (probe, facts, peers, volumes) = tokio::join!(
-        qemu_probe(&me.config.vmm, &me.config.qemu, me.config.qemu_accel),
+        qemu_probe_with_cpu(
+            &me.config.vmm,
+            &me.config.qemu,
+            me.config.qemu_accel,
+            default_cpu(&state, me.node)
+        ),
         HostFacts::read(&me.config),
         peers(me.node, log, &host.clock, dialer, &state),
         volumes(me.node, host, &state)
@@ -79,6 +85,7 @@ pub async fn check(
     if state.level >= DISK_BOOTS && !is_witness(&state, me.node) {
         let told = own.and_then(|node| node.facts.qemu.as_deref());
         findings.push(super::qemu::judge(facts.qemu.as_deref(), told));
+        findings.extend(own.and_then(|node| super::guest_cpu::of_member(&state, node)));
         findings.extend(facts.qemu.is_ok().then(|| super::qemu::judge_probe(probe)));
     }
     let mtus: Vec<(String, u32)> = peers

@@ -15,8 +15,15 @@ pub(super) fn judge(now: Result<&QemuFacts, &String>, told: Option<&QemuFacts>) 
     {
         now.hardware = HardwareFacts::default();
     }
+    // Below level 4 it lacks these.
+    if let (Some(now), Some(told)) = (&mut comparable, told)
+        && told.hardware.cpu_catalog.is_none()
+    {
+        (now.hardware.cpu_catalog, now.hardware.lacks_vhost_net) = (None, false);
+    }
     if comparable.as_ref() != told {
-        let what = "QEMU, its firmware or swtpm has changed since clusterd started";
+        let what =
+            "QEMU, its firmware, swtpm, vhost-net or the CPU has changed since clusterd started";
         return Finding::warning(NAME, what, "systemctl restart clusterd; VMs keep running");
     }
     let facts = match now {
@@ -42,9 +49,9 @@ pub(super) fn judge(now: Result<&QemuFacts, &String>, told: Option<&QemuFacts>) 
     ];
     let has = has.map(|(has, what)| format!("{}{what}", if has { "" } else { "no " }));
     let best = |all: &[String]| all.first().cloned().unwrap_or("none".into());
-    let (machine, cpu) = (best(&facts.machine_types), best(&facts.cpus));
+    let machine = best(&facts.machine_types);
     let detail = format!(
-        "{}; newest machine type {machine}, best CPU model {cpu}; {}",
+        "{}; newest machine type {machine}; {}",
         facts.qemu,
         has.join(", ")
     );

@@ -1,5 +1,6 @@
 //! Machines that boot from their disks, on a real QEMU: what only a guest with a firmware and its own drivers can show.
 
+mod cpus;
 mod daily;
 mod firmware;
 mod hardware;

@@ -6,6 +6,7 @@
 //! The children inherit sockets and in-memory files, and open none of the VM's files themselves.
 
 mod arguments;
+mod cpu_argument;
 mod cpu_models;
 mod devices;
 mod firmware;
@@ -30,8 +31,8 @@ use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use proto::machine_file::{MachineFile, MachineNic, MachineQemu};
 
-pub use self::arguments::cpu_model;
 use self::arguments::{CommandLine, Inherited, InheritedTap};
+pub use self::cpu_argument::cpu_model;
 pub(crate) use self::devices::{DeviceModels, device_id, tap_mode};
 pub use self::installed::Flash;
 use self::installed::{NotInstalled, VSOCK};

@@ -268,6 +268,31 @@ pub(crate) const SETTINGS: &[Setting] = &[
         read: |settings| json!(settings.quarantine_s),
     },
     Setting {
+        name: "cpu_baseline_intel",
+        meaning: "The CPU of QEMU guests on Intel hosts, unless they set `--cpu-model`.",
+        details: "`auto` selects the features that the hosts share. A change applies at each VM's next start; see `clusterctl cpu`.",
+        allowed: Allowed::Described(
+            "`auto` or a QEMU model, then any of `,+FEATURE`, `,-FEATURE` and `,phys-bits=N`",
+        ),
+        read: |settings| json!(settings.cpu_baseline_intel),
+    },
+    Setting {
+        name: "cpu_baseline_amd",
+        meaning: "The CPU of QEMU guests on AMD hosts, unless they set `--cpu-model`.",
+        details: "`auto` selects the features that the hosts share. A change applies at each VM's next start; see `clusterctl cpu`.",
+        allowed: Allowed::Described(
+            "`auto` or a QEMU model, then any of `,+FEATURE`, `,-FEATURE` and `,phys-bits=N`",
+        ),
+        read: |settings| json!(settings.cpu_baseline_amd),
+    },
+    Setting {
+        name: "allow_emulation",
+        meaning: "Whether nodes without KVM take VMs in a cluster that uses KVM.",
+        details: "Emulated VMs are many times slower, and cannot migrate to nodes with KVM.",
+        allowed: Allowed::OneOf(&["true", "false"]),
+        read: |settings| json!(settings.allow_emulation),
+    },
+    Setting {
         name: "backup_every_h",
         meaning: "The interval, in hours, at which every node backs up the cluster state.",
         details: "0 disables scheduled backups. These backups contain no disk data.",

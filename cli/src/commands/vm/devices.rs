@@ -45,6 +45,13 @@ pub struct PcArgs {
     /// Add a vsock device, whose address is the VM's ID. Use --vsock=false for none.
     #[arg(long, help_heading = PC, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     vsock: Option<bool>,
+    /// Add or remove CPU features, such as +pcid,-avx512f. Replaces the VM's list; an empty value
+    /// clears it.
+    #[arg(long, help_heading = PC, value_name = "FLAGS", allow_hyphen_values = true)]
+    cpu_flags: Option<String>,
+    /// Enable nested virtualization. Use --nested=false to disable it.
+    #[arg(long, help_heading = PC, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    nested: Option<bool>,
     /// The time base of the real-time clock.
     #[arg(long, help_heading = PC, value_parser = ["utc", "local"])]
     rtc: Option<String>,
@@ -98,6 +105,8 @@ impl PcArgs {
     ) -> Result<(), CliError> {
         pc.os = self.os.map_or(pc.os, i32::from);
         pc.firmware = self.firmware.map_or(pc.firmware, i32::from);
+        pc.cpu_flags = self.cpu_flags.clone().or(pc.cpu_flags.take());
+        pc.nested = self.nested.or(pc.nested);
         pc.tpm = self.tpm.unwrap_or(pc.tpm);
         pc.vsock = self.vsock.unwrap_or(pc.vsock);
         pc.local_time = self
@@ -207,6 +216,9 @@ pub(super) async fn require_device_options(
     connection: &mut Connection,
     spec: &VmSpec,
 ) -> Result<(), CliError> {
+    if matches!(&spec.boot, Some(Boot::Disk(pc)) if pc.nested() || !pc.cpu_flags().is_empty()) {
+        crate::commands::cpu::require_level(connection).await?;
+    }
     let has_options = matches!(&spec.boot, Some(Boot::Disk(pc)) if !pc.smbios_serial().is_empty())
         || spec
             .disks

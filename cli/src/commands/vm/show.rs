@@ -165,8 +165,20 @@ fn hardware(vm: &VmView) -> Vec<String> {
         let mut details = vec![format!("revision {}", pc.hardware_revision.unwrap_or(1))];
         details.extend(pc.flash_kib.map(|kib| format!("{kib} KiB flash")));
         details.extend((vm.phys_bits != 0).then(|| format!("{} address bits", vm.phys_bits)));
-        details.extend(vm.qemu_cpu_flags.iter().map(|flag| format!("+{flag}")));
+        details.extend(pc.nested().then(|| "nested virtualization".to_owned()));
+        details.extend(
+            pc.cpu_flags
+                .iter()
+                .map(|flags| format!("CPU flags {flags}")),
+        );
         lines.push(format!("hardware     {}", details.join(", ")));
+        let added = vm.qemu_cpu_flags.iter().map(|flag| format!(" +{flag}"));
+        let removed = vm.qemu_cpu_removed.iter().map(|flag| format!(" -{flag}"));
+        let features: String = added.chain(removed).collect();
+        if !features.is_empty() {
+            let cpu = format!("{}{features}", vm.qemu_cpu);
+            lines.push(format!("guest cpu    {}", output::hanging(&cpu, 13)));
+        }
         lines.push(format!(
             "timeouts     shutdown {} s, freeze {} s",
             vm.shutdown_timeout_s, vm.freeze_timeout_s

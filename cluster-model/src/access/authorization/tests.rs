@@ -50,6 +50,7 @@ const VIEWER: &[&str] = &[
     "Why",
     "BalanceStatus",
     "Capacity",
+    "CpuReport",
     "HaStatus",
     "HaSimulate",
     "PlanExport",
@@ -228,7 +229,13 @@ fn a_narrowed_token_touches_its_own_machines_and_only_looks_at_the_rest() {
                 ]
                 .contains(&call);
             // These name the VMs of the whole cluster.
-            let names_all = [Call::HaStatus, Call::HaSimulate, Call::PlanExport].contains(&call);
+            let names_all = [
+                Call::CpuReport,
+                Call::HaStatus,
+                Call::HaSimulate,
+                Call::PlanExport,
+            ]
+            .contains(&call);
             let looks = VIEWER.contains(&call.as_str()) && !names_all && call != Call::RemoteList;
             let may = |who: &Who, on| authorise(who, call, on).is_ok();
             let touches = role_will_do && (of_machine || looks);

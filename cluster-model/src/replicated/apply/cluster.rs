@@ -260,6 +260,9 @@ impl ClusterState {
             self.take_machines_from(entry, node, OwnershipCause::NodeRebooted)?;
             self.abort_migrations_of(entry, node, &format!("{name} rebooted"));
         }
+        if self.level >= crate::replicated::level::QEMU_CHANGES {
+            self.track_qemu(node, facts)?;
+        }
         let quarantine = before == Liveness::Quarantined;
         let known = self.node_mut(node)?;
         known.incarnation = incarnation;
@@ -319,6 +322,25 @@ impl ClusterState {
             );
         }
         Ok(Outcome::Nothing)
+    }
+
+    /// Records what must outlast a node's previous facts: the QEMU of its running VMs, and the use of KVM.
+    fn track_qemu(&mut self, node: NodeId, facts: &NodeFacts) -> Result<(), Rejection> {
+        let known = self.node(node)?;
+        let [before, now] =
+            [&known.facts, facts].map(|facts| facts.qemu.as_ref().map(|it| it.qemu));
+        if known.role != NodeRole::Witness {
+            self.scheduling.uses_kvm |= before.iter().chain(&now).any(|qemu| qemu.kvm);
+        }
+        if before != now {
+            let running = self
+                .owned_by(node)
+                .filter(|vm| vm.pc().is_some() && vm.replaced_qemu.is_none());
+            for vm in running.map(|vm| vm.id).collect::<Vec<_>>() {
+                self.vm_mut(vm)?.replaced_qemu = before;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn raise_level(&mut self, entry: &mut Entry<'_>, to: u32) -> Applied {

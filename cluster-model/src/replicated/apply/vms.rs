@@ -80,6 +80,7 @@ impl Vm {
             defined: Default::default(),
             wishes: Default::default(),
             qemu_cpu: None,
+            replaced_qemu: None,
             qemu_cpu_extras: Default::default(),
             stop_timeout_s: None,
             shutdown_timed_out: false,
@@ -347,12 +348,14 @@ impl ClusterState {
         placement::may_run(self, known, host)?;
         let settle = known.ownership.settle;
         let cpu = placement::told_of_cpu(self, known, host);
-        let owners = placement::possible_owners(self, vm, &known.disks);
-        let cpu_extras = qemu::cpu_extras_of(known, host, owners);
+        let owners = || placement::possible_owners(self, vm, &known.disks);
+        let cpu_extras = match placement::exact_cpu(self, known, host) {
+            Some(exact) => exact.extras,
+            None => qemu::cpu_extras_of(known, host, owners()),
+        };
         let unpinned = known.pc().filter(|pc| pc.machine_type.is_none());
         let pinned = unpinned.and_then(|_| {
-            let owners = placement::possible_owners(self, vm, &known.disks);
-            qemu::newest_common_type(owners)
+            qemu::newest_common_type(owners())
                 .or_else(|| qemu::newest_common_type(std::iter::once(host)))
         });
         let known = self.vm_mut(vm)?;
@@ -431,6 +434,7 @@ impl ClusterState {
             | OwnershipCause::NodeRebooted => token,
         };
         if cause != OwnershipCause::Rekey {
+            known.replaced_qemu = None;
             known.reboots = 0;
             known.leaves = false;
             // What was missing of another image is of no use to this one.

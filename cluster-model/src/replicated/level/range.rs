@@ -14,6 +14,12 @@ pub struct Levels {
 /// The first level there was.
 pub const FIRST: u32 = 1;
 
+/// Nodes report CPU catalogs, and a guest's CPU is a model plus and minus features.
+pub(crate) const CPU_BASELINES: u32 = 4;
+
+/// The log tracks which QEMU runs each VM, and keeps VMs off nodes that have lost KVM.
+pub(crate) const QEMU_CHANGES: u32 = 4;
+
 /// VMs can have hardware revision 5.
 pub(crate) const HARDWARE_REVISION_5: u32 = 4;
 

@@ -9,7 +9,7 @@ use crate::ids::{
     Token, VmId, VolumeId,
 };
 use crate::replicated::rules::cpu::CpuFeatures;
-use crate::replicated::state::{QemuVersion, VmUuid};
+use crate::replicated::state::{CpuBaseline, CpuFlags, FeatureMask, QemuVersion, VmUuid};
 
 /// A part of a log entry.
 pub(super) trait Leveled {
@@ -113,6 +113,7 @@ macro_rules! scalars {
 scalars! {
     bool, u8, u16, u32, u64, String, Name, Sha256, VmUuid, Token, Incarnation, LogIndex,
     DiskId, MigrationId, NodeId, OperationId, RequestId, SnapshotId, VmId, VolumeId,
+    CpuBaseline, CpuFlags, FeatureMask,
 }
 
 impl Leveled for QemuVersion {
@@ -136,6 +137,12 @@ fn highest<'v, T: Leveled + 'v>(values: impl IntoIterator<Item = &'v T>) -> u32 
 }
 
 impl<T: Leveled> Leveled for Box<T> {
+    fn min_level(&self) -> u32 {
+        T::min_level(self)
+    }
+}
+
+impl<T: Leveled> Leveled for std::sync::Arc<T> {
     fn min_level(&self) -> u32 {
         T::min_level(self)
     }

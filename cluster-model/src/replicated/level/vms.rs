@@ -4,11 +4,11 @@ use super::range::*;
 use super::table::levels;
 use crate::replicated::rules::cpu::CpuModel;
 use crate::replicated::state::{
-    Boot, Bus, CloudInit, CpuExtras, Desired, Device, Disk, DiskSource, DiskSpec, DrainStrategy,
-    FenceClass, Firmware, HardwareFacts, HardwareRevision, HotplugStep, ImageChange, ImageKind,
-    Keeps, MergeChange, MergeStage, NicModel, NicSpec, OnEnd, OnIsolation, Os, Pc, PowerAction,
-    Qemu, QemuFacts, Quiesce, Readiness, Redirect, SavedMemory, SchedulingPolicy, Snapshot,
-    SnapshotChange, VmChange, VmSpec, Volume,
+    Boot, Bus, CatalogModel, CloudInit, CpuCatalog, CpuExtras, Desired, Device, Disk, DiskSource,
+    DiskSpec, DrainStrategy, FenceClass, Firmware, HardwareFacts, HardwareRevision, HotplugStep,
+    ImageChange, ImageKind, Keeps, MergeChange, MergeStage, NicModel, NicSpec, OnEnd, OnIsolation,
+    Os, Pc, PowerAction, Qemu, QemuFacts, Quiesce, Readiness, Redirect, SavedMemory,
+    SchedulingPolicy, Snapshot, SnapshotChange, VmChange, VmSpec, Volume,
 };
 
 levels! {
@@ -110,10 +110,20 @@ levels! {
     }
     struct Qemu = DISK_BOOTS { version, kvm }
     enum Firmware { Bios = DISK_BOOTS, Uefi = DISK_BOOTS, UefiSecure = DISK_BOOTS }
-    struct HardwareFacts = HARDWARE_REVISIONS { cpu, uefi_kib, uefi_secure_kib, lacks_hpet }
+    struct HardwareFacts = HARDWARE_REVISIONS {
+        cpu, uefi_kib, uefi_secure_kib, lacks_hpet,
+        cpu_catalog = CPU_BASELINES,
+        lacks_vhost_net = CPU_BASELINES,
+    }
+    struct CpuCatalog = CPU_BASELINES {
+        amd, names, supported, optional, controls, immunities, nested, models,
+    }
+    struct CatalogModel = CPU_BASELINES { name, automatic, features }
     struct Pc = DISK_BOOTS {
         firmware, firmware_image, cloud_init, os, tpm, local_time, vsock, cdroms, cdrom_first,
         machine_type, cpu,
+        cpu_flags = CPU_BASELINES,
+        nested = CPU_BASELINES,
         hardware_revision = HARDWARE_REVISIONS,
         flash_kib = HARDWARE_REVISIONS,
         shutdown_timeout_s = GUEST_TIMEOUTS,
@@ -137,7 +147,7 @@ levels! {
         id, name, keeps, temporary, at_ms, files, disk_bytes, taken, deleted, memory, quiesced,
         merge, claimed_under,
     }
-    struct CpuExtras = REMOTES { flags, phys_bits }
+    struct CpuExtras = HARDWARE_REVISIONS { flags, phys_bits, disabled = CPU_BASELINES }
     struct CloudInit = DISK_BOOTS { user_data, network_config }
     enum Os {
         Linux = DISK_BOOTS,

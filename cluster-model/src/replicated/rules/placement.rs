@@ -9,6 +9,7 @@ use super::{affinity, qemu};
 use crate::ids::{Name, NodeId, VmId};
 use crate::replicated::level::{HARDWARE_REVISIONS, SCHEDULER};
 use crate::replicated::rejection::Rejection;
+use crate::replicated::rules::guest_cpu::{self, GuestCpu};
 use crate::replicated::state::{ClusterState, Desired, Disk, Node, NodeRole, RuleEffect, Vm};
 use crate::replicated::text::text;
 use crate::storage::migration::StorageMove;
@@ -94,6 +95,9 @@ pub fn told_of_cpu(state: &ClusterState, vm: &Vm, node: &Node) -> (CpuFeatures, 
     if let Some(saved) = vm.resumed().and_then(|known| known.memory.as_ref()) {
         return (saved.cpu.clone(), saved.qemu_cpu.clone());
     }
+    if let Some(exact) = exact_cpu(state, vm, node) {
+        return (CpuFeatures::default(), Some(exact.model.to_owned()));
+    }
     let own = node.facts.cpu_features.clone();
     let others = possible_owners(state, vm.id, &vm.disks);
     let others = others.filter(|other| other.facts.cpu_vendor == node.facts.cpu_vendor);
@@ -114,6 +118,20 @@ pub fn told_of_cpu(state: &ClusterState, vm: &Vm, node: &Node) -> (CpuFeatures, 
         true => (told.without_nesting(), None),
         false => (told, None),
     }
+}
+
+/// The CPU of a VM that boots on `node`, if it is chosen feature by feature.
+pub(crate) fn exact_cpu<'s>(
+    state: &'s ClusterState,
+    vm: &'s Vm,
+    node: &'s Node,
+) -> Option<GuestCpu<'s>> {
+    guest_cpu::at_start(
+        &state.settings,
+        vm,
+        node,
+        possible_owners(state, vm.id, &vm.disks),
+    )
 }
 
 /// Whether an affinity rule keeps a VM from migrating away from the others.

@@ -6,9 +6,11 @@
 #[cfg(test)]
 mod tests;
 
-use crate::replicated::level::LEVELS;
+use crate::replicated::level::{LEVELS, QEMU_CHANGES};
 use crate::replicated::limits::XAPIC_VCPUS_MAX;
 use crate::replicated::rules::cpu::CpuModel;
+use crate::replicated::rules::guest_cpu::{CpuHost, CpuRequest};
+use crate::replicated::settings::Settings;
 use crate::replicated::state::{
     CpuExtras, Firmware, HardwareRevision, Node, Pc, Qemu, QemuFacts, QemuVersion, Vm,
 };
@@ -95,14 +97,20 @@ fn offers_at<'n>(level: u32, node: &'n Node, pc: &Pc) -> Result<&'n QemuFacts, S
             how
         ))
     };
+    let lacks_package = |what: &str, deb: &str, rpm: &str| match level >= QEMU_CHANGES {
+        true => Err(format!(
+            "it has no {what}; run `apt-get install {deb}` or `dnf install {rpm}`, then restart clusterd on that node"
+        )),
+        false => lacks(what, &format!("apt-get install {deb}")),
+    };
     let Some(facts) = node.facts.qemu.as_deref() else {
-        return lacks("QEMU", "apt-get install qemu-system-x86");
+        return lacks_package("QEMU", "qemu-system-x86", "qemu-kvm");
     };
     if pc.firmware_image.is_none() && !facts.firmwares.contains(&pc.firmware) {
         return match pc.firmware {
-            Firmware::Bios => lacks("BIOS", "apt-get install seabios"),
-            Firmware::Uefi => lacks("UEFI firmware", "apt-get install ovmf"),
-            Firmware::UefiSecure => lacks("firmware with Secure Boot", "apt-get install ovmf"),
+            Firmware::Bios => lacks_package("BIOS", "seabios", "seabios-bin"),
+            Firmware::Uefi => lacks_package("UEFI firmware", "ovmf", "edk2-ovmf"),
+            Firmware::UefiSecure => lacks_package("firmware with Secure Boot", "ovmf", "edk2-ovmf"),
         };
     }
     let sizes = facts.flash_kib(pc.firmware);
@@ -119,7 +127,7 @@ fn offers_at<'n>(level: u32, node: &'n Node, pc: &Pc) -> Result<&'n QemuFacts, S
         return Err("its QEMU has no HPET, which hardware revision 1 needs: clusterctl vm set NAME --hardware-revision 2".into());
     }
     if pc.tpm && !facts.tpm {
-        return lacks(text!(level, "TPM emulator"), "apt-get install swtpm");
+        return lacks_package(text!(level, "TPM emulator"), "swtpm", "swtpm");
     }
     if pc.vsock && !facts.vsock {
         return lacks("/dev/vhost-vsock", "modprobe vhost_vsock");
@@ -131,6 +139,19 @@ fn offers_at<'n>(level: u32, node: &'n Node, pc: &Pc) -> Result<&'n QemuFacts, S
         &facts.machine_types,
         pc.machine_type.as_ref(),
     )?;
+    let request = CpuRequest { pc, baseline: None };
+    if let Some(host) = CpuHost::of(facts).filter(|host| request.is_exact_on(*host)) {
+        let lacks = request.unmet_on(host).join(", ");
+        return match lacks.is_empty() {
+            true => Ok(facts),
+            false => Err(format!(
+                "it cannot provide {lacks}, which the VM's CPU options need; see: clusterctl cpu --models"
+            )),
+        };
+    }
+    if pc.has_cpu_options() {
+        return Err("it has not reported its CPU features yet".into());
+    }
     has(
         level,
         facts,
@@ -183,11 +204,13 @@ pub(crate) fn starts(level: u32, node: &Node, vm: &Vm) -> Result<(), String> {
     let Some(saved) = vm.resumed().and_then(|known| known.memory.as_ref()) else {
         return Ok(());
     };
+    let has_cpu = provides_cpu(facts, saved.qemu_cpu.as_ref(), &saved.qemu_cpu_extras);
     if facts.qemu.follows(saved.qemu).is_err()
-        || !saved
-            .qemu_cpu_extras
-            .missing_on(&facts.hardware.cpu)
-            .is_empty()
+        || !has_cpu
+            && !saved
+                .qemu_cpu_extras
+                .missing_on(&facts.hardware.cpu)
+                .is_empty()
         || !saved.cpu.missing_on(&node.facts.cpu_features).is_empty()
     {
         return Err(text!(
@@ -201,7 +224,7 @@ pub(crate) fn starts(level: u32, node: &Node, vm: &Vm) -> Result<(), String> {
         facts,
         text!(level, "CPU model"),
         &facts.cpus,
-        saved.qemu_cpu.as_ref(),
+        saved.qemu_cpu.as_ref().filter(|_| !has_cpu),
     )
 }
 
@@ -218,9 +241,19 @@ pub(crate) fn passes(level: u32, vm: &Vm, source: &Node, destination: &Node) -> 
         );
     }
     // One that was taken from under its machines says nothing; the two monitors compare once more.
-    if let Some(here) = &source.facts.qemu {
-        here.qemu.lets_go_at(level)?;
-        there.qemu.follows_at(level, here.qemu)?;
+    let installed = source.facts.qemu.as_ref().map(|facts| facts.qemu);
+    if let Some(running) = vm.replaced_qemu.or(installed) {
+        running.lets_go_at(level)?;
+        there.qemu.follows_at(level, running)?;
+    }
+    if provides_cpu(there, vm.qemu_cpu.as_ref(), &vm.qemu_cpu_extras) {
+        return Ok(());
+    }
+    if let Some((host, model)) = CpuHost::of(there).zip(vm.qemu_cpu.as_ref()) {
+        let lacks = host.lacks(model, &vm.qemu_cpu_extras).join(", ");
+        return Err(format!(
+            "its CPU lacks {lacks}, which the guest has used since it started; stop the VM and start it there"
+        ));
     }
     let missing = vm.qemu_cpu_extras.missing_on(&there.hardware.cpu);
     if !missing.is_empty() {
@@ -236,6 +269,27 @@ pub(crate) fn passes(level: u32, vm: &Vm, source: &Node, destination: &Node) -> 
         &there.cpus,
         vm.qemu_cpu.as_ref(),
     )
+}
+
+/// Whether a host can build the CPU that a start has recorded.
+pub(crate) fn provides_cpu(facts: &QemuFacts, model: Option<&String>, extras: &CpuExtras) -> bool {
+    let in_catalog = CpuHost::of(facts).zip(model);
+    in_catalog.is_some_and(|(host, model)| host.lacks(model, extras).is_empty())
+        || model.is_none_or(|model| facts.cpus.contains(model))
+            && extras.missing_on(&facts.hardware.cpu).is_empty()
+}
+
+/// Whether a node can provide the cluster's CPU baseline, if the VM uses it.
+pub(crate) fn meets_baseline(settings: &Settings, node: &Node, vm: &Vm) -> Result<(), String> {
+    let unmet = CpuHost::of_node(node)
+        .and_then(|host| Some(CpuRequest::of_vm(settings, vm, host)?.unmet_on(host)));
+    let lacks = unmet.unwrap_or_default().join(", ");
+    match lacks.is_empty() {
+        true => Ok(()),
+        false => Err(format!(
+            "it cannot provide {lacks}, which the CPU baseline needs; see: clusterctl cpu"
+        )),
+    }
 }
 
 /// The first of what the first one has that all others have too.

@@ -45,6 +45,27 @@ pub(super) fn takes_machines_at(level: u32, node: &Node) -> Result<(), Rejection
     }
 }
 
+impl ClusterState {
+    /// Whether a node takes no VMs because the cluster uses KVM and the node does not.
+    pub fn lacks_kvm(&self, node: &Node) -> bool {
+        let has_kvm = node
+            .facts
+            .qemu
+            .as_ref()
+            .map_or(node.facts.kvm, |facts| facts.qemu.kvm);
+        self.scheduling.uses_kvm
+            && !self.settings.allow_emulation
+            && !has_kvm
+            && node.role != NodeRole::Witness
+            && node.liveness != Liveness::Joining
+    }
+
+    /// Whether a node counts as capacity.
+    pub(crate) fn accepts_vms(&self, node: &Node) -> bool {
+        takes_machines(node).is_ok() && !self.lacks_kvm(node)
+    }
+}
+
 /// One thing that has to be so, and what is in the way.
 pub type Check = (&'static str, Result<(), Rejection>);
 
@@ -152,8 +173,19 @@ pub(crate) fn requirements(
         let why = "it has no /dev/kvm, which the built-in VMM needs".to_owned();
         ("kvm", Err(cannot_run(vm, node)(why)))
     });
+    let emulates = state.lacks_kvm(node).then(|| {
+        (
+            "kvm",
+            Err(Rejection::NodeUnfit {
+                node: node.id,
+                reason: "it does not use KVM, but the cluster does; see: clusterctl node check"
+                    .into(),
+            }),
+        )
+    });
     let hypervisor = move |_| {
         let starts = qemu::starts(state.level, node, vm);
+        let starts = starts.and_then(|()| qemu::meets_baseline(&state.settings, node, vm));
         ("qemu", starts.map_err(cannot_run(vm, node)))
     };
     let volumes = move || {
@@ -188,7 +220,7 @@ pub(crate) fn requirements(
         ))
     };
     once_with(move || ("size", size()))
-        .chain(no_kvm)
+        .chain(no_kvm.or(emulates))
         .chain(vm.pc().into_iter().map(hypervisor))
         .chain(once_with(move || ("volumes", volumes())))
         .chain(once_with(no_bridge).flatten())

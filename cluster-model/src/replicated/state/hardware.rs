@@ -2,8 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+
+use super::cpu_catalog::CpuCatalog;
 
 /// A version of the QEMU command line. Any change that a guest can observe needs a new revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -18,7 +21,7 @@ pub enum HardwareRevision {
     V3 = 3,
     /// Virtio disks and NICs are on PCI bridges that support hot-plugging.
     V4 = 4,
-    /// A CPU with exact features, KVM's and Hyper-V's accelerations, and crash reporting.
+    /// KVM's and Hyper-V's accelerations, and crash reporting.
     V5 = 5,
 }
 
@@ -59,13 +62,16 @@ impl fmt::Display for HardwareRevision {
     }
 }
 
-/// Properties of a host CPU that QEMU's named models leave out. Empty under emulation.
+/// The differences between a CPU and a named QEMU model.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CpuExtras {
-    /// Flags for vulnerability mitigations, by QEMU's names.
+    /// Features that are added to the model, by QEMU's names.
     pub flags: BTreeSet<String>,
     /// The width of physical addresses; 0 if unknown.
     pub phys_bits: u8,
+    /// Features that are removed from the model.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub disabled: BTreeSet<String>,
 }
 
 impl CpuExtras {
@@ -99,4 +105,10 @@ pub struct HardwareFacts {
     pub uefi_secure_kib: Vec<u32>,
     /// Whether QEMU was built without the HPET device, as on Enterprise Linux.
     pub lacks_hpet: bool,
+    /// The CPU features and models that guests can get; `None` below level 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_catalog: Option<Arc<CpuCatalog>>,
+    /// Whether QEMU uses KVM, but `/dev/vhost-net` cannot be opened.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_vhost_net: bool,
 }

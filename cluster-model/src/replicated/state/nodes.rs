@@ -6,7 +6,8 @@ use super::pc::QemuFacts;
 use crate::access::Sha256;
 use crate::ids::{Incarnation, LogIndex, Name, NodeId, NodeRole};
 use crate::replicated::level::{
-    CPU_FEATURES, DISK_BOOTS, HARDWARE_REVISIONS, Levels, MIGRATION_SUPPORT, TRANSPORTS,
+    CPU_BASELINES, CPU_FEATURES, DISK_BOOTS, HARDWARE_REVISIONS, Levels, MIGRATION_SUPPORT,
+    TRANSPORTS,
 };
 use crate::replicated::rules::cpu::CpuFeatures;
 use crate::replicated::settings::Transport;
@@ -102,6 +103,12 @@ impl NodeFacts {
             if let Some(qemu) = &mut self.qemu {
                 qemu.hardware = Default::default();
             }
+        }
+        if level < CPU_BASELINES
+            && let Some(qemu) = &mut self.qemu
+        {
+            qemu.hardware.cpu_catalog = None;
+            qemu.hardware.lacks_vhost_net = false;
         }
         if level < DISK_BOOTS {
             self.qemu = None;

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::cpu_options::CpuFlags;
 use super::hardware::{HardwareFacts, HardwareRevision};
 use crate::ids::Name;
 
@@ -48,6 +49,12 @@ pub struct Pc {
     /// QEMU's versioned processor model, as `EPYC-Rome-v2`; `None`: as [`crate::VmSpec::cpu_model`] says.
     #[serde(skip_serializing_if = "is_default")]
     pub cpu: Option<String>,
+    /// Features to add to or remove from the CPU.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cpu_flags: CpuFlags,
+    /// Whether the guest can run VMs of its own.
+    #[serde(skip_serializing_if = "is_default")]
+    pub nested: bool,
     /// The revision of its virtual hardware.
     #[serde(skip_serializing_if = "is_default")]
     pub hardware_revision: HardwareRevision,
@@ -74,6 +81,10 @@ impl Pc {
     /// Whether the guest is Windows.
     pub fn is_windows(&self) -> bool {
         matches!(self.os, Os::Windows11 | Os::Windows2025)
+    }
+
+    pub(crate) fn has_cpu_options(&self) -> bool {
+        self.nested || !self.cpu_flags.0.is_empty()
     }
 
     /// Whether the VM has a High Precision Event Timer.

@@ -29,6 +29,9 @@ pub struct Scheduling {
     pub disarmed: Option<Disarmed>,
     /// The open failovers and the latest closed ones, oldest first.
     pub failovers: Vec<FailoverReport>,
+    /// Whether any node has ever run QEMU with KVM. It stays set, so that losing KVM on every node is noticed too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uses_kvm: bool,
 }
 
 impl Scheduling {

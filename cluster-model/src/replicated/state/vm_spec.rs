@@ -418,6 +418,9 @@ pub struct Vm {
     /// What was added to that model.
     #[serde(default, skip_serializing_if = "is_default")]
     pub qemu_cpu_extras: CpuExtras,
+    /// The QEMU that runs the VM, if its node has installed another one since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_qemu: Option<super::pc::Qemu>,
     /// Overrides the shutdown timeout for the stop in progress.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stop_timeout_s: Option<u32>,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::QemuFacts;
+use cluster_model::replicated::state::CpuExtras;
 use cluster_model::scheduling::cpu::{CpuFeatures, NoFeatures};
 use proto::monitor as wire;
 use proto::monitor::monitor_client::MonitorClient;
@@ -75,10 +76,22 @@ pub async fn qemu_facts(
 /// # Errors
 /// When the probe itself cannot run.
 pub async fn qemu_probe(program: &Path, qemu: &Path, accel: Accel) -> Result<Vec<String>, String> {
+    qemu_probe_with_cpu(program, qemu, accel, None).await
+}
+
+/// [`qemu_probe`] with a CPU model and its features.
+pub(crate) async fn qemu_probe_with_cpu(
+    program: &Path,
+    qemu: &Path,
+    accel: Accel,
+    cpu: Option<(String, CpuExtras)>,
+) -> Result<Vec<String>, String> {
+    let cpu = serde_json::json!(cpu).to_string();
     let question = [
         "--qemu-probe".as_ref(),
         qemu.as_os_str(),
         accel.here().as_ref(),
+        cpu.as_ref(),
     ];
     serde_json::from_str(&ask(program, &question).await?).map_err(|error| error.to_string())
 }

@@ -53,6 +53,7 @@ pub fn routes() -> Vec<Route> {
         get("/v1/version", "Version"),
         get("/v1/cluster", "ClusterStatus"),
         get("/v1/cluster/capacity", "Capacity"),
+        post("/v1/cluster/cpu-report", "CpuReport"),
         get("/v1/cluster/plan", "PlanExport"),
         get("/v1/cluster/upgrade", "UpgradeStatus"),
         post("/v1/cluster/upgrade/finalize", "UpgradeFinalize"),

@@ -158,6 +158,7 @@ async fn under_kvm_a_machine_moves_from_an_old_qemu_to_a_new_one_and_not_back() 
         .refuses("vm migrate pc --to n1", "has the older version")
         .await?;
 
+    cluster.does("cluster set allow_emulation=true").await?;
     give(&mut cluster, "n1", (&old, "tcg"), "7.2 (tcg)").await?;
     cluster.does("vm stop pc --force").await?;
     cluster.does("vm start pc --on n1").await?;

@@ -18,15 +18,9 @@ use cluster_model::replicated::limits::{CDROMS, XAPIC_VCPUS_MAX};
 use cluster_model::replicated::state::{Bus, Firmware, HardwareRevision, Os, Pc, VmUuid};
 use proto::machine_file::{MachineFile, MachineQemu};
 
+use super::cpu_argument::cpu;
 use super::devices::DeviceModels;
 use super::slots;
-
-/// Above this much memory, the 40 address bits of an emulated CPU may not cover the PCI window too.
-const NARROW_MEMORY_MIB_MAX: u64 = 512 << 10;
-
-/// What Windows does better with when it believes that it runs on Hyper-V, as far as a machine can move with it
-/// (docs/system/i386/hyperv.rst of QEMU).
-const ENLIGHTENMENTS: &str = ",hv-relaxed=on,hv-vapic=on,hv-spinlocks=0x1fff,hv-vpindex=on,hv-runtime=on,hv-time=on,hv-synic=on,hv-stimer=on,hv-tlbflush=on,hv-ipi=on";
 
 /// What QEMU inherits, by the descriptors' numbers.
 #[derive(Clone, Debug, Default)]
@@ -343,40 +337,6 @@ impl InheritedTap {
         }
         options
     }
-}
-
-/// The value of `-cpu`.
-fn cpu(file: &MachineFile, pc: &Pc, qemu: &MachineQemu) -> String {
-    let mut cpu = cpu_model(qemu).to_owned();
-    let extras = &qemu.cpu_extras;
-    if qemu.cpu.is_some() {
-        cpu += ",enforce=on";
-        cpu.extend(extras.flags.iter().map(|flag| format!(",{flag}=on")));
-    }
-    if pc.is_windows() && qemu.kvm {
-        cpu += ENLIGHTENMENTS;
-    }
-    if extras.phys_bits != 0 {
-        // Placement admits only hosts with at least this many, so the limit is the width everywhere.
-        cpu += &format!(
-            ",host-phys-bits=on,host-phys-bits-limit={}",
-            extras.phys_bits
-        );
-    } else if !qemu.kvm
-        && pc.hardware_revision >= HardwareRevision::V2
-        && file.memory_mib > NARROW_MEMORY_MIB_MAX
-    {
-        cpu += ",phys-bits=42";
-    }
-    if file.vcpus > XAPIC_VCPUS_MAX {
-        cpu += ",x2apic=on";
-    }
-    cpu
-}
-
-/// What QEMU calls the machine's processor.
-pub fn cpu_model(qemu: &MachineQemu) -> &str {
-    qemu.cpu.as_deref().unwrap_or("max")
 }
 
 /// The guest's UUID and cloud-init instance ID.

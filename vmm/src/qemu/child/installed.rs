@@ -1,12 +1,15 @@
 //! Finds this host's QEMU, swtpm and firmware, and queries QEMU's capabilities.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use cluster_model::node::cpu_inventory::CpuInventory;
 use cluster_model::replicated::state::{
     CpuExtras, Firmware, HardwareFacts, Qemu, QemuFacts, QemuVersion,
 };
@@ -67,21 +70,27 @@ pub fn facts(program: &Path, kvm: bool) -> Result<QemuFacts, HostError> {
 
 fn ask(qmp: &Qmp, kvm: bool) -> Result<QemuFacts, QmpError> {
     let query = |command| qmp.ask(command, Value::Null, PATIENCE);
-    let mut cpus = Vec::new();
-    for name in usable_models(&query("query-cpu-definitions")?) {
-        let model = json!({ "type": "static", "model": { "name": name } });
-        let has = features(&qmp.ask("query-cpu-model-expansion", model, PATIENCE)?);
-        if has.iter().any(|feature| feature == "lm") {
-            cpus.push((name, has.len()));
-        }
-    }
+    let definitions = query("query-cpu-definitions")?;
+    let models = versioned_models(&definitions);
+    let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let mut inventory = inventory(qmp, kvm, &models)?;
+    inventory.amd = cpu_models::is_amd(&cpuinfo);
+    let usable = inventory
+        .ranked_models()
+        .into_iter()
+        .filter(|name| models[name]);
     let mut cpu = CpuExtras::default();
     if kvm {
-        let host = json!({ "type": "static", "model": { "name": "max" } });
-        let host = features(&qmp.ask("query-cpu-model-expansion", host, PATIENCE)?);
-        let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+        let host = inventory.host.iter().filter(|(_, has)| **has);
+        let host: Vec<String> = host.map(|(name, _)| name.clone()).collect();
         cpu = cpu_models::extras(&host, &cpuinfo);
     }
+    let vhost_net = || {
+        File::options()
+            .read(true)
+            .write(true)
+            .open("/dev/vhost-net")
+    };
     let hpet = qmp.ask("qom-list-types", json!({ "implements": "hpet" }), PATIENCE)?;
     let uefi = [Firmware::Uefi, Firmware::UefiSecure].into_iter();
     let uefi = uefi.filter(|kind| !firmware::sizes_kib(*kind).is_empty());
@@ -91,10 +100,7 @@ fn ask(qmp: &Qmp, kvm: bool) -> Result<QemuFacts, QmpError> {
             kvm,
         },
         machine_types: machine_types(&query("query-machines")?),
-        cpus: cpu_models::ranked(cpus)
-            .into_iter()
-            .take(NAMES_MAX)
-            .collect(),
+        cpus: usable.take(NAMES_MAX).map(str::to_owned).collect(),
         firmwares: std::iter::once(Firmware::Bios).chain(uefi).collect(),
         tpm: swtpm().is_ok(),
         vsock: Path::new(VSOCK).exists(),
@@ -103,6 +109,8 @@ fn ask(qmp: &Qmp, kvm: bool) -> Result<QemuFacts, QmpError> {
             uefi_kib: firmware::sizes_kib(Firmware::Uefi),
             uefi_secure_kib: firmware::sizes_kib(Firmware::UefiSecure),
             lacks_hpet: hpet == json!([]),
+            cpu_catalog: Some(inventory.to_catalog().into()),
+            lacks_vhost_net: kvm && vhost_net().is_err(),
         },
     })
 }
@@ -124,16 +132,47 @@ pub fn features(told: &Value) -> Vec<String> {
     has.map(|(name, _)| name.clone()).collect()
 }
 
-/// Those that lack nothing here, by the names that mean the same in every release.
-fn usable_models(told: &Value) -> Vec<String> {
-    let models = told.as_array().into_iter().flatten();
-    let usable = models.filter(|model| model["unavailable-features"] == json!([]));
-    let names = usable.filter_map(|model| model["name"].as_str());
-    let is_versioned = |name: &&str| {
-        name.rsplit_once("-v")
-            .is_some_and(|(_, number)| number.parse::<u8>().is_ok())
+/// The models whose names mean the same in every release, and whether the host has all their features.
+fn versioned_models(definitions: &Value) -> BTreeMap<&str, bool> {
+    let models = definitions.as_array().into_iter().flatten();
+    let versioned = models.filter_map(|model| {
+        let name = model["name"].as_str()?;
+        name.rsplit_once("-v")?.1.parse::<u8>().ok()?;
+        Some((name, model["unavailable-features"] == json!([])))
+    });
+    versioned.collect()
+}
+
+fn inventory(
+    qmp: &Qmp,
+    kvm: bool,
+    models: &BTreeMap<&str, bool>,
+) -> Result<CpuInventory, QmpError> {
+    let expand = |name: &str, props: Value| {
+        let model = json!({ "type": "static", "model": { "name": name, "props": props } });
+        qmp.ask("query-cpu-model-expansion", model, PATIENCE)
     };
-    names.filter(is_versioned).map(str::to_owned).collect()
+    let nesting = |on: bool| json!({ "vmx": on, "svm": on });
+    let mut inventory = CpuInventory::default();
+    inventory.kvm = kvm;
+    let host = expand("max", json!({}))?;
+    let props = host["model"]["props"].as_object().into_iter().flatten();
+    inventory
+        .host
+        .extend(props.filter_map(|(name, has)| Some((name.clone(), has.as_bool()?))));
+    let plain = features(&expand("max", nesting(false))?);
+    inventory.nested.extend(
+        features(&host)
+            .into_iter()
+            .filter(|name| !plain.contains(name)),
+    );
+    for (name, _) in models.iter().filter(|(_, is_usable)| kvm || **is_usable) {
+        let has = BTreeSet::from_iter(features(&expand(name, nesting(true))?));
+        if has.contains("lm") {
+            inventory.models.insert((*name).to_owned(), has);
+        }
+    }
+    Ok(inventory)
 }
 
 fn machine_types(told: &Value) -> Vec<String> {

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use cluster_model::replicated::limits::QEMU_DISKS_MAX;
-use cluster_model::replicated::state::HardwareRevision;
+use cluster_model::replicated::state::{CpuExtras, HardwareRevision};
 use migration_core::HostError;
 use proto::machine_file::{MachineFile, VERSION_OF_PCS};
 use serde_json::{Value, json};
@@ -29,21 +29,38 @@ const PROFILES: [[&str; 4]; 3] = [
 /// # Errors
 /// When QEMU is missing or cannot be executed.
 pub fn failures(program: &Path, kvm: bool) -> Result<Vec<String>, HostError> {
+    failures_with_cpu(program, kvm, None)
+}
+
+/// [`failures`] with a CPU model and its features instead of QEMU's `max`.
+///
+/// # Errors
+/// When QEMU is missing or cannot be executed.
+pub fn failures_with_cpu(
+    program: &Path,
+    kvm: bool,
+    cpu: Option<(String, CpuExtras)>,
+) -> Result<Vec<String>, HostError> {
+    let (model, extras) = cpu.unzip();
+    let qemu = json!({ "program": "", "kvm": kvm, "cpu": model, "cpu_extras": extras.unwrap_or_default() });
     let program = installed::qemu(program)?;
     let mut failures = Vec::new();
     for profile in PROFILES {
-        let failure = start(&program, &arguments(profile, kvm)?)?;
+        let failure = start(&program, &arguments(profile, &qemu)?)?;
         failures.extend(failure.map(|why| format!("{} guests cannot start: {why}", profile[0])));
     }
     Ok(failures)
 }
 
-fn arguments([os, firmware, bus, model]: [&str; 4], kvm: bool) -> Result<Vec<String>, HostError> {
+fn arguments(
+    [os, firmware, bus, model]: [&str; 4],
+    qemu: &Value,
+) -> Result<Vec<String>, HostError> {
     let file: MachineFile = serde_json::from_value(json!({
         "version": VERSION_OF_PCS, "vm_id": 0, "vm_name": "probe", "node_id": 0, "node_uid": 0, "token": 1,
         "memory_mib": 64, "vcpus": 1,
         "boot": { "disk": { "os": os, "firmware": firmware, "hardware_revision": HardwareRevision::NEWEST } },
-        "qemu": { "program": "", "kvm": kvm },
+        "qemu": qemu,
         "disks": [{
             "volume": "", "path": "", "cluster_id": "", "broker_uid": 0, "fence_class": "", "size_bytes": 0,
             "bus": bus, "slot": QEMU_DISKS_MAX - 1,

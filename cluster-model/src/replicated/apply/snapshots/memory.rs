@@ -94,7 +94,7 @@ impl ClusterState {
         }
         let saved = SavedMemory {
             hardware: known.hardware(),
-            qemu: facts.qemu,
+            qemu: known.replaced_qemu.unwrap_or(facts.qemu),
             cpu: known.cpu.clone(),
             qemu_cpu: known.qemu_cpu.clone(),
             qemu_cpu_extras: known.qemu_cpu_extras.clone(),

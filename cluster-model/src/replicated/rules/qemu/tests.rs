@@ -38,6 +38,7 @@ fn no_machine_leaves_an_old_emulator_nor_passes_between_kvm_and_an_emulator() {
         Some(facts)
     };
     let mut world = World::with_qemus(&[emulates(7), emulates(10), Some(qemu(10))]);
+    world.settings(|settings| settings.allow_emulation = true);
     let old = world.running_with("a", pc(|_| ()), NodeId(1));
     assert!(why_not(&mut world, old, 2).contains("can lose memory"));
     let new = world.running_with("b", pc(|_| ()), NodeId(2));
@@ -77,6 +78,7 @@ fn host(flags: &[&str], phys_bits: u8, uefi_kib: &[u32]) -> QemuFacts {
     facts.hardware.cpu = CpuExtras {
         flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
         phys_bits,
+        ..CpuExtras::default()
     };
     facts
 }

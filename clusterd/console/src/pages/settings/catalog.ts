@@ -57,6 +57,9 @@ export const SETTINGS: Record<Name, Setting> = {
   balance_hold_s: balancing("Reaction time", "How long an overload must last.", { unit: "s" }),
   balance_cooldown_s: balancing("Cooldown", "How long a VM is skipped after it has migrated.", { unit: "s" }),
 
+  cpu_baseline_intel: placement("Intel CPU baseline", "A QEMU model with flags, or auto for the features that the hosts share."),
+  cpu_baseline_amd: placement("AMD CPU baseline", "The same for AMD hosts. A change applies at each VM's next start."),
+  allow_emulation: placement("Allow emulation", "Nodes without KVM take VMs, which run many times slower."),
   admission_policy: placement("Admission policy", "For changes that leave too little capacity for failover.", { options: ["off", "warn", "enforce"] }),
   admission_nodes: placement("Node failures to reserve for", "Simultaneous failures, from 1 to 4."),
   admission_domain: placement("Reserve for a fault domain", "The node label fault-domain defines the domains."),
