@@ -155,7 +155,7 @@ fn secret(text: &str) -> Result<Secret, Infallible> {
 enum Command {
     /// Create, configure, upgrade and recover the cluster.
     #[command(subcommand)]
-    Cluster(cluster::Command),
+    Cluster(cluster::AllCommands),
     /// Manage nodes and host maintenance.
     #[command(subcommand)]
     Node(node::Command),
@@ -461,7 +461,7 @@ async fn run(args: Args, output: Format) -> Result<ExitCode, CliError> {
     };
     let c = &context;
     match args.command {
-        Command::Cluster(command) => cluster::run(c, command).await,
+        Command::Cluster(command) => command.run(c).await,
         Command::Status => cluster::status(c).await,
         Command::Node(command) => node::run(c, command).await,
         Command::Drain(args) => node::drain(c, args).await,

@@ -13,7 +13,7 @@ use proto::admin::{
     OperationWatchRequest, UpgradeStatusRequest,
 };
 
-pub(crate) use self::upload::upload;
+pub(crate) use self::upload::{send_disks, upload};
 use crate::client::{CliError, Connection};
 use crate::{Context, output};
 

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 pub use self::command::{OperationCommand, Report};
 pub use self::schedule::{Retention, Schedule, ScheduleRun, ScheduleSpec};
 pub use self::task::{NewVm, Repository, Task};
-use crate::ids::{LogIndex, Name, NodeId, OperationId, SnapshotId, Token, VolumeId};
+use crate::ids::{LogIndex, Name, NodeId, OperationId, SnapshotId, Token, VmId, VolumeId};
 use crate::replicated::state::{Disk, Keeps, Snapshot, Vm};
 
 /// Operations that are queued or running. Far more than the nodes can work on at once.
@@ -85,6 +85,12 @@ pub struct Operation {
     pub forced: bool,
     /// Whether an unsuccessful backup may have left files on its volume.
     pub needs_cleanup: bool,
+    /// The VM that a validation has created, until it is deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub test_vm: Option<VmId>,
+    /// The log entry of a validation's latest progress report, which shows that its client is alive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub heartbeat: Option<LogIndex>,
 }
 
 /// How an operation ended.

@@ -138,9 +138,10 @@ async fn perform(attempt: &Attempt, describe: Describe) -> Result<Report, Fault>
             .await
             .map(finished),
         // The client or the leader ends these.
-        Task::Backup { to: None, .. } | Task::Shutdown { .. } | Task::Apply { .. } => {
-            std::future::pending().await
-        }
+        Task::Backup { to: None, .. }
+        | Task::Shutdown { .. }
+        | Task::Apply { .. }
+        | Task::Validate { .. } => std::future::pending().await,
     }
 }
 

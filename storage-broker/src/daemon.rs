@@ -211,7 +211,12 @@ impl Broker for BrokerService {
                     0 => FLOOD_ROUNDS,
                     swaps => swaps.min(FLOOD_ROUNDS_THOROUGH),
                 };
-                certify_export(&sides, swaps).await.map_err(to_status)?
+                // In a separate task, the test removes its scratch file even if the caller disconnects.
+                let test = tokio::spawn(async move { certify_export(&sides, swaps).await });
+                let tested = test
+                    .await
+                    .map_err(|error| Status::internal(error.to_string()))?;
+                tested.map_err(to_status)?
             }
             Adopted::Directory => certify_directory(),
             Adopted::Device { is_unique } => certify_device(is_unique),

@@ -253,6 +253,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 change: c.change(),
                 name,
                 thorough,
+                dry_run: false,
             };
             tell_fence(c, &connection.api.volume_check(request).await?.into_inner())?;
         }

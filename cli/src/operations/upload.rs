@@ -23,8 +23,22 @@ pub(crate) async fn upload(
     if has_progress && super::is_open(&started) {
         eprintln!("resuming {}", started.id);
     }
-    let send_all = async |connection: &mut Connection| loop {
-        let operation = watch(connection, started.clone(), |it| next_disk(it).is_some()).await?;
+    let send = async |connection: &mut Connection| {
+        send_disks(connection, &started, disks, |_| false).await
+    };
+    take_part(c, connection, &started, send).await
+}
+
+/// Uploads the disks, and waits until the operation has succeeded or satisfies the condition.
+pub(crate) async fn send_disks(
+    connection: &mut Connection,
+    started: &OperationView,
+    disks: &[DiskSource],
+    condition: fn(&OperationView) -> bool,
+) -> Result<OperationView, CliError> {
+    loop {
+        let is_ready = |it: &OperationView| next_disk(it).is_some() || condition(it);
+        let operation = watch(connection, started.clone(), is_ready).await?;
         let Some((number, offset)) = next_disk(&operation) else {
             return Ok(operation);
         };
@@ -32,8 +46,7 @@ pub(crate) async fn upload(
             Err(error) if is_transient(&error) => reconnect(connection).await?,
             sent => sent?,
         }
-    };
-    take_part(c, connection, &started, send_all).await
+    }
 }
 
 /// The first incomplete disk, and its checkpoint.

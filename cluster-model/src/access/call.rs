@@ -111,6 +111,7 @@ calls! {
     VmBackupVerify:  Operator, Cluster, Changes;
     VmBackupPrune:   Operator, Cluster, Changes;
     ImageImport:     Operator, Cluster, Changes;
+    ValidationStart: Operator, Cluster, Changes;
     ScheduleSet:     Operator, Cluster, Changes;
     ScheduleList:    Viewer,   Look,    Reads;
 

@@ -74,6 +74,11 @@ pub enum OperationCommand {
         /// What happened.
         report: Report,
     },
+    /// The leader stops the test VM of a validation that has ended, or deletes it if it has stopped.
+    RemoveTestVm {
+        /// The operation.
+        id: OperationId,
+    },
 }
 
 /// What a runner reports.
@@ -132,6 +137,7 @@ impl Task {
             Task::MoveDisks { .. } => Call::VmMoveDisks,
             Task::Shutdown { .. } => Call::VmShutdown,
             Task::Apply { .. } => Call::VmApply,
+            Task::Validate { .. } => Call::ValidationStart,
         }
     }
 
@@ -148,6 +154,7 @@ impl Task {
         match self {
             Task::Clone { target, .. }
             | Task::Restore { target, .. }
+            | Task::Validate { target, .. }
             | Task::Apply { target, .. } => {
                 let existing = match self {
                     Task::Apply { existing, .. } => existing.and_then(|(vm, _)| state.vms.get(&vm)),
@@ -181,7 +188,9 @@ impl OperationCommand {
         match self {
             OperationCommand::Start { task, .. } => match &**task {
                 Task::ImportImage { name, .. } => format!("image/{name}"),
-                Task::Restore { target, .. } | Task::Apply { target, .. } => {
+                Task::Restore { target, .. }
+                | Task::Validate { target, .. }
+                | Task::Apply { target, .. } => {
                     format!("vm/{}", target.name)
                 }
                 Task::Verify { vm, .. } | Task::Prune { vm, .. } => format!("vm/{vm}"),
@@ -196,6 +205,7 @@ impl OperationCommand {
             | OperationCommand::Prepare { id }
             | OperationCommand::Assign { id, .. }
             | OperationCommand::PowerOff { id }
+            | OperationCommand::RemoveTestVm { id }
             | OperationCommand::End { id, .. }
             | OperationCommand::Report { id, .. } => format!("operation/{id}"),
         }
@@ -220,6 +230,7 @@ impl OperationCommand {
             | OperationCommand::Prepare { .. }
             | OperationCommand::Assign { .. }
             | OperationCommand::PowerOff { .. }
+            | OperationCommand::RemoveTestVm { .. }
             | OperationCommand::End { .. }
             | OperationCommand::Report { .. } => None,
         }

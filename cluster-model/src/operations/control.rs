@@ -77,10 +77,14 @@ impl Controller {
                 {
                     commands.push(command);
                 }
+                commands.extend(test_vm_removal(state, operation));
                 continue;
             }
             let before = self.seen.get(&id);
-            let before = before.filter(|(done_bytes, _)| *done_bytes == operation.done_bytes);
+            let progress = operation
+                .heartbeat
+                .map_or(operation.done_bytes, |index| index.0);
+            let before = before.filter(|(seen, _)| *seen == progress);
             let mut since_ms = before.map_or(steady_ms, |(_, since_ms)| *since_ms);
             let waited_ms = steady_ms.saturating_sub(since_ms);
             match look.next(operation, waited_ms) {
@@ -101,12 +105,20 @@ impl Controller {
                 Next::End(ending) => commands.push(OperationCommand::End { id, ending }),
                 Next::Turn => since_ms = steady_ms,
             }
-            seen.insert(id, (operation.done_bytes, since_ms));
+            seen.insert(id, (progress, since_ms));
         }
         self.seen = seen;
         let commands = commands.into_iter().map(Box::new);
         commands.map(Command::Operation).collect()
     }
+}
+
+/// The next step in removing the test VM of an ended validation, unless the VM is being powered off.
+fn test_vm_removal(state: &ClusterState, operation: &Operation) -> Option<OperationCommand> {
+    let id = operation.test_vm?;
+    let is_stopping = |vm: &Vm| vm.ownership.owner.is_some() && vm.stop_forced;
+    let waits = state.vms.get(&id).is_some_and(is_stopping) || state.locked_by_remote(id).is_some();
+    (!waits).then_some(OperationCommand::RemoveTestVm { id: operation.id })
 }
 
 fn is_merging(snapshot: &Snapshot) -> bool {
@@ -163,6 +175,23 @@ struct Look<'s> {
 
 impl Look<'_> {
     fn next(&mut self, operation: &Operation, waited_ms: u64) -> Next {
+        if let Task::Validate {
+            client_timeout_s, ..
+        } = operation.task
+        {
+            if waited_ms >= u64::from(client_timeout_s) * 1_000 {
+                return failed(
+                    "E-TIMEOUT",
+                    format!("the client has not reported for {client_timeout_s} s"),
+                );
+            }
+            if operation
+                .test_vm
+                .is_some_and(|vm| !self.state.vms.contains_key(&vm))
+            {
+                return failed("E-NOTFOUND", "the test VM was deleted");
+            }
+        }
         let Some(vm) = operation.task.vm() else {
             return self.run(operation);
         };
@@ -280,7 +309,11 @@ impl Look<'_> {
     /// The volumes that the runner must reach; `None` if one no longer exists.
     fn volumes(&self, operation: &Operation) -> Option<Vec<VolumeId>> {
         let volumes = match &operation.task {
-            Task::Clone { target, .. } | Task::Restore { target, .. } => {
+            // After the upload, the runner only relays the client's reports.
+            Task::Validate { .. } if operation.test_vm.is_some() => Vec::new(),
+            Task::Clone { target, .. }
+            | Task::Restore { target, .. }
+            | Task::Validate { target, .. } => {
                 let named =
                     |disk: &crate::DiskSpec| Some(self.state.volume_named(&disk.volume)?.id);
                 target.disks.iter().map(named).collect::<Option<_>>()?

@@ -89,6 +89,13 @@ pub enum Task {
         /// The disks to grow: volume, file and new size.
         sizes: Vec<(VolumeId, String, u64)>,
     },
+    /// Provides a test VM, whose disk the client uploads, and deletes the VM when the operation ends.
+    Validate {
+        /// The test VM.
+        target: NewVm,
+        /// The operation fails after this long without a report from the client.
+        client_timeout_s: u32,
+    },
 }
 
 /// A VM that an operation creates.
@@ -132,6 +139,7 @@ impl Task {
             Task::MoveDisks { .. } => "move-storage",
             Task::Shutdown { .. } => "shutdown",
             Task::Apply { .. } => "apply",
+            Task::Validate { .. } => "validate",
         }
     }
 
@@ -146,6 +154,7 @@ impl Task {
             Task::Restore { .. }
             | Task::Verify { .. }
             | Task::Prune { .. }
+            | Task::Validate { .. }
             | Task::ImportImage { .. } => None,
         }
     }
@@ -153,7 +162,9 @@ impl Task {
     /// The VM that it creates when its disks are complete.
     pub fn target(&self) -> Option<&NewVm> {
         match self {
-            Task::Clone { target, .. } | Task::Restore { target, .. } => Some(target),
+            Task::Clone { target, .. }
+            | Task::Restore { target, .. }
+            | Task::Validate { target, .. } => Some(target),
             _ => None,
         }
     }
@@ -164,6 +175,7 @@ impl Task {
             self,
             Task::Backup { to: None, .. }
                 | Task::Restore { from: None, .. }
+                | Task::Validate { .. }
                 | Task::ImportImage { .. }
         )
     }

@@ -50,10 +50,11 @@ fn say(progress: &Progress, bytes: u64) {
 }
 
 /// Who reads and writes there: this node if it reaches the volume, else the first that does.
-fn by(state: &ClusterState, volume: &Volume, me: NodeId) -> Result<NodeId, Status> {
+pub(super) fn by(state: &ClusterState, volume: &Volume, me: NodeId) -> Result<NodeId, Status> {
     let mut able = state
         .nodes
         .values()
+        .filter(|node| node.role != cluster_model::NodeRole::Witness)
         .filter(|node| node.liveness == Liveness::Up && volume.reaches(node.id))
         .map(|node| node.id);
     let first = able.clone().next();
@@ -97,7 +98,7 @@ impl AdminService {
     }
 
     /// The node that this API is of, and its number.
-    fn here(&self) -> Result<(crate::node::NodeHandle, NodeId), Status> {
+    pub(super) fn here(&self) -> Result<(crate::node::NodeHandle, NodeId), Status> {
         let node = self.backend.node()?;
         let member = node.member().ok_or(BackendError::NoCluster)?;
         Ok((node, member.me.node))

@@ -6,6 +6,7 @@ mod copies;
 mod schedules;
 mod status;
 mod transfers;
+mod validation;
 
 use std::sync::Arc;
 
@@ -188,6 +189,7 @@ handlers! {
     vm_backup_verify(VmBackupVerifyRequest) -> OperationView;
     vm_backup_prune(VmBackupPruneRequest) -> OperationView;
     image_import(ImageImportRequest) -> OperationView;
+    validation_start(ValidationStartRequest) -> OperationView;
     schedule_set(ScheduleSetRequest) -> Done;
     schedule_list(ScheduleListRequest) -> ScheduleListReply;
     operation_list(OperationListRequest) -> OperationListReply;

@@ -6,6 +6,7 @@ pub(super) mod maintenance;
 use std::time::Duration;
 
 use cluster_model::{ClusterState, Command, FenceClass, Outcome, Token, Volume};
+use proto::admin::admin_client::AdminClient;
 use proto::admin::{
     Done, FileState, LeaseListReply, LeaseListRequest, Page, VolumeAddRequest, VolumeCheckRequest,
     VolumeFileLeaveRequest, VolumeFilesReply, VolumeFilesRequest, VolumeListReply,
@@ -21,7 +22,7 @@ use super::error::{invalid, status};
 use super::principal::Principal;
 use super::service::{AdminService, asked, name, node_named, vm_named, volume_named};
 use super::volume_security::Security;
-use super::{page, views};
+use super::{BackendError, images, page, views};
 use crate::host::certify::{THOROUGH, USUAL, certify};
 use crate::host::{broker, connection_limits};
 use crate::volume_files::VolumeFiles;
@@ -168,18 +169,36 @@ impl AdminService {
         principal: &Principal,
         request: VolumeCheckRequest,
     ) -> Result<VolumeView, Status> {
-        let change = asked(principal, request.change)?;
+        let change = asked(principal, request.change.clone())?;
         let state = self.cluster_state()?;
         let volume = volume_named(&state, &request.name)?;
+        if request.dry_run {
+            let (node, me) = self.here()?;
+            let tester = images::by(&state, volume, me)?;
+            if tester != me {
+                let channel = node.node_channel(tester);
+                let channel = channel.map_err(|error| BackendError::Failed(error.to_string()))?;
+                let mut forwarded = tonic::Request::new(request);
+                principal.hand_on(forwarded.metadata_mut());
+                let reply = AdminClient::new(channel).volume_check(forwarded).await?;
+                return Ok(reply.into_inner());
+            }
+        }
         let swaps = if request.thorough { THOROUGH } else { USUAL };
         let broker = self.backend.broker()?;
         let tried = certify(&broker, &state, volume, swaps).await;
         let tried = tried.map_err(|error| broker_failed(&error))?;
-        if let Some(command) = tried.command {
+        let mut volume = volume.clone();
+        if let Some(Command::CertifyVolume {
+            fence, settle_ms, ..
+        }) = tried.command
+        {
+            (volume.fence, volume.settle_ms) = (fence, settle_ms);
+        }
+        if let Some(command) = tried.command.filter(|_| !request.dry_run) {
             self.propose(&change, command).await?;
         }
-        let state = self.state();
-        let volume = volume_named(&state, &request.name)?;
+        let (state, volume) = (self.state(), &volume);
         Ok(VolumeView {
             report: tried.report + &connection_limits::report(&state, &volume.url),
             ..views::volume(&state, volume)

@@ -10,6 +10,7 @@ mod migration;
 mod remotes;
 mod timeouts;
 mod troubles;
+mod validation;
 
 use anyhow::ensure;
 use proto::admin::VmState;

@@ -74,6 +74,7 @@ const OPERATOR: &[&str] = &[
     "VmBackupVerify",
     "VmBackupPrune",
     "ImageImport",
+    "ValidationStart",
     "ScheduleSet",
     "OperationCancel",
     "OperationUpload",

@@ -3,6 +3,7 @@
 mod finish;
 mod schedules;
 mod start;
+mod test_vm;
 #[cfg(test)]
 mod tests;
 
@@ -105,6 +106,7 @@ impl ClusterState {
                 attempt,
                 report,
             } => self.report_operation(entry, *id, *attempt, report)?,
+            OperationCommand::RemoveTestVm { id } => self.remove_test_vm(entry, *id)?,
         }
         Ok(Outcome::Nothing)
     }
@@ -217,7 +219,10 @@ impl ClusterState {
         };
         let mut files = Vec::new();
         match &operation.task {
-            Task::Clone { target, .. } | Task::Restore { target, .. } => {
+            Task::Validate { .. } if operation.test_vm.is_some() => {}
+            Task::Clone { target, .. }
+            | Task::Restore { target, .. }
+            | Task::Validate { target, .. } => {
                 for (number, disk) in target.disks.iter().enumerate() {
                     let volume = self.volume_named(&disk.volume);
                     let volume = volume.ok_or_else(|| unknown("volume", &disk.volume))?;
@@ -357,6 +362,7 @@ impl ClusterState {
                 (it.runner, it.needs_cleanup) = (None, false);
             }),
         }
+        self.advance_validation(entry, id);
         Ok(())
     }
 
@@ -445,7 +451,13 @@ impl ClusterState {
     fn forget_old_operations(&mut self) {
         let ended = self.operations.records.values().filter(|it| !it.is_open());
         let mut ended: Vec<_> = ended
-            .map(|it| (it.needs_cleanup, it.ended_at_ms, it.id))
+            .map(|it| {
+                (
+                    it.needs_cleanup || it.test_vm.is_some(),
+                    it.ended_at_ms,
+                    it.id,
+                )
+            })
             .collect();
         let excess = ended.len().saturating_sub(ENDED_MAX);
         ended.sort_unstable();

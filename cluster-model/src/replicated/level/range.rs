@@ -14,6 +14,9 @@ pub struct Levels {
 /// The first level there was.
 pub const FIRST: u32 = 1;
 
+/// An operation can own a test VM.
+pub(crate) const VALIDATION: u32 = 4;
+
 /// Nodes report CPU catalogs, and a guest's CPU is a model plus and minus features.
 pub(crate) const CPU_BASELINES: u32 = 4;
 

@@ -28,6 +28,7 @@ levels! {
         PowerOff { id } = OPERATIONS,
         End { id, ending } = OPERATIONS,
         Report { id, attempt, report } = OPERATIONS,
+        RemoveTestVm { id } = VALIDATION,
     }
     enum SchedulingCommand {
         StartDrains { nodes, reason, with_storage, deadline } = SCHEDULER,
@@ -93,6 +94,7 @@ levels! {
         MoveDisks { vm, to } = OPERATIONS,
         Shutdown { vm, timeout_s, force } = OPERATIONS,
         Apply { existing, target, sizes } = OPERATIONS,
+        Validate { target, client_timeout_s } = VALIDATION,
     }
     struct ScheduleSpec = OPERATIONS { vms, tags, volume, every_s, offset_s, retention }
     enum Ending {

@@ -25,6 +25,11 @@ impl ClusterState {
         records.map(|record| &**record).filter(|it| it.is_open())
     }
 
+    /// The VMs that validations have created.
+    pub(crate) fn test_vms(&self) -> impl Iterator<Item = VmId> {
+        self.operations.records.values().filter_map(|it| it.test_vm)
+    }
+
     /// The operation that is writing this file.
     pub fn operation_at(&self, volume: VolumeId, path: &str) -> Option<OperationId> {
         let is_it = |file: &TargetFile| file.volume == volume && file.path == path;

@@ -28,6 +28,10 @@ impl Trigger {
             *self = Trigger::default();
             return false;
         }
+        // The load of a test VM is temporary, and must not make other VMs migrate.
+        if state.test_vms().next().is_some() {
+            return false;
+        }
         let fleet = Fleet::new(state, observed, Count::Active);
         let (loads, threshold) = (
             Loads::of(&fleet),

@@ -90,11 +90,15 @@ pub(crate) fn assign<'s>(
             ..Plan::default()
         },
         None => {
+            let test_vms: Vec<VmId> = state.test_vms().collect();
             let requests: Vec<Request<'s>> = free
                 .iter()
                 .map(|item| Request {
                     items: vec![*item],
-                    means,
+                    means: match test_vms.contains(&item.id) {
+                        true => Means::FreeCapacity,
+                        false => means,
+                    },
                 })
                 .collect();
             planner::place(fleet, &requests)

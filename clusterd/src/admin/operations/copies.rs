@@ -1,7 +1,7 @@
 //! Starts clones, image imports, moves of stopped VMs, and shutdowns.
 
 use cluster_model::operations::{NewVm, OperationCommand, Task};
-use cluster_model::{Command, Desired, Envelope, LogIndex, Name, RequestId};
+use cluster_model::{ClusterState, Command, Desired, Envelope, LogIndex, Name, RequestId};
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
     ImageImportRequest, OperationView, VmCloneRequest, VmMoveDisksRequest, VmShutdownRequest,
@@ -109,6 +109,11 @@ impl OperationsService {
 
     /// Checks whether a task would be accepted, on a copy of the state.
     pub(super) fn try_start(&self, task: Task) -> Result<(), Status> {
+        self.state_after(task).map(drop)
+    }
+
+    /// The state that starting a task would produce.
+    pub(super) fn state_after(&self, task: Task) -> Result<ClusterState, Status> {
         let mut state = (*self.admin.cluster_state()?).clone();
         let envelope = Envelope {
             request: RequestId(format!("dry-run/{}", uuid::Uuid::new_v4())),
@@ -122,10 +127,8 @@ impl OperationsService {
             })),
         };
         let reply = state.apply(LogIndex(state.applied.0 + 1), &envelope);
-        reply
-            .into_result()
-            .map(drop)
-            .map_err(|why| rejected(&state, &why))
+        reply.into_result().map_err(|why| rejected(&state, &why))?;
+        Ok(state)
     }
 
     pub(super) async fn vm_shutdown(

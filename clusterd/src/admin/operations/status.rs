@@ -63,6 +63,7 @@ fn description(state: &ClusterState, operation: &Operation) -> String {
         Task::Shutdown { timeout_s, .. } => format!("shut down {subject} within {timeout_s} s"),
         Task::Apply { existing: None, .. } => format!("create {subject}"),
         Task::Apply { .. } => format!("update {subject}"),
+        Task::Validate { .. } => format!("validate the cluster with the test VM {subject}"),
     }
 }
 
@@ -86,6 +87,7 @@ fn transfer(state: &ClusterState, operation: &Operation) -> ClientTransfer {
         vm_id: operation
             .task
             .vm()
+            .or(operation.test_vm)
             .map(|vm| vm.to_string())
             .unwrap_or_default(),
         snapshot: snapshot.map(|it| it.name.to_string()).unwrap_or_default(),

@@ -149,10 +149,20 @@ impl OperationsService {
             }
         };
         let is_backup = matches!(attempt.operation.task, Task::Backup { .. });
+        let is_validation = matches!(attempt.operation.task, Task::Validate { .. });
+        let has_test_vm = attempt.operation.test_vm.is_some();
         let report = match request.report {
             Some(Reported::Failed(failed)) => {
                 Report::Fail(Failure::new(&failed.code, failed.message))
             }
+            // The report is only a heartbeat: the node itself counts the upload's progress.
+            Some(Reported::DoneBytes(_)) if is_validation => Report::Progress {
+                done_bytes: match has_test_vm {
+                    true => attempt.operation.total_bytes,
+                    false => attempt.operation.done_bytes,
+                },
+                total_bytes: attempt.operation.total_bytes,
+            },
             Some(Reported::DoneBytes(done_bytes)) => Report::Progress {
                 done_bytes,
                 total_bytes: attempt.operation.total_bytes,
@@ -167,7 +177,7 @@ impl OperationsService {
                     based_on: disk.based_on,
                 },
             },
-            Some(Reported::Finished(finished)) if is_backup => Report::Finish {
+            Some(Reported::Finished(finished)) if is_backup || has_test_vm => Report::Finish {
                 summary: finished.summary,
                 replaces: Name::new(finished.replaces).ok(),
                 content: None,

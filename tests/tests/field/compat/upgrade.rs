@@ -68,6 +68,8 @@ async fn a_rolling_upgrade_keeps_guests_running_and_migrating() -> anyhow::Resul
     for node in NODES {
         install(&mut cluster, node, &new).await?;
     }
+    let validated = cluster.ctl(&["cluster", "validate"]).await?;
+    ensure!(validated.out.contains("skipped: level"), "{validated:?}");
     cluster.does("-y cluster upgrade finalize").await?;
     ensure!(level(&cluster).await? == cluster_model::LEVELS.newest);
 

@@ -61,7 +61,7 @@ impl ClusterState {
                 }
                 self.switch_to_copies(entry, operation, *vm, *to)?;
             }
-            Task::Verify { .. } | Task::Prune { .. } => {}
+            Task::Verify { .. } | Task::Prune { .. } | Task::Validate { .. } => {}
             Task::Shutdown { .. } | Task::Apply { .. } => return refuse("it has no runner"),
         }
         self.update_operation(operation.id, |it| it.files.clear());
@@ -69,7 +69,7 @@ impl ClusterState {
     }
 
     /// If this fails, ending the operation marks the files for deletion again.
-    fn create_from_files(
+    pub(super) fn create_from_files(
         &mut self,
         entry: &mut Entry<'_>,
         operation: &Operation,

@@ -6,10 +6,11 @@ use super::{refuse, unknown};
 use crate::ids::{LogIndex, Name, OperationId, SnapshotId, VmId, VolumeId};
 use crate::operations::{Ending, NewVm, OPEN_MAX, Operation, Repository, Task};
 use crate::replicated::apply::{Entry, name_taken};
+use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{
-    ClusterState, Desired, DiskSource, Keeps, LEFTOVERS_MAX, PowerAction, SnapshotChange, Vm,
-    Volume,
+    ClusterState, Definition, Desired, DiskSource, Keeps, LEFTOVERS_MAX, PowerAction,
+    SnapshotChange, Vm, Volume,
 };
 
 /// The longest client key, backup name or URL, in bytes.
@@ -17,6 +18,9 @@ const TEXT_BYTES_MAX: usize = 1_024;
 
 /// The longest shutdown timeout: one day.
 const SHUTDOWN_TIMEOUT_S_MAX: u32 = 86_400;
+
+/// The range of a validation's client timeout. After its upper end, any operation counts as stalled.
+const CLIENT_TIMEOUT_S: std::ops::RangeInclusive<u32> = 5..=600;
 
 impl ClusterState {
     pub(super) fn start_or_resume(
@@ -112,6 +116,18 @@ impl ClusterState {
                 self.check_backup(backup, from.as_ref())?;
                 self.check_target(entry.index, target)?;
             }
+            Task::Validate {
+                target,
+                client_timeout_s,
+            } => {
+                limits::within(
+                    "client_timeout_s",
+                    *client_timeout_s,
+                    &CLIENT_TIMEOUT_S,
+                    "seconds",
+                )?;
+                self.check_new_vm(entry.index, target)?;
+            }
             Task::Verify { backup, from, .. } => self.check_backup(backup, Some(from))?,
             Task::Prune { vm, volume, .. } => self.check_backup_writer(vm, *volume)?,
             Task::ImportImage {
@@ -163,7 +179,9 @@ impl ClusterState {
         client_key: Option<&str>,
     ) -> Result<Operation, Rejection> {
         let (subject, tags, total_bytes) = match task {
-            Task::Clone { target, .. } | Task::Restore { target, .. } => {
+            Task::Clone { target, .. }
+            | Task::Restore { target, .. }
+            | Task::Validate { target, .. } => {
                 let sizes = target.disks.iter().map(|disk| disk.size_bytes);
                 let total_bytes = sizes.fold(0, u64::saturating_add);
                 (&target.name, Some(&target.spec.tags), total_bytes)
@@ -207,6 +225,8 @@ impl ClusterState {
             guest_started: LogIndex::default(),
             forced: false,
             needs_cleanup: false,
+            test_vm: None,
+            heartbeat: None,
         })
     }
 
@@ -219,8 +239,12 @@ impl ClusterState {
         }
     }
 
-    /// Checks, before any data is copied, that the VM could be created.
-    fn check_target(&self, index: LogIndex, target: &NewVm) -> Result<(), Rejection> {
+    /// Checks, before any data is copied, that the VM could be created. Returns its definition and its disks' volumes.
+    fn check_new_vm(
+        &self,
+        index: LogIndex,
+        target: &NewVm,
+    ) -> Result<(Definition, Vec<&Volume>), Rejection> {
         let name = &target.name;
         if self.vm_named(name).is_some() {
             return Err(name_taken("VM", name));
@@ -240,6 +264,12 @@ impl ClusterState {
         }
         let definition =
             self.definition(index, (VmId(index.0), name), (&target.spec, &target.disks))?;
+        Ok((definition, volumes))
+    }
+
+    /// Also checks that one node can copy all disks of the VM.
+    fn check_target(&self, index: LogIndex, target: &NewVm) -> Result<(), Rejection> {
+        let (definition, volumes) = self.check_new_vm(index, target)?;
         let buses = definition.disks.iter().map(|disk| disk.bus);
         if !buses.eq(target.disks.iter().map(|disk| disk.bus)) {
             return refuse("a copy needs all disks of the VM, with its NVRAM last");

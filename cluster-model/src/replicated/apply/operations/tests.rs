@@ -1,3 +1,5 @@
+mod validation;
+
 use std::collections::BTreeSet;
 
 use crate::ReleaseReason;
