@@ -23,10 +23,13 @@ pub fn has_qemu() -> bool {
     version.is_ok_and(|said| said.status.success())
 }
 
-/// Makes its disk in that folder.
-fn disk(folder: &Path) -> anyhow::Result<PathBuf> {
+/// Assembles a boot sector into a 1 MiB disk image in `folder`.
+///
+/// # Errors
+/// When binutils are missing, or the source is invalid.
+pub fn boot_disk(folder: &Path, source: &str) -> anyhow::Result<PathBuf> {
     let file = |name: &str| folder.join(name).display().to_string();
-    std::fs::write(file("counter.s"), include_str!("counter.s"))?;
+    std::fs::write(file("counter.s"), source)?;
     let tools: [&[&str]; 2] = [
         &["as", "--32", "-o", &file("counter.o"), &file("counter.s")],
         &[
@@ -56,7 +59,9 @@ fn disk(folder: &Path) -> anyhow::Result<PathBuf> {
 /// When there are no binutils, or the cluster refuses.
 pub async fn start(cluster: &TestCluster, name: &str, node: &str) -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
-    let image = disk(folder.path())?.display().to_string();
+    let image = boot_disk(folder.path(), include_str!("counter.s"))?
+        .display()
+        .to_string();
     let import = ["image", "import", &image, "--volume", "vol-a"];
     cluster.ctl(&import).await?.ended(0)?;
     cluster.does(&format!("vm create {name} --firmware bios --tpm --memory 64 --disk vol-a:1MiB:counter --no-start")).await?;

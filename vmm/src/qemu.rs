@@ -23,6 +23,7 @@ mod guest;
 mod guest_services;
 mod hotplug;
 mod incoming;
+mod kvmclock;
 pub mod nvram;
 mod outgoing;
 mod saved_memory;
@@ -273,6 +274,9 @@ impl Hypervisor for QemuDriver {
     fn restore(&self, state: &[u8], _: &TransferTimes) -> Result<(), HostError> {
         let along: ExtraState = serde_json::from_slice(state)?;
         self.guest.has_received()?;
+        if self.gate.is_paused() {
+            self.guest.preserve_clock(self.compatibility.qemu)?;
+        }
         self.guest
             .wants
             .fate

@@ -160,6 +160,10 @@ async fn build(
         resume(&driver, memory).await.map_err(|error| {
             format!("cannot load the snapshot's memory: {error}; revert with --disks-only")
         })?;
+        if file.wishes.wishes.paused {
+            let (guest, qemu) = (driver.guest.clone(), driver.compatibility.qemu);
+            blocking(move || guest.preserve_clock(qemu)).await?;
+        }
     }
     if !spec.is_incoming() {
         driver.attend(&file.wishes).await?;

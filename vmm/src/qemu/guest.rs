@@ -14,6 +14,7 @@ use monitor_core::hypervisor::{Guest, MachineEvent, PauseTimedOut};
 use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc, watch};
 
+use super::kvmclock::ClockLatch;
 use crate::clock;
 use crate::confine::{ThreadKind, narrow};
 use crate::disk_server::RequestGate;
@@ -52,6 +53,7 @@ pub(super) struct QemuGuest {
     stopped_ns: AtomicU64,
     /// Whether its guest's clock has missed more than a moment.
     pub clock_is_behind: AtomicBool,
+    pub clock_latch: ClockLatch,
     /// Told when there may be something to ask of QEMU or of the guest's agent.
     pub stirred: Notify,
     /// How its machine's passage stands.
@@ -199,6 +201,7 @@ impl QemuGuest {
             permitted: Mutex::default(),
             stopped_ns: AtomicU64::new(0),
             clock_is_behind: AtomicBool::new(false),
+            clock_latch: ClockLatch::default(),
             stirred: Notify::new(),
             passage: watch::Sender::default(),
             sends: watch::Sender::new(false),
@@ -313,11 +316,17 @@ impl QemuGuest {
     }
 
     fn resumed(self: Arc<Self>) {
+        let is_latching = self.clock_latch.note_start(&self.qmp);
         let permitted = self.permitted();
         if permitted.is_some() {
             self.clock_is_behind
                 .fetch_or(self.has_stood_long(), Ordering::SeqCst);
             self.stopped_ns.store(0, Ordering::SeqCst);
+            return self.stirred.notify_one();
+        }
+        if is_latching {
+            // The latch pauses the VM by itself; this only guards against a QEMU that behaves differently.
+            self.post("stop", Value::Null);
             return self.stirred.notify_one();
         }
         tracing::warn!("QEMU resumed the guest unexpectedly; pausing it again");
@@ -476,6 +485,7 @@ impl QemuGuest {
 impl Guest for QemuGuest {
     fn let_go(&self, permit: &RunPermit) -> u64 {
         self.asking.allow();
+        self.clock_latch.close(&self.qmp);
         self.set_links(true);
         let now_ns = clock::monotonic_ns();
         let told = {
@@ -523,8 +533,11 @@ impl Guest for QemuGuest {
     }
 
     /// Nothing rests on when it does: so it has the time that its disks need.
-    fn stand(&self, _: &RunPermit, _: Duration) -> Result<(), PauseTimedOut> {
+    fn stand(&self, permit: &RunPermit, _: Duration) -> Result<(), PauseTimedOut> {
         self.asking.allow();
+        if let Err(error) = self.clock_latch.trigger(&self.qmp, permit) {
+            tracing::warn!(error = &*error, "cannot latch the guest's clock");
+        }
         let thawed = self.process.thaw().map_err(|_| QmpError::Ended);
         if let Err(error) = thawed.and_then(|()| self.say_stop()) {
             self.wants.break_down(error.to_string());

@@ -84,6 +84,7 @@ impl GuestServices {
         let move_blocked = blocked(
             &status,
             &self.guest.call("query-migrate", Value::Null).await?,
+            &self.guest.clock_latch,
         );
         self.tidings
             .send_modify(|tidings| tidings.move_blocked = move_blocked);

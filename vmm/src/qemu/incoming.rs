@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use cluster_model::replicated::state::Qemu;
 use migration_core::stream::{StreamFeatures, StreamLayout, StreamSink};
 use migration_core::{BoxStream, HostError, Region};
 use serde_json::{Value, json};
@@ -151,6 +152,21 @@ impl QemuGuest {
             .into()),
             _ => Ok(()),
         }
+    }
+
+    /// Prepares a loaded VM that stays paused for its next migration or memory snapshot. May block.
+    pub(super) fn preserve_clock(&self, qemu: Qemu) -> Result<(), HostError> {
+        // In any other state, the guest has not booted yet or has ended.
+        if qemu.kvm
+            && self.status()? == "paused"
+            && let Err(error) = self.clock_latch.prepare(&self.qmp, qemu.version)
+        {
+            tracing::warn!(
+                error = &*error,
+                "cannot latch the guest's clock; the VM must resume before it can migrate again"
+            );
+        }
+        Ok(())
     }
 
     /// Why a migration has not come about, in QEMU's words.

@@ -31,6 +31,7 @@ use super::child::MigrationListener;
 use super::compatibility::Compatibility;
 use super::consoles::on_runtime;
 use super::guest::{MigrationProgress, QemuGuest, blocking};
+use super::kvmclock::ClockLatch;
 
 /// Events that wait for the engine.
 const EVENTS_MAX: usize = 8;
@@ -77,10 +78,10 @@ pub(super) struct Attempt {
 }
 
 /// Why QEMU would not send its machine, out of its answers to `query-status` and `query-migrate`.
-pub(super) fn blocked(status: &Value, migration: &Value) -> Option<String> {
+pub(super) fn blocked(status: &Value, migration: &Value, clock: &ClockLatch) -> Option<String> {
     /// Of what QEMU says: it rides in heartbeats.
     const SAID_MAX: usize = 200;
-    if status["status"] == "postmigrate" {
+    if status["status"] == "postmigrate" || clock.is_needed() {
         return Some(SENT_WHILE_PAUSED.into());
     }
     let reason = migration["blocked-reasons"][0].as_str()?;
@@ -217,7 +218,11 @@ impl OutgoingStream {
             self.compatibility.qemu.lets_go()?;
         }
         let query = |command| guest.ask(command, Value::Null);
-        if let Some(why) = blocked(&query("query-status")?, &query("query-migrate")?) {
+        if let Some(why) = blocked(
+            &query("query-status")?,
+            &query("query-migrate")?,
+            &guest.clock_latch,
+        ) {
             return Err(why.into());
         }
         let throttles = throttle_max_percent >= THROTTLE_FIRST_PERCENT;
@@ -351,10 +356,11 @@ mod tests {
     #[test]
     fn what_blocks_a_migration_is_told_in_qemus_words() {
         let runs = json!({ "status": "running" });
-        assert_eq!(blocked(&runs, &json!({})), None);
+        assert_eq!(blocked(&runs, &json!({}), &ClockLatch::default()), None);
         let why = blocked(
             &runs,
             &json!({ "blocked-reasons": ["non-migratable CPU (invtsc)"] }),
+            &ClockLatch::default(),
         );
         assert_eq!(
             why.unwrap(),
