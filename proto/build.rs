@@ -63,6 +63,7 @@ const OMITTED_IF_UNSET: &[&str] = &[
     "DiskBoot.flash_kib",
     "DiskBoot.shutdown_timeout_s",
     "DiskBoot.freeze_timeout_s",
+    "DiskBoot.agent_timeout_s",
     "NicSpec.mtu",
     "NicSpec.link_down",
     "DiskBoot.smbios_serial",

@@ -141,6 +141,11 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         HypervisorReport::default()
     }
 
+    /// Conditions that degrade the VM, each with its remedy. They are sent in heartbeats, so they must be few and short.
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Its disks, where programs have them and there is no guest.
     fn exports(&self) -> Option<Arc<[Export]>> {
         None

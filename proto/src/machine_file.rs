@@ -116,6 +116,9 @@ pub struct MachineWishes {
     pub wishes: Wishes,
     /// What is in its CD drives.
     pub cdroms: Vec<MachineImage>,
+    /// How long its guest agent may be silent; `None`: forever.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent_timeout_s: Option<u32>,
 }
 
 /// A machine's QEMU on its node.

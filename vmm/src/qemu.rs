@@ -21,6 +21,7 @@ mod disks;
 mod exports;
 mod guest;
 mod guest_services;
+mod health;
 mod hotplug;
 mod incoming;
 mod kvmclock;
@@ -54,6 +55,7 @@ use self::compatibility::Compatibility;
 use self::disks::Disks;
 use self::guest::QemuGuest;
 use self::guest_services::GuestServices;
+use self::health::GuestHealth;
 use self::hotplug::Devices;
 use self::incoming::IncomingStream;
 use self::nvram::Nvram;
@@ -134,6 +136,8 @@ struct ExtraState {
     asked: Option<MachineEvent>,
     file_systems_frozen: bool,
     clock_is_behind: bool,
+    #[serde(default)]
+    health: GuestHealth,
 }
 
 #[async_trait]
@@ -177,6 +181,7 @@ impl Hypervisor for QemuDriver {
     }
 
     async fn attend(&self, wanted: &MachineWishes) -> Result<(), HostError> {
+        self.services.set_agent_timeout(wanted.agent_timeout_s);
         let left_mib = wanted
             .wishes
             .balloon_mib
@@ -231,6 +236,14 @@ impl Hypervisor for QemuDriver {
         self.services.tidings.borrow().clone()
     }
 
+    fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.services.agent_timeout().is_some() && !self.guest.health().expects_agent() {
+            warnings.push("the agent timeout is inactive until qemu-guest-agent answers".into());
+        }
+        warnings
+    }
+
     fn console(&self) -> &Arc<Console> {
         &self.console
     }
@@ -264,16 +277,19 @@ impl Hypervisor for QemuDriver {
     /// All else is in QEMU's own stream.
     fn save(&self) -> Result<Vec<u8>, HostError> {
         let guest = &self.guest;
+        let health = *guest.health();
         Ok(serde_json::to_vec(&ExtraState {
             asked: guest.wants.fate.borrow().asked.clone(),
             file_systems_frozen: self.services.frozen.load(Ordering::SeqCst),
             clock_is_behind: guest.clock_is_behind.load(Ordering::SeqCst) || guest.has_stood_long(),
+            health,
         })?)
     }
 
     fn restore(&self, state: &[u8], _: &TransferTimes) -> Result<(), HostError> {
         let along: ExtraState = serde_json::from_slice(state)?;
         self.guest.has_received()?;
+        *self.guest.health() = along.health;
         if self.gate.is_paused() {
             self.guest.preserve_clock(self.compatibility.qemu)?;
         }

@@ -49,6 +49,9 @@ pub const STOP_TIMEOUT_S: RangeInclusive<u32> = 1..=86_400;
 /// The freeze timeout of a VM, seconds. Other operations on the VM wait during a freeze.
 pub const FREEZE_TIMEOUT_S: RangeInclusive<u32> = 1..=300;
 
+/// The agent timeout of a VM, seconds. The minimum spans several pings.
+const AGENT_TIMEOUT_S: RangeInclusive<u32> = 30..=3_600;
+
 /// Network interfaces of a machine.
 pub const NICS_MAX: usize = 8;
 
@@ -347,6 +350,9 @@ fn check_pc(level: u32, pc: &Pc, disks: usize) -> Result<(), OutOfLimits> {
     }
     if let Some(timeout) = pc.freeze_timeout_s {
         within("freeze_timeout_s", timeout, &FREEZE_TIMEOUT_S, "seconds")?;
+    }
+    if let Some(timeout) = pc.agent_timeout_s {
+        within("agent_timeout_s", timeout, &AGENT_TIMEOUT_S, "seconds")?;
     }
     if !pc.smbios_serial.as_deref().is_none_or(is_smbios_serial) {
         return out(

@@ -154,6 +154,7 @@ fn pc(boot: wire::DiskBoot) -> Result<Pc, Status> {
             .filter(|serial| !serial.is_empty()),
         shutdown_timeout_s: boot.shutdown_timeout_s,
         freeze_timeout_s: boot.freeze_timeout_s,
+        agent_timeout_s: boot.agent_timeout_s.filter(|timeout| *timeout != 0),
         firmware: boot.firmware().into(),
         os: boot.os().into(),
         firmware_image: boot.firmware_image.as_deref().map(name).transpose()?,
@@ -189,6 +190,7 @@ fn pc_of(pc: Pc) -> wire::DiskBoot {
         smbios_serial: pc.smbios_serial,
         shutdown_timeout_s: pc.shutdown_timeout_s,
         freeze_timeout_s: pc.freeze_timeout_s,
+        agent_timeout_s: pc.agent_timeout_s,
         firmware: wire::Firmware::from(pc.firmware).into(),
         os: wire::Os::from(pc.os).into(),
         firmware_image: pc.firmware_image.as_ref().map(Name::to_string),
@@ -465,6 +467,7 @@ pub(super) fn keep_device_options(spec: &mut wire::VmSpec, current: &wire::VmSpe
         boot.cpu_flags = boot.cpu_flags.take().or(current.cpu_flags.clone());
         boot.nested = boot.nested.or(current.nested);
         boot.smbios_serial = boot.smbios_serial.take().or(current.smbios_serial.clone());
+        boot.agent_timeout_s = boot.agent_timeout_s.or(current.agent_timeout_s);
     }
     for disk in &mut spec.disks {
         let mut known = current.disks.iter();

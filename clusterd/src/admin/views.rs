@@ -185,6 +185,7 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
         could_not: monitor
             .map(|monitor| monitor.could_not.clone())
             .unwrap_or_default(),
+        warnings: monitor.map_or_else(Vec::new, |monitor| monitor_warnings(vm, monitor)),
         agent: monitor.is_some_and(|monitor| monitor.agent),
         addresses: monitor
             .map(|monitor| monitor.addresses.clone())
@@ -212,6 +213,16 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
             .map(|left| state.node_label(left.with))
             .unwrap_or_default(),
     }
+}
+
+fn monitor_warnings(vm: &Vm, monitor: &MonitorStatus) -> Vec<String> {
+    let mut warnings = monitor.warnings.clone();
+    if !monitor.watches_agent && vm.pc().is_some_and(|pc| pc.agent_timeout_s.is_some()) {
+        warnings.push(
+            "the VM's monitor is too old for the agent timeout; migrate or restart the VM".into(),
+        );
+    }
+    warnings
 }
 
 /// Names the devices that are being added or removed.

@@ -198,6 +198,7 @@ pub fn wishes(
     let cdroms = vm.pc().into_iter().flat_map(|pc| &pc.cdroms);
     Ok(MachineWishes {
         wishes: vm.wishes,
+        agent_timeout_s: vm.pc().and_then(|pc| pc.agent_timeout_s),
         cdroms: cdroms
             .map(|name| files.image(name))
             .collect::<Result<_, _>>()?,

@@ -42,6 +42,7 @@ impl Monitor {
         let guest = machine.guest_report().map_or_else(Default::default, guest);
         let measures = machine.measures();
         let tidings = machine.tidings();
+        let warnings = machine.warnings();
         let state = self.lock();
         wire::MonitorStatus {
             vm_id: self.config.vm.0,
@@ -78,6 +79,8 @@ impl Monitor {
             }),
             snapshots: self.snapshots(),
             resumes_snapshots: true,
+            watches_agent: true,
+            warnings,
             reboots: state.reboots,
             wishes: Some(state.wishes_heard.0),
             could_not: state.could_not.clone(),

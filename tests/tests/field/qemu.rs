@@ -4,6 +4,7 @@ mod cpus;
 mod daily;
 mod firmware;
 mod hardware;
+mod health;
 mod hosts;
 mod hotplug;
 mod kvmclock;

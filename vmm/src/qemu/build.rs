@@ -136,7 +136,11 @@ async fn build(
     let driver = QemuDriver {
         gate: Gate::new(guest.clone(), held, on_lapse, events.lapsed())?,
         compatibility: Compatibility::of(&guest, named, qemu.hardware).await?,
-        services: GuestServices::begin(guest.clone(), Agent::new(on_runtime(qemu.agent)?)),
+        services: GuestServices::begin(
+            guest.clone(),
+            Agent::new(on_runtime(qemu.agent)?),
+            served.clone(),
+        ),
         cdroms: Cdroms::new(guest.clone(), &media),
         devices: Devices::start(file, (guest.clone(), served.clone()), files.clone()),
         listener: qemu.listener.map(Arc::new),
@@ -156,6 +160,9 @@ async fn build(
         console,
         measures,
     };
+    driver
+        .services
+        .set_agent_timeout(file.wishes.agent_timeout_s);
     if let Some(memory) = &named.memory {
         resume(&driver, memory).await.map_err(|error| {
             format!("cannot load the snapshot's memory: {error}; revert with --disks-only")

@@ -14,6 +14,7 @@ use monitor_core::hypervisor::{Guest, MachineEvent, PauseTimedOut};
 use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc, watch};
 
+use super::health::GuestHealth;
 use super::kvmclock::ClockLatch;
 use crate::clock;
 use crate::confine::{ThreadKind, narrow};
@@ -54,6 +55,7 @@ pub(super) struct QemuGuest {
     /// Whether its guest's clock has missed more than a moment.
     pub clock_is_behind: AtomicBool,
     pub clock_latch: ClockLatch,
+    health: Mutex<GuestHealth>,
     /// Told when there may be something to ask of QEMU or of the guest's agent.
     pub stirred: Notify,
     /// How its machine's passage stands.
@@ -142,7 +144,7 @@ impl OutcomeReporter {
         }
     }
 
-    fn ask_for(&self, event: MachineEvent) {
+    pub(super) fn ask_for(&self, event: MachineEvent) {
         self.fate
             .send_modify(|fate| fate.asked = fate.asked.take().or(Some(event)));
         self.repeat();
@@ -202,12 +204,17 @@ impl QemuGuest {
             stopped_ns: AtomicU64::new(0),
             clock_is_behind: AtomicBool::new(false),
             clock_latch: ClockLatch::default(),
+            health: Mutex::default(),
             stirred: Notify::new(),
             passage: watch::Sender::default(),
             sends: watch::Sender::new(false),
         });
         known.get_or_init(|| Arc::downgrade(&guest));
         Ok(guest)
+    }
+
+    pub(super) fn health(&self) -> MutexGuard<'_, GuestHealth> {
+        self.health.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn links(&self) -> MutexGuard<'_, Links> {
@@ -261,21 +268,20 @@ impl QemuGuest {
 
     /// Takes note of an event. It must not wait for an answer of QEMU's.
     fn hear(self: Arc<Self>, event: &str, data: &Value) {
-        match (event, data["reason"].as_str()) {
-            ("SHUTDOWN", Some("guest-reset")) => self.wants.ask_for(MachineEvent::Reset),
-            ("SHUTDOWN", Some("guest-shutdown")) => self.wants.ask_for(MachineEvent::ShutDown),
-            ("GUEST_PANICKED", _) => self
-                .wants
-                .ask_for(MachineEvent::Failed("the guest has panicked".into())),
-            ("VSERPORT_CHANGE", _) => self.stirred.notify_one(),
-            ("DEVICE_DELETED", _) => {
+        let end = self.health().on_event(event, data);
+        if let Some(end) = end {
+            self.wants.ask_for(end);
+        }
+        match event {
+            "VSERPORT_CHANGE" => self.stirred.notify_one(),
+            "DEVICE_DELETED" => {
                 if let Some(id) = data["device"].as_str() {
                     self.deleted.send_if_modified(|all| all.insert(id.into()));
                 }
             }
-            ("STOP", _) => self.note_stop(),
-            ("RESUME", _) => self.resumed(),
-            ("MIGRATION", _) => {
+            "STOP" => self.note_stop(),
+            "RESUME" => self.resumed(),
+            "MIGRATION" => {
                 self.passage.send_modify(|passage| {
                     passage.status = data["status"].as_str().unwrap_or_default().to_owned();
                 });
@@ -285,7 +291,7 @@ impl QemuGuest {
                     self.go_again();
                 }
             }
-            ("MIGRATION_PASS", _) => self.passage.send_modify(|passage| {
+            "MIGRATION_PASS" => self.passage.send_modify(|passage| {
                 passage.pass = data["pass"].as_u64().unwrap_or_default();
             }),
             _ => {}
@@ -463,6 +469,7 @@ impl QemuGuest {
             }
         }
         self.ask("set-action", on_reboot("shutdown"))?;
+        *self.health() = GuestHealth::default();
         self.wants.fate.send_modify(|fate| fate.asked = None);
         Ok(())
     }

@@ -2,15 +2,16 @@
 //! retried until the agent confirms it, and migrates with the VM.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use migration_core::HostError;
-use monitor_core::hypervisor::HypervisorReport;
+use monitor_core::hypervisor::{Disk, DiskState, HypervisorReport};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::agent::{self, Agent, Refused};
+use super::disks::Disks;
 use super::guest::QemuGuest;
 use super::outgoing::blocked;
 
@@ -19,12 +20,17 @@ const EVERY: Duration = Duration::from_secs(5);
 const APART: Duration = Duration::from_millis(50);
 /// For what an agent does at once.
 const PATIENCE: Duration = Duration::from_secs(3);
+/// How long a busy guest may take to answer a ping.
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Talks to one VM's guest agent, and tracks the requests that are still pending.
 #[derive(Debug)]
 pub(super) struct GuestServices {
     guest: Arc<QemuGuest>,
     agent: Agent,
+    disks: Arc<Disks>,
+    /// How long the agent may be silent; 0: forever.
+    agent_timeout_s: AtomicU32,
     pub tidings: watch::Sender<HypervisorReport>,
     /// Whether its file systems may be frozen.
     pub frozen: AtomicBool,
@@ -44,17 +50,69 @@ fn is_settled(answer: &Result<Value, HostError>) -> bool {
 
 impl GuestServices {
     /// Begins to look after it.
-    pub fn begin(guest: Arc<QemuGuest>, agent: Agent) -> Arc<GuestServices> {
+    pub fn begin(guest: Arc<QemuGuest>, agent: Agent, disks: Arc<Disks>) -> Arc<GuestServices> {
         let services = Arc::new(GuestServices {
             guest,
             agent,
+            disks,
+            agent_timeout_s: AtomicU32::new(0),
             tidings: watch::Sender::default(),
             frozen: AtomicBool::new(false),
             wanted_frozen: AtomicBool::new(false),
             freezer: Default::default(),
         });
         tokio::spawn(services.clone().go_on());
+        tokio::spawn(services.clone().watch_agent());
         services
+    }
+
+    pub(super) fn set_agent_timeout(&self, timeout_s: Option<u32>) {
+        self.agent_timeout_s
+            .store(timeout_s.unwrap_or(0), Ordering::SeqCst);
+    }
+
+    pub(super) fn agent_timeout(&self) -> Option<Duration> {
+        let timeout_s = self.agent_timeout_s.load(Ordering::SeqCst);
+        (timeout_s != 0).then(|| Duration::from_secs(timeout_s.into()))
+    }
+
+    /// Pings the agent while the VM has an agent timeout, and reports a crash when that expires.
+    async fn watch_agent(self: Arc<Self>) {
+        loop {
+            let began = Instant::now();
+            tokio::time::sleep(EVERY).await;
+            if self.agent_timeout().is_none() || !self.agent_can_answer().await {
+                self.guest.health().excuse_agent();
+            } else if is_settled(&self.agent.ask("guest-ping", json!({}), PING_TIMEOUT).await) {
+                self.guest.health().agent_answered();
+            } else if self.agent_can_answer().await
+                && let Some(timeout) = self.agent_timeout()
+            {
+                let freezing = self.frozen.load(Ordering::SeqCst);
+                let crash = self
+                    .guest
+                    .health()
+                    .agent_silent(began.elapsed(), timeout, freezing);
+                if let Some(crash) = crash {
+                    self.guest.wants.ask_for(crash);
+                }
+            } else {
+                self.guest.health().excuse_agent();
+            }
+        }
+    }
+
+    /// Whether silence would be the guest's fault. A closed port is not: only a working kernel closes it, as in a shutdown.
+    async fn agent_can_answer(&self) -> bool {
+        let is_migrating = *self.guest.sends.borrow()
+            || self.guest.passage.borrow().status.starts_with("postcopy");
+        let disks_ready = self
+            .disks
+            .each(|drive| drive.disk.watch().borrow().state == DiskState::Ready);
+        !is_migrating
+            && !disks_ready.contains(&false)
+            && !self.wanted_frozen.load(Ordering::SeqCst)
+            && self.has_agent().await
     }
 
     async fn go_on(self: Arc<Self>) {
@@ -99,6 +157,9 @@ impl GuestServices {
                 .ask("guest-network-get-interfaces", json!({}), PATIENCE)
                 .await;
             addresses = is_settled(&told).then(|| agent::addresses(&told.unwrap_or_default()));
+        }
+        if addresses.is_some() {
+            self.guest.health().agent_answered();
         }
         self.tidings
             .send_modify(|tidings| tidings.addresses = addresses);
@@ -191,6 +252,7 @@ impl GuestServices {
 
     /// By its agent, which a guest hears with its screen locked too; else by ACPI.
     pub async fn press_power_button(&self) -> Result<(), HostError> {
+        self.guest.health().shutdown_requested();
         // One that does it says nothing.
         let by_agent = self.has_agent().await
             && self

@@ -122,6 +122,7 @@ async fn plan(
     Document { name, spec }: Document,
     is_single: bool,
 ) -> Result<Plan, CliError> {
+    super::devices::require_agent_timeout(connection, &spec).await?;
     let mut request = VmApplyRequest {
         change: c.change_of("diff"),
         name,

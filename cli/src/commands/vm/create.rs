@@ -100,6 +100,8 @@ pub struct CreateArgs {
     #[arg(long, value_name = "ACTION", default_value = "restart", value_parser = on_end)]
     on_reboot: OnEnd,
     /// Action when the guest or its VMM process crashes: restart or stop.
+    ///
+    /// A QEMU guest reports panics and watchdog expiry from hardware revision 5 on.
     #[arg(long, value_name = "ACTION", default_value = "restart", value_parser = on_end)]
     on_crash: OnEnd,
     /// Maximum downtime during live migration, in milliseconds. Default: the cluster setting.

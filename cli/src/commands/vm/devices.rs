@@ -62,7 +62,7 @@ pub struct PcArgs {
     /// Set the system serial number in the SMBIOS tables. An empty value removes it.
     #[arg(long, help_heading = PC, value_name = "TEXT")]
     smbios_serial: Option<String>,
-    /// Set the virtual hardware revision, 1 to 4; a change applies at the next start. Default for a
+    /// Set the virtual hardware revision, 1 to 5; a change applies at the next start. Default for a
     /// new VM: the newest.
     #[arg(long, help_heading = PC, value_name = "NUMBER")]
     hardware_revision: Option<u32>,
@@ -73,6 +73,17 @@ pub struct PcArgs {
     /// 5m. Default: 90s.
     #[arg(long, help_heading = PC, value_name = "DURATION", value_parser = seconds)]
     freeze_timeout: Option<u32>,
+    /// Apply --on-crash when a running guest agent stops answering for this long: 30s to 1h, or off.
+    /// Default: off.
+    #[arg(long, help_heading = PC, value_name = "DURATION", value_parser = seconds_or_off)]
+    agent_timeout: Option<u32>,
+}
+
+fn seconds_or_off(text: &str) -> Result<u32, String> {
+    match text {
+        "off" | "0" => Ok(0),
+        _ => seconds(text).map_err(|_| "expected a duration from 30s to 1h, or off".into()),
+    }
 }
 
 fn seconds(text: &str) -> Result<u32, String> {
@@ -122,6 +133,7 @@ impl PcArgs {
         pc.hardware_revision = self.hardware_revision.or(pc.hardware_revision);
         pc.shutdown_timeout_s = self.shutdown_timeout.or(pc.shutdown_timeout_s);
         pc.freeze_timeout_s = self.freeze_timeout.or(pc.freeze_timeout_s);
+        pc.agent_timeout_s = self.agent_timeout.or(pc.agent_timeout_s);
         if !self.cdrom.is_empty() {
             pc.cdroms.clear();
         }
@@ -219,6 +231,7 @@ pub(super) async fn require_device_options(
     if matches!(&spec.boot, Some(Boot::Disk(pc)) if pc.nested() || !pc.cpu_flags().is_empty()) {
         crate::commands::cpu::require_level(connection).await?;
     }
+    require_agent_timeout(connection, spec).await?;
     let has_options = matches!(&spec.boot, Some(Boot::Disk(pc)) if !pc.smbios_serial().is_empty())
         || spec
             .disks
@@ -229,6 +242,24 @@ pub(super) async fn require_device_options(
         return Err(CliError::Local(
             "serial numbers, read-only disks and disconnected NICs need format level 3; see: clusterctl explain E-LEVEL".into(),
         ));
+    }
+    Ok(())
+}
+
+/// Refuses an agent timeout that an older node would silently drop.
+pub(super) async fn require_agent_timeout(
+    connection: &mut Connection,
+    spec: &VmSpec,
+) -> Result<(), CliError> {
+    const LEVEL: u32 = 4;
+    if matches!(&spec.boot, Some(Boot::Disk(pc)) if pc.agent_timeout_s() != 0) {
+        let request = proto::admin::UpgradeStatusRequest {};
+        let status = connection.api.upgrade_status(request).await?;
+        if status.into_inner().level < LEVEL {
+            return Err(CliError::Local(format!(
+                "the agent timeout needs format level {LEVEL}; see: clusterctl explain E-LEVEL"
+            )));
+        }
     }
     Ok(())
 }

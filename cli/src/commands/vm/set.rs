@@ -33,6 +33,8 @@ pub struct SetArgs {
     #[arg(long, value_name = "ACTION", value_parser = on_end)]
     on_reboot: Option<OnEnd>,
     /// Action when the guest or its VMM process crashes: restart or stop.
+    ///
+    /// A QEMU guest reports panics and watchdog expiry from hardware revision 5 on.
     #[arg(long, value_name = "ACTION", value_parser = on_end)]
     on_crash: Option<OnEnd>,
     /// Maximum downtime during live migration, in milliseconds.

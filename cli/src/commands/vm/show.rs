@@ -80,6 +80,11 @@ pub(super) fn describe(vm: &VmView) -> String {
     if !vm.could_not.is_empty() {
         lines.push(format!("failed       {}", vm.could_not));
     }
+    lines.extend(
+        vm.warnings
+            .iter()
+            .map(|text| format!("warning      {text}")),
+    );
     lines.extend(hardware(vm));
     if let (Some(now), Some(next)) = (&vm.spec, &vm.next) {
         let pending = changes::between(now, next).into_iter();
@@ -179,9 +184,14 @@ fn hardware(vm: &VmView) -> Vec<String> {
             let cpu = format!("{}{features}", vm.qemu_cpu);
             lines.push(format!("guest cpu    {}", output::hanging(&cpu, 13)));
         }
+        let agent = pc
+            .agent_timeout_s
+            .map(|seconds| format!(", agent {seconds} s"));
         lines.push(format!(
-            "timeouts     shutdown {} s, freeze {} s",
-            vm.shutdown_timeout_s, vm.freeze_timeout_s
+            "timeouts     shutdown {} s, freeze {} s{}",
+            vm.shutdown_timeout_s,
+            vm.freeze_timeout_s,
+            agent.unwrap_or_default()
         ));
         lines.extend(
             pc.cdroms

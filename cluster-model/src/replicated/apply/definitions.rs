@@ -169,8 +169,8 @@ impl ClusterState {
         if known.ownership.owner.is_some() && known.pc().is_some() {
             let less = wanted.spec.memory_mib < known.spec.memory_mib;
             changed.wishes.balloon_mib = less.then_some(wanted.spec.memory_mib);
-            let cdroms = |vm: &Vm| vm.pc().map(|pc| pc.cdroms.clone());
-            if changed.wishes != known.wishes || cdroms(&changed) != cdroms(known) {
+            let live = |vm: &Vm| vm.pc().map(|pc| (pc.cdroms.clone(), pc.agent_timeout_s));
+            if changed.wishes != known.wishes || live(&changed) != live(known) {
                 self.takes_wishes(known)?;
                 self.reaches_images(&changed)?;
                 changed.wishes.since = index;

@@ -129,6 +129,9 @@ pub const DISK_BOOTS: u32 = 2;
 /// virtualization and is placed only on nodes with KVM.
 pub const HARDWARE_REVISIONS: u32 = 3;
 
+/// A silent guest agent can count as a crash.
+pub(crate) const AGENT_TIMEOUT: u32 = 4;
+
 /// From here on VMs have shutdown and freeze timeouts, and the log records when they expire.
 pub const GUEST_TIMEOUTS: u32 = 3;
 

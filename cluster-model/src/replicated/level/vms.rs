@@ -128,6 +128,7 @@ levels! {
         flash_kib = HARDWARE_REVISIONS,
         shutdown_timeout_s = GUEST_TIMEOUTS,
         freeze_timeout_s = GUEST_TIMEOUTS,
+        agent_timeout_s = AGENT_TIMEOUT,
         smbios_serial = DEVICE_OPTIONS,
     }
     enum NicModel { Virtio = DAILY_VERBS, E1000e = DAILY_VERBS }

@@ -67,6 +67,9 @@ pub struct Pc {
     /// How long a snapshot waits for the guest agent to freeze file systems; `None`: [`Pc::FREEZE_TIMEOUT_S`].
     #[serde(skip_serializing_if = "is_default")]
     pub freeze_timeout_s: Option<u32>,
+    /// How long a running guest agent may be silent before the guest counts as crashed; `None`: forever.
+    #[serde(skip_serializing_if = "is_default")]
+    pub agent_timeout_s: Option<u32>,
     /// The system serial number in its SMBIOS tables.
     #[serde(skip_serializing_if = "is_default")]
     pub smbios_serial: Option<String>,

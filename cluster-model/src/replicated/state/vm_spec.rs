@@ -171,6 +171,7 @@ impl VmSpec {
             pc.cdroms.clone_from(&wanted.cdroms);
             pc.shutdown_timeout_s = wanted.shutdown_timeout_s;
             pc.freeze_timeout_s = wanted.freeze_timeout_s;
+            pc.agent_timeout_s = wanted.agent_timeout_s;
         }
         VmSpec {
             boot,

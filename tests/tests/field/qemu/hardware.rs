@@ -33,7 +33,7 @@ async fn a_revision_survives_clone_restore_and_apply() -> anyhow::Result<()> {
     restart_with(&cluster, "--hardware-revision 1").await?;
     ensure!(command_line(&cluster, "n1")?.contains("hpet=on"));
     cluster
-        .refuses("vm set pc --cpu 33", "--hardware-revision 4")
+        .refuses("vm set pc --cpu 33", "--hardware-revision 5")
         .await?;
     cluster
         .refuses("vm set pc --hardware-revision 9", "use 1 to 4")

@@ -8,6 +8,7 @@
 //!  1a bridge for virtio disks 8–31   1b–1e SATA disks 10–31   1f SATA disks 0–3, CD drives
 //! ```
 //! From revision 4 on, virtio disks 0–30 are on a bridge at 10. NICs, disk 31 and cloud-init are on one at 11.
+//! Revision 5 has a watchdog at 08.
 //!
 //! A change that a guest can observe belongs to a new [`HardwareRevision`].
 
@@ -71,6 +72,9 @@ impl CommandLine {
         line.board(file, pc, qemu);
         line.firmware(pc, qemu, inherited);
         line.devices(file, inherited);
+        if pc.hardware_revision >= HardwareRevision::V5 {
+            line.crash_reporting();
+        }
         let models = DeviceModels::of(file, pc);
         line.io_threads(&models, qemu);
         line.drives((file, pc), &models, inherited);
@@ -221,6 +225,15 @@ impl CommandLine {
                 &format!(",vhostfd={vsock}"),
             );
         }
+    }
+
+    fn crash_reporting(&mut self) {
+        // The default set of events depends on QEMU's version. These are "panicked" and "a crash kernel takes over".
+        self.device("pvpanic,events=3", "");
+        self.device("i6300esb,addr=0x8", "");
+        // A guest may pick the chipset's watchdog instead, which machine types before 8.0 disconnect.
+        self.guest("-global", "ICH9-LPC.noreboot=off");
+        self.host("-action", "watchdog=pause");
     }
 
     /// A disk or NIC. The driver tracks the pluggable ones itself.
@@ -446,19 +459,27 @@ mod tests {
         );
     }
 
-    #[test]
-    fn revision_4_does_not_change() {
-        let mut file = linux(HardwareRevision::V4);
+    fn check_pluggable(revision: HardwareRevision, recorded: &str) {
+        let mut file = linux(revision);
         file.nics[0].model = NicModel::Virtio;
         let models = DeviceModels::of(&file, file.boot.pc().unwrap());
         let mut found = hardware(&file, 3, 1);
         found.extend(file.disks[..4].iter().map(|disk| models.disk(0, disk)));
         found.push(models.nic(0, &file.nics[0]));
         let found = found.join("\n");
-        assert!(
-            found == include_str!("../../../tests/levels/3/pc-revision-4.txt").trim_end(),
-            "\n{found}\n"
-        );
+        assert!(found == recorded.trim_end(), "\n{found}\n");
+    }
+
+    #[test]
+    fn revision_4_does_not_change() {
+        let recorded = include_str!("../../../tests/levels/3/pc-revision-4.txt");
+        check_pluggable(HardwareRevision::V4, recorded);
+    }
+
+    #[test]
+    fn revision_5_does_not_change() {
+        let recorded = include_str!("../../../tests/levels/4/pc-revision-5.txt");
+        check_pluggable(HardwareRevision::V5, recorded);
     }
 
     #[test]

@@ -32,6 +32,7 @@ impl Vm {
             cloud_init: pc.cloud_init.as_ref().map(|_| Default::default()),
             shutdown_timeout_s: None,
             freeze_timeout_s: None,
+            agent_timeout_s: None,
             ..pc.clone()
         });
         let nics: Vec<_> = spec
