@@ -67,6 +67,8 @@ struct Arguments {
 
 /// Threads for everything but vCPUs.
 const THREADS_MIN: usize = 2;
+/// One for each channel of the widest migration. More would only idle, in every monitor of a large host.
+const THREADS_MAX: usize = 16;
 
 fn main() -> ExitCode {
     if let Some(error) = confine::child::Launch::become_it() {
@@ -113,7 +115,7 @@ fn main() -> ExitCode {
     // One of them may have to wait for the guest's memory; the others still hear what this monitor is told.
     let threads = std::thread::available_parallelism().map_or(THREADS_MIN, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads.max(THREADS_MIN))
+        .worker_threads(threads.clamp(THREADS_MIN, THREADS_MAX))
         .enable_all()
         .build();
     let runtime = match runtime {

@@ -23,8 +23,8 @@ mod tests;
 const MEMORY_BESIDE_MIN: u64 = 512 << 20;
 /// For large guests: this share of their memory.
 const MEMORY_BESIDE_SHARE: u64 = 8;
-/// Processors beside the guest's own: one for devices, one for a migration.
-const CPUS_BESIDE: u64 = 2;
+/// The CPU weight of one vCPU. With 256 vCPUs, it stays below v2's maximum of 10,000.
+const WEIGHT_PER_VCPU: u64 = 32;
 /// The period that processor time is counted in, microseconds.
 const PERIOD_US: u64 = 100_000;
 /// Threads of a monitor at most: one for each virtual processor, and up to 512 of its runtime for files; the rest is room.
@@ -97,7 +97,8 @@ pub struct Hierarchy {
 pub struct Limits {
     /// Bytes, its guest's memory included.
     pub memory_bytes: u64,
-    /// Microseconds of processor time in each period.
+    /// The CPU time that its vCPUs can use in each period, microseconds. It sets the group's weight. A quota would slow down
+    /// migrations, and stop the vCPUs whenever one had used it up.
     pub cpu_us: u64,
     /// Processes and threads.
     pub tasks: u32,
@@ -109,9 +110,13 @@ pub fn limits(memory_mib: u64, vcpus: u32) -> Limits {
     let beside = MEMORY_BESIDE_MIN.max(guest / MEMORY_BESIDE_SHARE);
     Limits {
         memory_bytes: guest.saturating_add(beside),
-        cpu_us: (u64::from(vcpus) + CPUS_BESIDE) * PERIOD_US,
+        cpu_us: u64::from(vcpus) * PERIOD_US,
         tasks: TASKS_MAX,
     }
+}
+
+fn cpu_weight(limits: &Limits) -> u64 {
+    (limits.cpu_us / PERIOD_US * WEIGHT_PER_VCPU).clamp(WEIGHT_PER_VCPU, 10_000)
 }
 
 /// The files to write in a group, and what is in them.
@@ -127,12 +132,9 @@ fn settings(
         (Version::V2, Controller::Memory) => {
             vec![("memory.max", limits.memory_bytes.to_string())]
         }
-        (Version::V1, Controller::Cpu) => vec![
-            ("cpu.cfs_period_us", PERIOD_US.to_string()),
-            ("cpu.cfs_quota_us", limits.cpu_us.to_string()),
-        ],
+        (Version::V1, Controller::Cpu) => vec![("cpu.shares", cpu_weight(limits).to_string())],
         (Version::V2, Controller::Cpu) => {
-            vec![("cpu.max", format!("{} {PERIOD_US}", limits.cpu_us))]
+            vec![("cpu.weight", cpu_weight(limits).to_string())]
         }
         (_, Controller::Pids) => vec![("pids.max", limits.tasks.to_string())],
     }
@@ -142,7 +144,7 @@ fn settings(
 fn in_words(controller: Controller, limits: &Limits) -> String {
     match controller {
         Controller::Memory => format!("{} MiB", limits.memory_bytes >> 20),
-        Controller::Cpu => format!("{} CPUs", limits.cpu_us / PERIOD_US),
+        Controller::Cpu => format!("CPU weight {}", cpu_weight(limits)),
         Controller::Pids => format!("{} threads", limits.tasks),
     }
 }

@@ -111,7 +111,7 @@ fn a_mount_that_shows_only_a_part_is_not_left() {
 fn a_monitor_may_use_more_than_its_guest_has() {
     let small = limits(64, 1);
     assert_eq!(small.memory_bytes, (64 + 512) << 20);
-    assert_eq!(small.cpu_us, 300_000);
+    assert_eq!(cpu_weight(&limits(64, 256)), 256 * cpu_weight(&small));
     assert_eq!(small.tasks, 2_048);
     assert_eq!(limits(16 << 10, 8).memory_bytes, (16 + 2) << 30);
     assert_eq!(limits(u64::MAX, u32::MAX).memory_bytes, u64::MAX);
@@ -133,8 +133,7 @@ fn limits_are_written_as_each_version_has_them() {
             Version::V1,
             vec![
                 ("memory.limit_in_bytes", "603979776"),
-                ("cpu.cfs_period_us", "100000"),
-                ("cpu.cfs_quota_us", "400000"),
+                ("cpu.shares", "64"),
                 ("cgroup.procs", "77"),
             ],
         ),
@@ -142,7 +141,7 @@ fn limits_are_written_as_each_version_has_them() {
             Version::V2,
             vec![
                 ("memory.max", "603979776"),
-                ("cpu.max", "400000 100000"),
+                ("cpu.weight", "64"),
                 ("cgroup.procs", "77"),
                 ("../cgroup.subtree_control", "+memory +cpu"),
                 ("../../cgroup.subtree_control", "+memory +cpu"),
@@ -168,6 +167,7 @@ fn limits_are_written_as_each_version_has_them() {
         );
         groups.join("vm-1-t-2", 77).unwrap();
         let group = groups.group(&groups.hierarchies[0], "vm-1-t-2");
+        assert!(!group.join("cpu.max").exists() && !group.join("cpu.cfs_quota_us").exists());
         for (file, value) in expected {
             let written = std::fs::read_to_string(group.join(file)).unwrap();
             assert_eq!(written, value, "{file}");
