@@ -150,6 +150,11 @@ impl DeviceModels {
         if upstream >= (8, 1) || enterprise >= (9, 4) {
             features += ",host_uso=off,guest_uso4=off,guest_uso6=off";
         }
+        // Older revisions keep these on, because their running guests may have negotiated them.
+        if self.revision >= HardwareRevision::V5 && (upstream >= (10, 2) || enterprise >= (10, 4)) {
+            features +=
+                ",host_tunnel=off,host_tunnel_csum=off,guest_tunnel=off,guest_tunnel_csum=off";
+        }
         features
     }
 }
@@ -170,5 +175,30 @@ fn machine_version(machine_type: &str) -> ((u32, u32), (u32, u32)) {
     match version.strip_prefix("rhel") {
         Some(version) => ((0, 0), parse(version)),
         None => (parse(version), (0, 0)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revision_5_disables_tunnel_offloads_where_qemu_has_them() {
+        let nic = serde_json::from_str(r#"{"tap": "", "bridge": "", "mac": ""}"#).unwrap();
+        for (revision, machine_type, disabled) in [
+            (HardwareRevision::V4, "pc-q35-10.2", 0),
+            (HardwareRevision::V5, "pc-q35-10.1", 0),
+            (HardwareRevision::V5, "pc-q35-rhel10.2.0", 0),
+            (HardwareRevision::V5, "pc-q35-10.2", 4),
+        ] {
+            let models = DeviceModels {
+                revision,
+                machine_type: machine_type.into(),
+                queues: 1,
+                io_threads: 1,
+            };
+            let features = models.nic_features(&nic);
+            assert_eq!(features.matches("_tunnel").count(), disabled, "{features}");
+        }
     }
 }
