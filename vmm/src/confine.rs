@@ -24,6 +24,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::spec::{Measure, ValidatedSpec};
 
+pub(crate) use privileges::dependent_command;
 pub use rdma_devices::RdmaDevices;
 pub(crate) use syscalls::TUNSETCARRIER;
 pub use syscalls::ThreadKind;
@@ -225,6 +226,14 @@ fn measure<T, E: std::fmt::Display>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_dependent_process_dies_with_its_parent() {
+        use std::os::unix::process::ExitStatusExt;
+        let parent = std::thread::spawn(|| dependent_command("sleep").arg("60").spawn());
+        let status = parent.join().unwrap().unwrap().wait().unwrap();
+        assert_eq!(status.signal(), Some(libc::SIGKILL));
+    }
 
     #[test]
     fn a_thread_that_keeps_its_process_rights_is_told_as_a_filter_that_does_not_hold() {

@@ -2,6 +2,8 @@
 #![allow(unsafe_code)]
 
 use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 
 use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
 
@@ -25,6 +27,23 @@ struct CapabilityData {
     effective: u32,
     permitted: u32,
     inheritable: u32,
+}
+
+/// Returns a command whose process is killed when the thread that spawns it ends, however that happens.
+pub(crate) fn dependent_command(program: impl AsRef<std::ffi::OsStr>) -> Command {
+    let parent = nix::unistd::getpid();
+    let die_with_parent = move || {
+        nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL)?;
+        // The parent may have died before that call.
+        match nix::unistd::getppid() == parent {
+            true => Ok(()),
+            false => Err(io::Error::from_raw_os_error(libc::ESRCH)),
+        }
+    };
+    let mut command = Command::new(program);
+    // SAFETY: between fork and exec, the closure makes only two system calls, and neither allocates nor locks.
+    unsafe { command.pre_exec(die_with_parent) };
+    command
 }
 
 /// Closes every descriptor from `first` on. Only for the beginning of a process, before anything owns one.

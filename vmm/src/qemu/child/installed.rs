@@ -6,7 +6,6 @@ use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use cluster_model::node::cpu_inventory::CpuInventory;
@@ -56,7 +55,7 @@ pub(super) fn swtpm() -> Result<PathBuf, NotInstalled> {
 /// When it is not there, or does not say.
 pub fn facts(program: &Path, kvm: bool) -> Result<QemuFacts, HostError> {
     let (near, far) = UnixStream::pair()?;
-    let mut asked = Command::new(qemu(program)?)
+    let mut asked = crate::confine::dependent_command(qemu(program)?)
         .args("-machine none -nodefaults -no-user-config -display none".split(' '))
         .args("-chardev socket,id=qmp,fd=0 -mon chardev=qmp,mode=control".split(' '))
         .args(["-accel", if kvm { "kvm" } else { "tcg,tb-size=1" }])

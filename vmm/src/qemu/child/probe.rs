@@ -5,7 +5,7 @@
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use cluster_model::replicated::limits::QEMU_DISKS_MAX;
 use cluster_model::replicated::state::{CpuExtras, HardwareRevision};
@@ -102,7 +102,7 @@ fn null_backend(option: &str, value: &str) -> Option<String> {
 /// Returns QEMU's error message if it exits. It answers commands only after it has created all devices.
 fn start(program: &Path, arguments: &[String]) -> Result<Option<String>, HostError> {
     let (near, far) = UnixStream::pair()?;
-    let mut qemu = Command::new(program)
+    let mut qemu = crate::confine::dependent_command(program)
         .args(arguments)
         .stdin(OwnedFd::from(far))
         .stdout(Stdio::null())
