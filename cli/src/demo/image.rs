@@ -31,7 +31,7 @@ impl Image {
     pub fn open(path: &Path, firmware: Firmware) -> Result<Image, CliError> {
         if let Err(error) = Command::new(QEMU).arg("--version").output() {
             return Err(CliError::Local(format!(
-                "--guest needs QEMU, but {QEMU} cannot be run: {error}; on Debian: apt install qemu-system-x86 ovmf (on Debian 12 from its backports)"
+                "--guest needs QEMU, but {QEMU} cannot be run: {error}; on Debian: apt install qemu-system-x86 ovmf (on Debian 12 from its backports); on Fedora: dnf install qemu-kvm edk2-ovmf"
             )));
         }
         let file = Local::open(path)?;

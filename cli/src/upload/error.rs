@@ -21,7 +21,7 @@ pub(super) enum OpenError {
     ScratchFull,
     #[error("cannot use the temporary directory {}: {}; set TMPDIR to another directory", std::env::temp_dir().display(), .0)]
     Scratch(io::Error),
-    #[error("{} must be converted with qemu-img, which cannot be started: {source}; on Debian: apt install qemu-utils", path.display())]
+    #[error("{} must be converted with qemu-img, which cannot be started: {source}; run: apt install qemu-utils, or dnf install qemu-img", path.display())]
     NoQemuImg { path: PathBuf, source: io::Error },
     #[error("qemu-img cannot read {}: {message}", path.display())]
     Convert { path: PathBuf, message: String },

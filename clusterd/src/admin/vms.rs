@@ -206,12 +206,29 @@ impl AdminService {
                 ))),
             };
         }
-        let known = state.volume_named(&disk.volume).and_then(|volume| {
-            let key = Leftover::key(volume.id, &disk.path);
-            state.leftovers.get(&key)
-        });
+        let volume = state.volume_named(&disk.volume);
+        let known =
+            volume.and_then(|volume| state.leftovers.get(&Leftover::key(volume.id, &disk.path)));
         if let Some(known) = known {
             disk.size_bytes = known.size_bytes;
+        } else if disk.size_bytes == 0 && !volume.is_some_and(|volume| volume.is_device()) {
+            if let Some(volume) = volume
+                && state.disk_user(volume.id, &disk.path).is_none()
+                && state.image_at(volume.id, &disk.path).is_none()
+            {
+                let problem = format!(
+                    "{} was not found among the kept files of {1}; see: clusterctl volume files {1}",
+                    user_text::escape::line(&disk.path),
+                    volume.name
+                );
+                let field = "disks".to_owned();
+                return Err(rejected(
+                    &state,
+                    &cluster_model::Rejection::BadSpec { field, problem },
+                ));
+            }
+            // The log checks sizes first. With a valid one, it names the missing volume or the file's user.
+            disk.size_bytes = 1 << 20;
         }
         Ok(())
     }

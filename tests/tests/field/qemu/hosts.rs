@@ -94,6 +94,13 @@ async fn qemu_is_confined_its_death_is_a_crash_and_a_node_without_it_says_so() -
     cluster
         .refuses("vm set pc --firmware-image lost", "is neither an image")
         .await?;
+    for (file, reason) in [
+        ("lost.raw", "was not found"),
+        (&cluster.vm(VM).await?.disks[0].path, "already a disk of pc"),
+    ] {
+        let create = format!("vm create other --disk vol-a:existing:{file}");
+        cluster.refuses(&create, reason).await?;
+    }
     let blank = tempfile::NamedTempFile::new()?;
     blank.as_file().set_len(1 << 20)?;
     let import = format!(
