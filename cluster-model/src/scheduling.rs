@@ -21,6 +21,7 @@ pub mod failback;
 pub mod failover;
 pub mod fleet;
 pub mod forecast;
+pub mod machine_types;
 pub mod moves;
 pub mod observed;
 pub mod placement;

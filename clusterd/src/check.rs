@@ -14,6 +14,7 @@ pub mod bridges;
 pub mod confinement;
 mod finding;
 mod guest_cpu;
+mod guest_support;
 pub mod host;
 pub mod join;
 mod kvm;

@@ -45,6 +45,9 @@ struct Cli {
     /// Start a QEMU binary with the hardware of each guest profile, print the failures as JSON, and exit.
     #[arg(long, exclusive = true, num_args = 2..=3, value_names = ["PROGRAM", "ACCELERATOR", "CPU"])]
     qemu_probe: Vec<String>,
+    /// Print the Secure Boot certificates that this host's firmware lacks, as JSON, and exit.
+    #[arg(long, exclusive = true)]
+    missing_certificates: bool,
     /// Create the tap of a NIC, given as JSON, pass it to a running monitor, and exit.
     #[arg(long, exclusive = true, num_args = 3, value_names = ["CONFIG", "CONTROL", "NIC"])]
     pass_tap: Vec<String>,
@@ -85,6 +88,9 @@ fn main() -> ExitCode {
             .map_err(Into::into)
             .and_then(|cpu| probe::failures_with_cpu(program.as_ref(), accelerator == "kvm", cpu));
         return print(failures.map(|failures| serde_json::json!(failures)));
+    }
+    if cli.missing_certificates {
+        return print(installed::missing_certificates().map(|names| serde_json::json!(names)));
     }
     if let [config, control, nic] = &cli.pass_tap[..] {
         return print(pass_tap(config, control, nic).map(|()| "passed"));

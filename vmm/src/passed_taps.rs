@@ -40,7 +40,9 @@ pub fn pass(spec: &ValidatedSpec, control: &Path, nic: &MachineNic) -> Result<()
     for (queue, file) in tap.queues().enumerate() {
         passed_files::send(control, &name("tap", nic, queue), file)?;
     }
-    for (queue, file) in open_vhost(spec.file(), nic, &tap).iter().enumerate() {
+    // The monitor reports a NIC that arrives without them.
+    let vhost = open_vhost(spec.file(), nic, &tap).unwrap_or_default();
+    for (queue, file) in vhost.iter().enumerate() {
         passed_files::send(control, &name("vhost", nic, queue), file)?;
     }
     Ok(())

@@ -50,6 +50,7 @@ use tokio::sync::Semaphore;
 
 pub use self::build::start;
 use self::cdroms::Cdroms;
+use self::child::secure_boot::Certificate;
 use self::child::{MigrationDialer, MigrationListener};
 use self::compatibility::Compatibility;
 use self::disks::Disks;
@@ -88,6 +89,8 @@ struct QemuDriver {
     devices: Option<Arc<Devices>>,
     files: OtherFiles,
     nvram: Arc<Nvram>,
+    /// The Secure Boot certificate that the guest needs.
+    certificate: Option<Certificate>,
     console: Arc<Console>,
     viewers: Arc<Semaphore>,
     /// Other handles of disks that come along.
@@ -237,7 +240,17 @@ impl Hypervisor for QemuDriver {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
+        let mut warnings = Vec::from_iter(self.guest.vhost_warning());
+        if let Some(needed) = self.certificate
+            && self
+                .nvram
+                .with_variables(|store| needed.is_missing_from(store))
+        {
+            warnings.push(format!(
+                "Secure Boot lacks the certificate {}, which new boot loaders need; see \"Secure Boot certificates\" in docs/guests.md",
+                needed.name
+            ));
+        }
         if self.services.agent_timeout().is_some() && !self.guest.health().expects_agent() {
             warnings.push("the agent timeout is inactive until qemu-guest-agent answers".into());
         }

@@ -39,6 +39,8 @@ pub struct PluggedTap {
     file: File,
     more_queues: Vec<File>,
     mtu: u16,
+    /// Why its NIC has no vhost-net although it could use it.
+    pub(crate) vhost_error: Option<String>,
 }
 
 /// The optional features of a tap.
@@ -189,6 +191,7 @@ impl PluggedTap {
             file,
             more_queues,
             mtu,
+            vhost_error: None,
         })
     }
 
@@ -200,6 +203,7 @@ impl PluggedTap {
             file: queues.next()?,
             more_queues: queues.collect(),
             mtu: 0,
+            vhost_error: None,
         })
     }
 

@@ -1,6 +1,7 @@
 //! Builds the API's views from the replicated state and the nodes' soft state. Performs no I/O.
 
 use cluster_model::remote::Share;
+use cluster_model::scheduling::machine_types::machine_type_warning;
 use cluster_model::{
     ClusterState, Desired, Duty, Event, Keeps, Leftover, Liveness, Migration, MigrationCause,
     MigrationId, MigrationState, MigrationSummary, Name, Node, NodeId, Object, OwnershipCause,
@@ -213,6 +214,13 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
             .map(|left| state.node_label(left.with))
             .unwrap_or_default(),
     }
+}
+
+/// Like [`vm`], with the warnings that take a pass over all nodes.
+pub(super) fn single_vm(state: &ClusterState, soft: &SoftState, known: &Vm) -> VmView {
+    let mut view = vm(state, soft, known);
+    view.warnings.extend(machine_type_warning(state, known));
+    view
 }
 
 fn monitor_warnings(vm: &Vm, monitor: &MonitorStatus) -> Vec<String> {

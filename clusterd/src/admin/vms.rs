@@ -296,7 +296,10 @@ impl AdminService {
         let soft = self.backend.soft_of(&[id]).await;
         let state = self.state();
         Ok(VmReply {
-            vm: state.vms.get(&id).map(|vm| views::vm(&state, &soft, vm)),
+            vm: state
+                .vms
+                .get(&id)
+                .map(|vm| views::single_vm(&state, &soft, vm)),
         })
     }
 
@@ -321,7 +324,10 @@ impl AdminService {
             .backend
             .soft_of(&vms.iter().map(|vm| vm.id).collect::<Vec<_>>())
             .await;
-        let views = vms.into_iter().map(|vm| views::vm(&state, &soft, vm));
+        let views = vms.into_iter().map(|vm| match request.name.is_empty() {
+            true => views::vm(&state, &soft, vm),
+            false => views::single_vm(&state, &soft, vm),
+        });
         Ok(VmListReply {
             vms: views.collect(),
             next_page,

@@ -88,6 +88,11 @@ pub async fn check(
         findings.extend(own.and_then(|node| super::guest_cpu::of_member(&state, node)));
         findings.extend(facts.qemu.is_ok().then(|| super::qemu::judge_probe(probe)));
     }
+    if let Ok(qemu) = &facts.qemu
+        && !is_witness(&state, me.node)
+    {
+        findings.extend(super::guest_support::check(&me.config, &state, qemu).await);
+    }
     let mtus: Vec<(String, u32)> = peers
         .iter()
         .map(|peer| (peer.name.clone(), peer.facts.mtu))

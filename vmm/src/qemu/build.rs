@@ -19,6 +19,7 @@ use monitor_core::monitor::{EventChannels, Monitor};
 
 use super::agent::Agent;
 use super::cdroms::{Cdroms, Medium};
+use super::child::secure_boot::Certificate;
 use super::compatibility::Compatibility;
 use super::consoles::{self, StderrLog, on_runtime};
 use super::disks::Disks;
@@ -141,6 +142,7 @@ async fn build(
             Agent::new(on_runtime(qemu.agent)?),
             served.clone(),
         ),
+        certificate: file.boot.pc().and_then(Certificate::needed_by),
         cdroms: Cdroms::new(guest.clone(), &media),
         devices: Devices::start(file, (guest.clone(), served.clone()), files.clone()),
         listener: qemu.listener.map(Arc::new),
@@ -160,6 +162,9 @@ async fn build(
         console,
         measures,
     };
+    for warning in driver.warnings() {
+        tracing::warn!("{warning}");
+    }
     driver
         .services
         .set_agent_timeout(file.wishes.agent_timeout_s);

@@ -15,6 +15,7 @@ mod not_installed;
 pub mod probe;
 mod process;
 pub mod qmp;
+pub(super) mod secure_boot;
 mod seed;
 mod slots;
 mod sockets;
@@ -26,7 +27,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use cluster_model::replicated::state::{Bus, Firmware, HardwareRevision, NicModel, Pc};
+use cluster_model::replicated::state::{Bus, Firmware, Pc};
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use proto::machine_file::{MachineFile, MachineNic, MachineQemu};
@@ -92,14 +93,17 @@ impl StartError {
 
 /// Opens a vhost-net device for each queue of a tap, or none. Without them QEMU moves the packets itself; the guest sees the
 /// same device.
-pub(crate) fn open_vhost(file: &MachineFile, nic: &MachineNic, tap: &PluggedTap) -> Vec<File> {
-    let revision = file.boot.pc().map(|pc| pc.hardware_revision);
-    let may_use_vhost = revision >= Some(HardwareRevision::V3)
-        && nic.model == NicModel::Virtio
-        && file.qemu.as_ref().is_some_and(|qemu| qemu.kvm);
+pub(crate) fn open_vhost(
+    file: &MachineFile,
+    nic: &MachineNic,
+    tap: &PluggedTap,
+) -> io::Result<Vec<File>> {
     let open = |_| File::options().read(true).write(true).open(VHOST_NET);
-    let vhost = may_use_vhost.then(|| tap.queues().map(open).collect::<io::Result<_>>());
-    vhost.and_then(Result::ok).unwrap_or_default()
+    let models = file.boot.pc().map(|pc| DeviceModels::of(file, pc));
+    match models.is_some_and(|models| models.can_use_vhost(nic)) {
+        true => tap.queues().map(open).collect(),
+        false => Ok(Vec::new()),
+    }
 }
 
 /// A QEMU that waits to be let go, and our ends of its connections.
@@ -208,7 +212,7 @@ struct Starter<'s> {
 }
 
 impl Starter<'_> {
-    fn start(&self, taps: Vec<PluggedTap>) -> Result<Started, StartError> {
+    fn start(&self, mut taps: Vec<PluggedTap>) -> Result<Started, StartError> {
         let (file, pc) = (self.spec.file(), self.pc);
         let program = installed::qemu(&self.qemu.program)?;
         let is_uefi = pc.firmware != Firmware::Bios;
@@ -245,7 +249,7 @@ impl Starter<'_> {
             variables: far_variables,
             disks: far_disks,
             cdroms: far_cdroms,
-            taps: (taps.iter().zip(&file.nics))
+            taps: (taps.iter_mut().zip(&file.nics))
                 .map(|(tap, nic)| self.lend_tap(&mut lent, tap, nic))
                 .collect::<Result<_, _>>()?,
             seed: self.seed()?.map(|seed| lent.lend(seed)).transpose()?,
@@ -296,10 +300,12 @@ impl Starter<'_> {
     fn lend_tap(
         &self,
         lent: &mut Lent,
-        tap: &PluggedTap,
+        tap: &mut PluggedTap,
         nic: &MachineNic,
     ) -> io::Result<InheritedTap> {
         let vhost = open_vhost(self.spec.file(), nic, tap);
+        tap.vhost_error = vhost.as_ref().err().map(ToString::to_string);
+        let vhost = vhost.unwrap_or_default();
         Ok(InheritedTap {
             queues: (tap.queues().map(|queue| lent.lend(queue))).collect::<Result<_, _>>()?,
             vhost: (vhost.iter().map(|device| lent.lend(device))).collect::<Result<_, _>>()?,

@@ -233,6 +233,18 @@ impl QemuGuest {
         !self.links().taps.is_empty()
     }
 
+    /// Warns if a connected NIC runs without vhost-net.
+    pub(super) fn vhost_warning(&self) -> Option<String> {
+        let links = self.links();
+        let error = links
+            .taps
+            .iter()
+            .find_map(|(_, tap)| tap.vhost_error.as_ref())?;
+        Some(format!(
+            "networking is slower without /dev/vhost-net: {error}; run `modprobe vhost_net` on the node, then migrate or restart the VM"
+        ))
+    }
+
     /// Makes one more tap's link follow the gate.
     pub fn add_tap(&self, device: Device, tap: PluggedTap) {
         let mut links = self.links();

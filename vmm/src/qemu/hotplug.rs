@@ -245,7 +245,11 @@ impl Hotplug for Devices {
 
     fn insert_nic(&self, config: &MachineNic) -> Result<(), HostError> {
         let device = config.device().ok_or("the NIC has no slot")?;
-        let PassedTap { tap, vhost } = PassedTap::take(self.files.passed(), config)?;
+        let PassedTap { mut tap, vhost } = PassedTap::take(self.files.passed(), config)?;
+        if vhost.is_empty() && self.models.can_use_vhost(config) {
+            tracing::warn!(mac = config.mac, "the new NIC runs without vhost-net");
+            tap.vhost_error = Some("unavailable when a NIC was added".into());
+        }
         let queues = tap.queues().map(File::try_clone);
         let queues = queues.collect::<Result<_, _>>()?;
         if !config.link_down {

@@ -122,6 +122,11 @@ impl Nvram {
         self.present.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Reads the current UEFI variables, which are empty until they are known.
+    pub(super) fn with_variables<T>(&self, read: impl FnOnce(&[u8]) -> T) -> T {
+        read(&self.present()[Part::Variables as usize].content)
+    }
+
     /// What was saved last of a part; empty where it never was.
     ///
     /// # Errors

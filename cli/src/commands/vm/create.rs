@@ -377,6 +377,9 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
         start: !args.no_start,
     };
     let reply = connection.api.vm_create(request).await?.into_inner();
+    for warning in reply.vm.iter().flat_map(|vm| &vm.warnings) {
+        eprintln!("warning: {}", user_text::escape::line(warning));
+    }
     if args.no_start {
         match c.output {
             Format::Json => output::json(&reply.vm)?,

@@ -96,6 +96,12 @@ pub(crate) async fn qemu_probe_with_cpu(
     serde_json::from_str(&ask(program, &question).await?).map_err(|error| error.to_string())
 }
 
+/// Lists the Secure Boot certificates that this host's firmware lacks.
+pub(crate) async fn missing_certificates(program: &Path) -> Result<Vec<String>, String> {
+    let answer = ask(program, &["--missing-certificates".as_ref()]).await?;
+    serde_json::from_str(&answer).map_err(|error| error.to_string())
+}
+
 /// The answer holds until the daemon restarts, so an overloaded host gets more time.
 async fn ask_at_startup(program: &Path, option: &str) -> Result<String, String> {
     ask_within(program, &[option.as_ref()], STARTUP_PROBE_TIMEOUT).await

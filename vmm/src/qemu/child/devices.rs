@@ -28,6 +28,7 @@ pub(crate) struct DeviceModels {
     revision: HardwareRevision,
     machine_type: String,
     queues: u32,
+    kvm: bool,
     /// The number of I/O threads.
     pub io_threads: usize,
 }
@@ -39,11 +40,16 @@ impl DeviceModels {
             revision: pc.hardware_revision,
             machine_type: pc.machine_type.clone().unwrap_or_default(),
             queues,
+            kvm: file.qemu.as_ref().is_some_and(|qemu| qemu.kvm),
             io_threads: match pc.hardware_revision >= HardwareRevision::V3 {
                 true => (queues as usize).min(file.disks.len().max(1)),
                 false => 0,
             },
         }
+    }
+
+    pub(crate) fn can_use_vhost(&self, nic: &MachineNic) -> bool {
+        self.kvm && self.revision >= HardwareRevision::V3 && nic.model == NicModel::Virtio
     }
 
     pub fn is_pluggable(&self) -> bool {
@@ -195,6 +201,7 @@ mod tests {
                 revision,
                 machine_type: machine_type.into(),
                 queues: 1,
+                kvm: true,
                 io_threads: 1,
             };
             let features = models.nic_features(&nic);

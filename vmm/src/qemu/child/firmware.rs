@@ -8,6 +8,7 @@ use migration_core::HostError;
 use serde_json::Value;
 
 use super::not_installed::NotInstalled;
+use super::secure_boot::Certificate;
 
 /// A firmware.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -100,6 +101,23 @@ pub(super) fn load(pc: &Pc) -> Result<Flash, NotInstalled> {
         Some([Ok(code), Ok(variables)]) => Ok(Flash { code, variables }),
         _ => Err(NotInstalled::Uefi),
     }
+}
+
+/// Lists Microsoft's current certificates that a new VM with Secure Boot would lack on this host.
+///
+/// # Errors
+/// When the host has no firmware with Secure Boot.
+pub fn missing_certificates() -> Result<Vec<&'static str>, NotInstalled> {
+    let firmware = Firmware::UefiSecure;
+    let flash = load(&Pc {
+        firmware,
+        flash_kib: sizes_kib(firmware).first().copied(),
+        ..Pc::default()
+    })?;
+    let missing = Certificate::ALL
+        .iter()
+        .filter(|it| it.is_missing_from(&flash.variables));
+    Ok(missing.map(|it| it.name).collect())
 }
 
 /// The flash sizes of the installed builds, preferred build first.

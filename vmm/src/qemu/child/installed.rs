@@ -15,7 +15,7 @@ use cluster_model::replicated::state::{
 use migration_core::HostError;
 use serde_json::{Value, json};
 
-pub use super::firmware::Flash;
+pub use super::firmware::{Flash, missing_certificates};
 pub use super::not_installed::NotInstalled;
 pub(super) use super::not_installed::VSOCK;
 use super::qmp::{Qmp, QmpError};
