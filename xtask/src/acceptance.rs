@@ -1,6 +1,7 @@
 //! Runs the installation guide on a site of containers. `tests/acceptance/README.md` describes the test.
 
 mod guide;
+mod kvm;
 mod site;
 
 use std::fs;
@@ -29,10 +30,18 @@ pub struct AcceptanceArgs {
     /// Package the programs in this directory instead of building them.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
+    /// Instead of following the guide, migrate, freeze and fail over a Linux guest under KVM.
+    #[arg(long, conflicts_with_all = ["short", "keep"])]
+    kvm: bool,
+    #[command(flatten)]
+    kvm_args: kvm::KvmArgs,
 }
 
 /// Runs the test.
 pub fn run(args: &AcceptanceArgs) -> anyhow::Result<()> {
+    if args.kvm {
+        return kvm::run(&args.kvm_args, args.programs.as_deref());
+    }
     let text = read(GUIDE)?;
     let steps = guide::steps(&text).context(GUIDE)?;
     let (recipe, image, workload) = if args.short {

@@ -311,6 +311,12 @@ const SUITES: &[Suite] = &[
         figures: "figure: ",
     },
     Suite {
+        name: "acceptance-kvm",
+        tries: "a Linux guest under KVM and vhost-net through migrations, a snapshot, a lease freeze, hot-plugging, a drain and a failover",
+        chores: &["acceptance --kvm"],
+        figures: "figure: ",
+    },
+    Suite {
         name: "packages",
         tries: "all package formats are built and checked; the demo runs after `cargo install --git`",
         chores: &["package --dev --check", "install-from-git"],

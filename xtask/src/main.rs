@@ -50,7 +50,8 @@ enum Chore {
     Dependencies,
     /// Build the .deb and .rpm packages and the tarball.
     Package(package::PackageArgs),
-    /// Run the commands of docs/install.md on three hosts, a workstation and an NFS server (needs root).
+    /// Run the commands of docs/install.md on three hosts, a workstation and an NFS server, or with --kvm test a
+    /// Linux guest under KVM (needs root).
     Acceptance(acceptance::AcceptanceArgs),
     /// Install the last commit with `cargo install --git` in a temporary directory, and run the demo there.
     InstallFromGit,

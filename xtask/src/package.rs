@@ -68,6 +68,19 @@ pub fn dev_debs(programs: Option<&Path>, output: &Path) -> anyhow::Result<Vec<Pa
     })
 }
 
+/// Builds the tarball for a test, from the release or debug programs unless `programs` names others.
+pub fn tarball(dev: bool, programs: Option<&Path>, output: &Path) -> anyhow::Result<PathBuf> {
+    let mut files = build_all(&PackageArgs {
+        dev,
+        programs: programs.map(Path::to_owned),
+        format: vec![Format::Tar],
+        revision: 1,
+        output: Some(output.to_owned()),
+        check: false,
+    })?;
+    files.pop().context("no tarball was built")
+}
+
 fn build_all(args: &PackageArgs) -> anyhow::Result<Vec<PathBuf>> {
     let programs = match &args.programs {
         Some(directory) => directory.clone(),

@@ -101,12 +101,14 @@ fn check_console() -> anyhow::Result<()> {
 
 fn check_python() -> anyhow::Result<()> {
     let collection = build::root().join("deploy/ansible");
-    let [api, imports] = ["tests/api", "tests/imports"].map(|path| build::root().join(path));
-    for directory in [&api, &imports, &collection] {
+    let [api, imports, kvm] =
+        ["tests/api", "tests/imports", "tests/acceptance/kvm"].map(|path| build::root().join(path));
+    for directory in [&api, &imports, &kvm, &collection] {
         for arguments in [&["check"][..], &["format", "--check"]] {
             build::run(python("ruff")?.args(arguments).current_dir(directory))?;
         }
     }
+    build::run(python("mypy")?.current_dir(kvm))?;
     build::run(python("mypy")?.current_dir(collection))
 }
 

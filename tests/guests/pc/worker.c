@@ -38,6 +38,7 @@
 /* What the worker shares with the commands that ask it. */
 static struct {
     _Atomic uint64_t boots, found, flushed, rounds, memerr, dskerr, ioerr, clock_back, gap_ms, pause_ms;
+    _Atomic bool verify_disk, verify_memory;
 } *state;
 
 static int disk = -1;
@@ -84,6 +85,12 @@ static bool store_block(off_t at) {
     return done;
 }
 
+static void check_ring(uint64_t last) {
+    /* The oldest may have been half overwritten when the machine died. */
+    for (uint64_t number = last; number > 0 && last - number < RING - 1; number--)
+        state->dskerr += !holds(ring[number % RING], number);
+}
+
 /* If that partition is the worker's: counts this boot, and checks what earlier ones wrote. */
 static bool take_up(const char *partition) {
     disk = open(partition, O_RDWR | O_DIRECT);
@@ -99,9 +106,7 @@ static bool take_up(const char *partition) {
     uint64_t last = 0;
     for (int at = 0; at < RING; at++)
         if (ring[at][0] > last && holds(ring[at], ring[at][0])) last = ring[at][0];
-    /* The oldest may have been half overwritten when the machine died. */
-    for (uint64_t number = last; number > 0 && last - number < RING - 1; number--)
-        state->dskerr += !holds(ring[number % RING], number);
+    check_ring(last);
     state->flushed = state->found = last;
     return true;
 }
@@ -115,6 +120,10 @@ static void *work_on_disk(void *unused) {
         /* Every block is read again, late enough for a move to have come between. */
         uint64_t earlier = number > RING / 16 ? number - RING / 16 : number;
         if (load(block, BLOCK, place(earlier))) state->dskerr += !holds(block, earlier);
+        if (state->verify_disk) {
+            if (load(ring, sizeof ring, place(0))) check_ring(number);
+            state->verify_disk = false;
+        }
     }
     return unused;
 }
@@ -125,6 +134,11 @@ static void *work_on_memory(void *unused) {
         state->memerr += !holds(page, number > PAGES ? number - PAGES : 0);
         fill(page, number);
         state->rounds = number / PAGES;
+        if (state->verify_memory) {
+            for (uint64_t earlier = number; earlier > 0 && number - earlier < PAGES; earlier--)
+                state->memerr += !holds(memory[earlier % PAGES], earlier);
+            state->verify_memory = false;
+        }
         if (number % PAGES_A_TURN == 0) usleep(state->pause_ms * 1000);
     }
     return unused;
@@ -162,6 +176,13 @@ static void start(char **partitions) {
     if (disk >= 0) pthread_create(&thread, NULL, work_on_disk, NULL);
     pthread_create(&thread, NULL, work_on_memory, NULL);
     watch_clocks();
+}
+
+/* Waits until the worker has checked all of its blocks and memory. */
+static void verify(void) {
+    if (!state->boots) errx(1, "the worker has no disk");
+    state->verify_disk = state->verify_memory = true;
+    while (state->verify_disk || state->verify_memory) usleep(TICK_MS * 1000);
 }
 
 static void print_status(void) {
@@ -259,6 +280,7 @@ int main(int count, char **words) {
     share_state();
     if (IS(1, "start")) start(words + 2);
     else if (IS(1, "status")) print_status();
+    else if (IS(1, "verify")) verify();
     else if (IS(1, "reset")) state->gap_ms = 0;
     else if (IS(1, "pause") && count == 3) state->pause_ms = atoi(words[2]);
     else if (IS(1, "tpm")) count_in_tpm();
@@ -266,6 +288,6 @@ int main(int count, char **words) {
     else if (IS(1, "efi") && IS(2, "set") && count == 4) set_variable(OWN_VARIABLE, words[3]);
     else if (IS(1, "secure-boot")) printf("%d\n", *get_variable(SECURE_BOOT));
     else if (IS(1, "once") && count == 4) run_once(words[2], words[3]);
-    else errx(2, "status | reset | pause MS | tpm | efi get | efi set WORD | secure-boot");
+    else errx(2, "status | verify | reset | pause MS | tpm | efi get | efi set WORD | secure-boot");
     return 0;
 }

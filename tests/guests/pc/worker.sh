@@ -3,7 +3,7 @@
 . "$(dirname "$0")/common.sh"
 
 # The drivers of SCSI disks come last: loading one waits until it has found its disks.
-MODULES="virtio_pci virtio_blk virtio_net virtio_console virtio_balloon virtio-rng button evdev efivarfs isofs virtio_scsi sr_mod sd_mod"
+MODULES="virtio_pci virtio_blk virtio_net virtio_console virtio_balloon virtio-rng pvpanic-mmio button evdev efivarfs isofs virtio_scsi sr_mod sd_mod"
 # Without what takes an emulated processor long and tells a test nothing.
 COMMAND_LINE="console=ttyS0 quiet no_timer_check mitigations=off nokaslr cryptomgr.notests init_on_alloc=0 rodata=off tsc=reliable \
 noreplace-smp initcall_blacklist=tracer_init_tracefs,trace_eval_init,init_blk_tracer,crypto_kdf108_init,init_ima,slab_sysfs_init"

@@ -27,24 +27,36 @@ pub struct Site {
 
 /// Fails before anything is built if the site cannot run here.
 pub fn check_requirements() -> anyhow::Result<()> {
+    require_root()?;
+    build::output(Command::new("systemd-nspawn").arg("--version"))
+        .context("run .ci/packages to install what the acceptance test needs")
+        .map(drop)
+}
+
+/// Fails unless this process runs as root.
+pub fn require_root() -> anyhow::Result<()> {
     ensure!(
         fs::metadata("/proc/self")?.uid() == 0,
         "the acceptance test needs root"
     );
-    build::output(Command::new("systemd-nspawn").arg("--version"))
-        .context("run .ci/packages to install what the acceptance test needs")
-        .map(drop)
+    Ok(())
+}
+
+/// Removes the files of an earlier run, and returns a lock that keeps a second run out of the directory.
+pub fn claim(directory: &Path) -> anyhow::Result<File> {
+    fs::create_dir_all(directory)?;
+    let lock = File::create(directory.with_extension("lock"))?;
+    lock.try_lock()
+        .context("another acceptance test is running")?;
+    fs::remove_dir_all(directory)?;
+    Ok(lock)
 }
 
 impl Site {
     /// Boots bare machines that have the packages and `image` in their user's home directory.
     pub fn start(programs: Option<&Path>, image: &Path, ports: &[&str]) -> anyhow::Result<Site> {
         let directory = build::target_dir().join("acceptance");
-        fs::create_dir_all(&directory)?;
-        let lock = File::create(directory.with_extension("lock"))?;
-        lock.try_lock()
-            .context("another acceptance test is running")?;
-        fs::remove_dir_all(&directory)?;
+        let lock = claim(&directory)?;
 
         package::dev_debs(programs, &directory.join("files"))?;
         let cache = std::path::absolute(guest::cache())?;

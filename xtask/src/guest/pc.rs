@@ -50,6 +50,13 @@ pub const KNFSD: Recipe = Recipe {
     ingredients: &["common.sh", "knfsd-init"],
 };
 
+/// The kernel and initramfs of an emulated KVM host.
+pub const KVM_HOST: Recipe = Recipe {
+    name: "kvm-host",
+    script: "kvm-host.sh",
+    ingredients: &["common.sh", "kvm-host-init"],
+};
+
 /// QEMU 7.2.
 pub const OLD_QEMU: Recipe = Recipe {
     name: "qemu-7.2",
