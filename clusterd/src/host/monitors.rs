@@ -36,8 +36,8 @@ pub use monitor::{Monitor, MonitorError};
 
 use directory::{client, private_folder};
 use spawn::first_status;
-pub(crate) use spawn::{missing_certificates, qemu_probe_with_cpu};
 pub use spawn::{cpu_features, migration_support, qemu_facts, qemu_probe};
+pub(crate) use spawn::{missing_certificates, qemu_probe_with_cpu};
 
 /// A monitor found at start that does not answer for this long is ended: nothing is known of it.
 const FOUND_TIMEOUT: Duration = Duration::from_secs(10);
