@@ -1,10 +1,9 @@
 """Manages a two-node cluster on the KVM host. n1 has the only vote, so n2 can be isolated or powered off."""
 
 import json
-import os
 from typing import Any
 
-from lab import DATA, DRIVER_ADDRESS, EXPORT, HOST_SCRIPT, Host
+from lab import DATA, DRIVER_ADDRESS, EXPORT, HOST_SCRIPT, Host, start_nfs_server
 from shell import CommandError, check
 
 NODES = ("n1", "n2")
@@ -38,7 +37,7 @@ class Cluster:
         token = self.host.run(f"{_CLUSTERCTL} node add n2 2>&1 | grep -o '<<<.*'")
         self.host.run(f"ip netns exec n2 {HOST_SCRIPT} daemon n2 join {token}")
         self._wait_for_nodes()
-        os.chown(EXPORT, int(self.host.run(f"{_CLUSTERCTL} volume uid 2>/dev/null")), -1)
+        start_nfs_server(int(self.host.run(f"{_CLUSTERCTL} volume uid 2>/dev/null")))
         volume = self.run(f"volume add {VOLUME} nfs://{DRIVER_ADDRESS}{EXPORT}")
         check(volume["fence_class"] == "gid-token", f"the volume does not fence: {volume}")
 

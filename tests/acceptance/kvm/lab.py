@@ -1,8 +1,10 @@
 """Starts the NFS server and the KVM host in the private namespaces of the driver, with which they end."""
 
+import os
 import shutil
 import socket
 import subprocess
+import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -57,8 +59,14 @@ def start(directory: Path, emulated_host: Path | None) -> Host:
     host = _start_emulated(emulated_host) if emulated_host else _start_native()
     _run(f"ip address add {DRIVER_ADDRESS}/24 dev {LINK}")
     _run(f"ip link set {LINK} up")
-    _start_nfs_server()
+    threading.Thread(target=_exit_with, args=[host], daemon=True).start()
     return Host("the host", _wait_for_port(host, HOST_ADDRESS, PORT))
+
+
+def _exit_with(host: subprocess.Popen[bytes]) -> None:
+    """Ends the test if the host crashes, which closes no connection."""
+    print(f"FAILED: the host exited with {host.wait()}; see host.log")
+    os._exit(1)
 
 
 def _start_native() -> subprocess.Popen[bytes]:
@@ -93,8 +101,10 @@ def _start_emulated(files: Path) -> subprocess.Popen[bytes]:
     )
 
 
-def _start_nfs_server() -> None:
+def start_nfs_server(uid: int) -> None:
+    # The server caches attributes, so the export gets its owner first.
     EXPORT.mkdir()
+    shutil.chown(EXPORT, uid)
     Path("/run/ganesha").mkdir()
     _run("mount -t tmpfs nfs /var/lib/nfs")
     Path("/var/lib/nfs/ganesha").mkdir()
