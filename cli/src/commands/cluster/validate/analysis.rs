@@ -3,10 +3,8 @@
 //! The time of a report is known only as an interval, so each comparison uses the bounds that favor the guest. A slow
 //! connection makes the clock checks less sensitive, but cannot make them fail.
 
-use serde::Serialize;
-
 use super::guest::{Counters, Sample, Visit};
-use super::report::Finding;
+use super::report::{ClockStep, Finding};
 use crate::output;
 
 /// How far a clock may step in a migration, in addition to standing still during the downtime.
@@ -15,16 +13,6 @@ const STEP_S_MAX: f64 = 1.0;
 const RATE_TOLERANCE: f64 = 0.02;
 
 const CLOCK_FIX: &str = "check that both hosts use the tsc clock source (/sys/devices/system/clocksource/clocksource0/current_clocksource), and update their firmware, kernel and QEMU";
-
-/// How the guest's clock behaved in a migration.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub(super) struct ClockStep {
-    /// `kvmclock` or `tsc`.
-    pub source: &'static str,
-    /// The time that it gained on this host's clock. Negative if it lost time.
-    pub step_ms: i64,
-    pub uncertainty_ms: u64,
-}
 
 #[derive(Clone, Copy)]
 struct Interval {

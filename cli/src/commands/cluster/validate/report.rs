@@ -2,7 +2,6 @@
 
 use serde::Serialize;
 
-use super::analysis::ClockStep;
 use crate::client::{CliError, exit};
 use crate::output;
 
@@ -37,7 +36,7 @@ pub(super) struct Finding {
 }
 
 impl Finding {
-    pub fn new(state: State, name: &str, detail: impl Into<String>, fix: &str) -> Finding {
+    pub(super) fn new(state: State, name: &str, detail: impl Into<String>, fix: &str) -> Finding {
         Finding {
             name: name.into(),
             state,
@@ -46,24 +45,24 @@ impl Finding {
         }
     }
 
-    pub fn ok(name: &str, detail: impl Into<String>) -> Finding {
+    pub(super) fn ok(name: &str, detail: impl Into<String>) -> Finding {
         Finding::new(State::Ok, name, detail, "")
     }
 
-    pub fn warning(name: &str, detail: impl Into<String>, fix: &str) -> Finding {
+    pub(super) fn warning(name: &str, detail: impl Into<String>, fix: &str) -> Finding {
         Finding::new(State::Warning, name, detail, fix)
     }
 
-    pub fn skipped(name: &str, detail: impl Into<String>, fix: &str) -> Finding {
+    pub(super) fn skipped(name: &str, detail: impl Into<String>, fix: &str) -> Finding {
         Finding::new(State::Skipped, name, detail, fix)
     }
 
-    pub fn failed(name: &str, detail: impl Into<String>, fix: &str) -> Finding {
+    pub(super) fn failed(name: &str, detail: impl Into<String>, fix: &str) -> Finding {
         Finding::new(State::Failed, name, detail, fix)
     }
 
     /// Describes an error. `fix` applies unless the error's code suggests a better one.
-    pub fn of_error(name: &str, error: &CliError, fix: &str) -> Finding {
+    pub(super) fn of_error(name: &str, error: &CliError, fix: &str) -> Finding {
         let json = error.json();
         let text = |key: &str| json["error"][key].as_str().unwrap_or_default();
         let (state, fix) = match text("code") {
@@ -132,6 +131,16 @@ pub(super) struct GuestResult {
     pub hardware_revision: u32,
 }
 
+/// How the guest's clock behaved in a migration.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct ClockStep {
+    /// `kvmclock` or `tsc`.
+    pub source: &'static str,
+    /// The time that it gained on this host's clock. Negative if it lost time.
+    pub step_ms: i64,
+    pub uncertainty_ms: u64,
+}
+
 #[derive(Debug, Default, Serialize)]
 pub(super) struct MigrationResult {
     pub from: String,
@@ -158,7 +167,7 @@ pub(super) struct Report {
 
 impl Report {
     /// Records a finding, and returns its state.
-    pub fn add(&mut self, subject: &str, finding: Finding) -> State {
+    pub(super) fn add(&mut self, subject: &str, finding: Finding) -> State {
         let state = finding.state;
         self.state = self.state.max(state);
         self.checks.push(Check {
@@ -169,12 +178,16 @@ impl Report {
     }
 
     /// Records findings, and returns the worst state.
-    pub fn add_all(&mut self, subject: &str, findings: impl IntoIterator<Item = Finding>) -> State {
+    pub(super) fn add_all(
+        &mut self,
+        subject: &str,
+        findings: impl IntoIterator<Item = Finding>,
+    ) -> State {
         let states = findings.into_iter().map(|it| self.add(subject, it));
         states.max().unwrap_or_default()
     }
 
-    pub fn exit_code(&self) -> u8 {
+    pub(super) fn exit_code(&self) -> u8 {
         match self.state {
             State::Ok | State::Warning => 0,
             State::Skipped => exit::IN_PART,
@@ -182,7 +195,7 @@ impl Report {
         }
     }
 
-    pub fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let mut parts = vec![
             table(
                 &["NODE", "HOST CHECKS", "ROLE", "QEMU", "TEST VM"],

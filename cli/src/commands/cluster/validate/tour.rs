@@ -159,7 +159,10 @@ async fn eligible_hosts<'p>(
                     Err(error) => Finding::of_error(
                         "test VM",
                         &error,
-                        &format!("see: clusterctl why node/{}", node.name),
+                        &format!(
+                            "correct the problems that this lists: clusterctl node check {}",
+                            node.name
+                        ),
                     ),
                 }
             }
