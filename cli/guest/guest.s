@@ -102,9 +102,11 @@ main:
     callw fill_memory
     callw report
 idle:
-    hlt
+    cli
     mov $APIC, %ebx                 # The end of interrupt is signalled here, because a handler cannot rely on FS.
     movl $0, %fs:0xb0(%ebx)
+    sti                             # Takes effect after HLT, so the APIC timer alone can always wake the guest.
+    hlt
     callw read_clocks
     callw modify_page
     callw serve

@@ -81,7 +81,12 @@ pub async fn check(
         own.map(|node| node.role),
         Some(state.memory_committed_mib(me.node)),
     );
-    findings.push(super::cpu(&facts.cpu, &cpus(&state, me.node)));
+    // No VM migrates to or from a witness, so its CPU need not match.
+    let others = match is_witness(&state, me.node) {
+        true => Vec::new(),
+        false => cpus(&state, me.node),
+    };
+    findings.push(super::cpu(&facts.cpu, &others));
     if state.level >= DISK_BOOTS && !is_witness(&state, me.node) {
         let told = own.and_then(|node| node.facts.qemu.as_deref());
         findings.push(super::qemu::judge(facts.qemu.as_deref(), told));

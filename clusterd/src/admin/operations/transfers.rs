@@ -108,6 +108,10 @@ impl OperationsService {
         let upload = self.uploads.begin(id);
         let upload = upload.ok_or_else(|| retry("another upload is in progress"))?;
         let operation = attempt.current().map_err(fault_status)?;
+        // A client that watches through a lagging node repeats an upload whose file has become a VM's disk.
+        if operation.test_vm.is_some() {
+            return self.view(id);
+        }
         let file = operation.files.get(disk);
         let file = file.ok_or_else(|| invalid(format!("{id} has no disk {disk} to upload")))?;
         if file.complete {

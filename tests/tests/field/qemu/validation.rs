@@ -1,7 +1,7 @@
 //! `cluster validate` passes on a healthy cluster, finds faults, and leaves nothing behind.
 
 use anyhow::{Context, ensure};
-use proto::admin::{MigrationListRequest, MigrationState, MigrationView};
+use proto::admin::{MigrationListRequest, MigrationState, MigrationView, OperationUploadRequest};
 use serde_json::Value;
 use tests::cluster::{Setup, TestCluster};
 use tokio::process::Child;
@@ -164,6 +164,15 @@ async fn lost_writes_and_a_broken_migration_fail_the_validation() -> anyhow::Res
     cluster.arm("n1", "agent.before_send=hold")?;
     let client = spawn(&cluster, "")?;
     active_migration(&cluster).await?;
+    // Repeating the upload of the test VM's disk is harmless.
+    let operations = json(&cluster, "operation list").await?;
+    let repeated = OperationUploadRequest {
+        id: operations[0]["id"].as_str().context("an operation")?.into(),
+        ..OperationUploadRequest::default()
+    };
+    let mut api = cluster.api().await?.operations;
+    api.operation_upload(futures::stream::iter([repeated]))
+        .await?;
     let disk = crate::files(&cluster)?
         .pop()
         .context("the test VM has no disk")?;
