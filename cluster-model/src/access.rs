@@ -275,5 +275,6 @@ pub struct AuditRecord {
     /// What it was about, e.g. `vm/web-1`; the cluster itself when empty.
     pub object: String,
     /// Why it was refused; empty when it was done.
+    /// Show it with [`crate::worded`].
     pub refused: String,
 }

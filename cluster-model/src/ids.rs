@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::replicated::text::text;
+
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident, $prefix:literal) => {
         $(#[$doc])*
@@ -133,9 +135,7 @@ pub struct Name(String);
 
 /// Why a text is not a [`Name`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "`{text}` is not a valid name: use 1 to 63 characters of a-z, 0-9 and '-', beginning and ending with a letter or digit"
-)]
+#[error("{}", text!(InvalidName, text))]
 pub struct NameError {
     /// The text as given, cut to a printable length.
     pub text: String,

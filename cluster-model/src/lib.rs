@@ -68,6 +68,7 @@ pub use replicated::state::{
     PowerRequests, Qemu, QemuFacts, QemuVersion, Readiness, Rule, RuleEffect, SchedulingPolicy,
     Snapshot, SnapshotChange, Vm, VmChange, VmSpec, VmUuid, Volume,
 };
+pub use replicated::text::worded;
 pub use scheduling::fleet::{Fleet, NodeLoad, Observed};
 pub use scheduling::placement::{Choice, PlacementError, Score};
 

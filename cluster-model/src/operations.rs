@@ -111,6 +111,7 @@ pub struct Failure {
     /// The API's error code, such as `E-STORAGE`.
     pub code: String,
     /// The cause and the next step.
+    /// Show it with [`crate::worded`].
     pub message: String,
 }
 

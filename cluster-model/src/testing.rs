@@ -243,6 +243,11 @@ impl World {
 
     /// Applies an entry at that index.
     pub(crate) fn apply_at(&mut self, index: LogIndex, envelope: Envelope) -> Reply {
+        assert_eq!(
+            envelope.clone().sanitized(),
+            envelope,
+            "a planner copied stored text without `worded`"
+        );
         let reply = self.state.apply(index, &envelope);
         self.log.push((index, envelope));
         reply

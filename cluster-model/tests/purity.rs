@@ -3,6 +3,8 @@
 
 #[path = "purity/replay.rs"]
 mod replay;
+#[path = "purity/wording.rs"]
+mod wording;
 
 use std::fs;
 use std::path::{Path, PathBuf};

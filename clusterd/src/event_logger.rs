@@ -3,7 +3,7 @@
 //! The replicated state keeps only the last few thousand of each. Only the leader writes them, so each appears in one
 //! log.
 
-use cluster_model::{AuditRecord, Event, Severity};
+use cluster_model::{AuditRecord, Event, Severity, worded};
 
 use crate::log::Log;
 
@@ -44,6 +44,7 @@ fn tell(event: &Event) {
         detail,
         ..
     } = event;
+    let detail = worded(detail);
     match event.severity {
         Severity::Info => tracing::info!(target: "events", %index, actor, kind, "{detail}"),
         Severity::Warn => tracing::warn!(target: "events", %index, actor, kind, "{detail}"),
@@ -58,10 +59,10 @@ fn tell_asked(record: &AuditRecord) {
         actor = record.actor,
         from = record.asked.from,
         call = record.asked.method,
-        object = record.object,
+        object = worded(&record.object),
         reason = record.asked.reason,
         request = record.request,
-        refused = record.refused,
+        refused = worded(&record.refused),
         "asked"
     );
 }

@@ -79,6 +79,7 @@ impl Log {
             asked: None,
             command,
         }
+        .sanitized()
     }
 
     /// Proposes a command under a request id and waits until its entry is applied here too.

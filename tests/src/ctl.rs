@@ -71,11 +71,18 @@ pub async fn run_with(
     let output = tokio::time::timeout(PATIENCE, command.stdin(Stdio::null()).output())
         .await
         .with_context(|| format!("{name} {arguments:?} does not end"))??;
-    Ok(Said {
+    let said = Said {
         code: output.status.code().unwrap_or(-1),
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
         err: String::from_utf8_lossy(&output.stderr).into_owned(),
-    })
+    };
+    for text in [&said.out, &said.err] {
+        anyhow::ensure!(
+            cluster_model::worded(text) == *text,
+            "{name} {arguments:?} printed a message in its stored form: {text}"
+        );
+    }
+    Ok(said)
 }
 
 impl Said {

@@ -16,6 +16,7 @@ use crate::replicated::event::{AlertKind, counted};
 use crate::replicated::state::{
     ClusterState, Desired, Duty, Key, Liveness, NicModel, Node, NodeRole, Vm, Volume,
 };
+use crate::replicated::text::worded;
 use crate::scheduling::fleet::Observed;
 
 /// Those that one look begins or ends.
@@ -314,7 +315,10 @@ pub fn of_state(state: &ClusterState) -> Vec<Shown> {
     let vms: BTreeMap<_, _> = vms.map(|vm| (vm.id, vm)).collect();
     for vm in vms.values() {
         if let Some(reason) = &vm.held {
-            say("machine-held", format!("VM {} is held: {reason}", vm.name));
+            say(
+                "machine-held",
+                format!("VM {} is held: {}", vm.name, worded(reason)),
+            );
         } else if vm.desired == Desired::Running && vm.ownership.owner.is_none() {
             say(
                 "machine-waits",

@@ -45,16 +45,8 @@ pub fn may_go(state: &ClusterState, node: NodeId) -> Result<(), Rejection> {
     Err(Rejection::NodeInUse {
         node,
         reason: match missing.is_empty() {
-            true => text!(
-                state.level,
-                "is the only voter; add another node first: clusterctl node add"
-            )
-            .into(),
-            false => text!(
-                state.level,
-                "is needed for quorum while {down} is down, and without quorum all VMs freeze; bring {down} back, or remove it first",
-                down = missing.join(", ")
-            ),
+            true => text!(OnlyVoter).into(),
+            false => text!(NeededForQuorum, down = missing.join(", ")),
         },
     })
 }
@@ -82,7 +74,7 @@ pub fn may_power_off_without(
     }
     let label = |nodes: &BTreeSet<NodeId>| {
         let labels: Vec<String> = nodes.iter().map(|&node| state.node_label(node)).collect();
-        labels.join(" and ")
+        labels.join(text!(And))
     };
     let others = || state.voters.iter().copied().filter(|id| *id != node);
     let is = |id: NodeId, wanted: fn(&crate::replicated::state::Node) -> bool| {
@@ -100,24 +92,11 @@ pub fn may_power_off_without(
         // A standalone host whose VMs have moved to its remotes.
         Ok(())
     } else if state.voters.len() == 1 {
-        Err(text!(
-            state.level,
-            "keep {name} powered on: it is the only voter, and without quorum all VMs freeze",
-            name
-        ))
+        Err(text!(KeepOnlyVoterOn, name))
     } else if !most(1 + away.len()) {
-        Err(text!(
-            state.level,
-            "keep {name} powered on while {down} is down: its vote is needed, and without quorum all VMs freeze",
-            down = label(&away),
-            name
-        ))
+        Err(text!(KeepVoterOn, name, down = label(&away)))
     } else if !most(1 + away.len() + drained.len()) {
-        Err(text!(
-            state.level,
-            "power it off only while {drained} stays on: with both off the cluster loses quorum and all VMs freeze",
-            drained = label(&drained)
-        ))
+        Err(text!(KeepOtherVoterOn, drained = label(&drained)))
     } else {
         Ok(())
     }
@@ -178,7 +157,7 @@ mod tests {
             });
             world.done(Command::EndDrain { node });
         }
-        let said = world.state.events.back().unwrap().detail.clone();
+        let said = crate::worded(&world.state.events.back().unwrap().detail);
         assert!(said.contains("only while n2 stays on"), "{said}");
         world.lose(NodeId(2));
         let why = may_power_off(&world.state, NodeId(3)).unwrap_err();

@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 
-use crate::replicated::level::REVISED_WORDING;
+use crate::replicated::text::text;
 
 /// Networks that can be named: two for each of several places.
 pub const NETWORKS_MAX: usize = 16;
@@ -20,24 +20,11 @@ pub struct Networks(Vec<IpNet>);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadNetworks {
     /// One of the words.
-    #[error("`{0}` is not a network; use CIDR notation, such as 10.0.1.0/24 or fd00:1::/64")]
+    #[error("{}", text!(InvalidCidr, word = _0))]
     Word(String),
     /// Too many.
-    #[error("{0} networks; use at most {NETWORKS_MAX}")]
+    #[error("{}", text!(TooManyNetworks, count = _0, networks_max = NETWORKS_MAX))]
     Many(usize),
-}
-
-impl BadNetworks {
-    /// The message as `level` stores it in a rejection. The older wording must never change.
-    pub(crate) fn message_at(&self, level: u32) -> String {
-        match self {
-            _ if level >= REVISED_WORDING => self.to_string(),
-            BadNetworks::Word(word) => {
-                format!("`{word}` is no network: write 10.0.1.0/24, or fd00:1::/64")
-            }
-            BadNetworks::Many(count) => format!("{count} networks; {NETWORKS_MAX} at most"),
-        }
-    }
 }
 
 impl FromStr for Networks {

@@ -64,6 +64,7 @@ pub struct ScheduleRun {
     /// When the first attempt after that started; 0 if there is none.
     pub pending_since_ms: u64,
     /// Why the last attempt that ended failed.
+    /// Show it with [`crate::worded`].
     pub error: Option<String>,
 }
 

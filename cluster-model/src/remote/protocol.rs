@@ -15,6 +15,7 @@ use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::settings::AdmissionPolicy;
 use crate::replicated::state::{ClusterState, Migration, MigrationState};
+use crate::replicated::text::worded;
 use crate::scheduling::admission;
 use crate::scheduling::fleet::Observed;
 
@@ -79,7 +80,7 @@ pub fn requests(state: &ClusterState) -> Vec<Outgoing> {
         if let Some(MigrationState::Aborted { reason, .. }) =
             state.migrations.get(id).map(|known| &known.state)
         {
-            let (key, reason) = (import.key, reason.clone());
+            let (key, reason) = (import.key, worded(reason));
             ask(&import.cluster, Some(*id), Request::Abort { key, reason });
         }
     }
@@ -346,7 +347,7 @@ fn decision(state: &ClusterState, cluster: &str, key: MoveKey) -> Option<Decisio
         _ if must_ask => None,
         Some(ExportState::Aborted) => {
             let reason = match state.migrations.get(&key.migration).map(|it| &it.state) {
-                Some(MigrationState::Aborted { reason, .. }) => reason.clone(),
+                Some(MigrationState::Aborted { reason, .. }) => worded(reason),
                 _ => String::new(),
             };
             Some(Decision::Aborted(reason))

@@ -44,10 +44,12 @@ use crate::FIRST_NODE;
 use crate::ids::{LogIndex, Name, NodeId, RequestId, Token, VmId, VolumeId};
 use crate::replicated::command::{Command, Envelope};
 use crate::replicated::event::{Event, Object, Severity, Why};
+use crate::replicated::level::STORED_FACTS;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::{Outcome, Reply};
 use crate::replicated::state::{Answered, ClusterState, Node, REQUESTS_MAX, Vm};
-use crate::replicated::text::text;
+pub(crate) use crate::replicated::text::clip;
+use crate::replicated::text::{all_worded, encoding, store_at, text};
 use crate::safeguards::{Safeguard, Safeguards};
 
 /// The longest text that a person may give as a reason, bytes.
@@ -76,18 +78,6 @@ const TOKENS_WARN_AT: u32 = Token::LIMIT - Token::LIMIT / 16;
 /// The longest detail of an event, bytes: it may quote what a monitor or a guest said.
 pub(crate) const DETAIL_BYTES_MAX: usize = 2_048;
 
-/// A text cut to at most `bytes_max` bytes, at a character.
-pub(crate) fn clip(mut text: String, bytes_max: usize) -> String {
-    if text.len() > bytes_max {
-        let cut = (0..=bytes_max)
-            .rev()
-            .find(|&at| text.is_char_boundary(at))
-            .unwrap_or(0);
-        text.truncate(cut);
-    }
-    text
-}
-
 fn content(envelope: &Envelope) -> u64 {
     envelope.asked.as_ref().map_or(0, |asked| asked.content)
 }
@@ -107,9 +97,21 @@ impl ClusterState {
         envelope: &Envelope,
         safeguards: Safeguards,
     ) -> Reply {
-        let reply = self.apply_entry(index, envelope, safeguards);
+        let _storing = store_at(self.level);
+        let sanitized = match self.level >= STORED_FACTS {
+            true => encoding::sanitized(envelope),
+            false => None,
+        };
+        let reply = self.apply_entry(index, sanitized.as_ref().unwrap_or(envelope), safeguards);
         self.vms.reindex();
-        reply
+        self.worded_reply(reply)
+    }
+
+    fn worded_reply(&self, reply: Reply) -> Reply {
+        match reply {
+            Reply::Rejected(_) if self.level >= STORED_FACTS => all_worded(reply),
+            Reply::Rejected(_) | Reply::Done { .. } => reply,
+        }
     }
 
     /// Applies a command to a copy of the state, to find out what it would do.
@@ -174,11 +176,7 @@ impl ClusterState {
                 Severity::Warn,
                 vec![Object::Cluster],
                 "cluster.tokens-low",
-                text!(
-                    self.level,
-                    "only {left} of 2^30 fencing tokens remain; plan to move the VMs to a new cluster",
-                    left
-                ),
+                text!(TokensLow, left),
                 None,
             );
         }
@@ -189,7 +187,7 @@ impl ClusterState {
         let known = self.answers.get(request)?;
         let same = known.actor == clip(actor.to_owned(), ACTOR_BYTES_MAX);
         Some(if same && known.content == content {
-            known.reply.clone()
+            self.worded_reply(known.reply.clone())
         } else {
             Reply::Rejected(Rejection::RequestTaken {
                 request: request.clone(),
@@ -233,6 +231,7 @@ impl ClusterState {
                 address,
                 level,
             } => {
+                let _storing = store_at(*level);
                 self.init_cluster(entry, id, name, *broker_uid, node_name, address)?;
                 // Of the entry, not of whoever applies it: replicas of several versions agree.
                 self.level = *level;
@@ -611,7 +610,7 @@ impl ClusterState {
     /// What people call a node, or its number once it is gone.
     pub fn node_label(&self, node: NodeId) -> String {
         if node == NodeId::REMOTE {
-            return "another cluster".to_owned();
+            return text!(AnotherCluster).to_owned();
         }
         self.nodes
             .get(&node)

@@ -23,6 +23,7 @@ use crate::replicated::state::{
     Desired, DiskSpec, FenceClass, HotplugStep, ImageChange, MigrationCause, MigrationOptions,
     Network, NodeFacts, NodeRole, PowerAction, Rule, SnapshotChange, VmChange, VmSpec,
 };
+use crate::replicated::text::encoding;
 
 impl From<RemoteCommand> for Command {
     fn from(command: RemoteCommand) -> Command {
@@ -44,6 +45,14 @@ pub struct Envelope {
     pub asked: Option<Asked>,
     /// What is asked.
     pub command: Command,
+}
+
+impl Envelope {
+    /// Replaces the characters that [`crate::worded`] interprets. From level 4, `apply` does so itself.
+    #[must_use]
+    pub fn sanitized(self) -> Envelope {
+        encoding::sanitized(&self).unwrap_or(self)
+    }
 }
 
 /// Why an owner gives a machine up.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, VmId, VolumeId};
+use crate::replicated::text::text;
 
 /// Alerts in the state at a time; of more an operator would read none.
 pub const ALERTS_MAX: usize = 256;
@@ -39,14 +40,17 @@ pub enum Severity {
 
 /// `1 machine`, `3 machines`.
 pub fn counted(count: usize, noun: &str) -> String {
-    let plural = if count == 1 { "" } else { "s" };
-    format!("{count} {noun}{plural}")
+    match count {
+        1 => text!(CountOne, count, noun),
+        _ => text!(CountMany, count, noun),
+    }
 }
 
 /// Why an automatic act was taken: the rule, and what the rule was fed with.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Why {
     /// The rule's name and meaning in a sentence.
+    /// Show it with [`crate::worded`].
     pub rule: String,
     /// What it saw.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -88,6 +92,7 @@ pub struct Event {
     /// A stable kind, e.g. `migration.cut-over`.
     pub kind: String,
     /// In words.
+    /// Show it with [`crate::worded`].
     pub detail: String,
     /// The rule and its inputs, for automatic acts.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -11,7 +11,6 @@ mod tests;
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use crate::replicated::level::LEVELS;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{Boot, Bus, HardwareRevision, Labels, NicModel, Pc, VmSpec};
 use crate::replicated::text::text;
@@ -152,16 +151,10 @@ pub fn check_disk_options(
 ) -> Result<(), OutOfLimits> {
     let field = format!("disks[{number}]");
     if (serial.is_some() || read_only) && (boot.pc().is_none() || bus == Bus::Nvram) {
-        return out(
-            field,
-            "`serial` and `read_only` need a virtio, SCSI or SATA disk of a VM with firmware",
-        );
+        return out(field, text!(DiskOptionsUnsupported));
     }
     if read_only && bus == Bus::Sata {
-        return out(
-            field,
-            "a SATA disk cannot be read-only; use the bus virtio or scsi",
-        );
+        return out(field, text!(ReadOnlySata));
     }
     let bytes_max = bus.serial_bytes_max();
     let fits = |serial: &str| {
@@ -169,12 +162,7 @@ pub fn check_disk_options(
     };
     match serial.is_none_or(fits) {
         true => Ok(()),
-        false => out(
-            field + ".serial",
-            format!(
-                "on this bus, use 1 to {bytes_max} letters, digits, spaces, `-`, `_`, `.` or `+`"
-            ),
-        ),
+        false => out(field + ".serial", text!(InvalidSerial, bytes_max)),
     }
 }
 
@@ -200,7 +188,7 @@ pub struct Measures<'a, D> {
 
 /// A measure is out of its limits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{field}: {problem}")]
+#[error("{}", text!(InvalidField, field, problem))]
 pub struct OutOfLimits {
     /// Which, as the spec calls it.
     pub field: String,
@@ -222,42 +210,24 @@ pub fn check_spec(
     spec: &VmSpec,
     disk_bytes: impl ExactSizeIterator<Item = u64> + Clone,
 ) -> Result<(), OutOfLimits> {
-    check_spec_at(LEVELS.newest, spec, disk_bytes)
-}
-
-/// [`check_spec`], with errors in the wording that `level` stores.
-pub(crate) fn check_spec_at(
-    level: u32,
-    spec: &VmSpec,
-    disk_bytes: impl ExactSizeIterator<Item = u64> + Clone,
-) -> Result<(), OutOfLimits> {
     for (number, nic) in spec.nics.iter().enumerate() {
         if nic.link_down && spec.boot.pc().is_none() {
-            return out(
-                format!("nics[{number}].link_down"),
-                "needs a VM with firmware",
-            );
+            return out(format!("nics[{number}].link_down"), text!(NeedsFirmware));
         }
         let Some(mtu) = nic.mtu else { continue };
         let field = format!("nics[{number}].mtu");
         if nic.model != NicModel::Virtio || !has_revision_2(&spec.boot) {
-            return out(
-                field,
-                "needs a virtio NIC on a QEMU guest with hardware revision 2",
-            );
+            return out(field, text!(MtuUnsupported));
         }
         within(&field, mtu, &MTU, "bytes")?;
     }
-    check_at(
-        level,
-        &Measures {
-            memory_mib: spec.memory_mib,
-            vcpus: spec.vcpus,
-            boot: &spec.boot,
-            disk_bytes,
-            nics: spec.nics.len(),
-        },
-    )
+    check(&Measures {
+        memory_mib: spec.memory_mib,
+        vcpus: spec.vcpus,
+        boot: &spec.boot,
+        disk_bytes,
+        nics: spec.nics.len(),
+    })
 }
 
 /// Holds a machine against the table.
@@ -268,19 +238,12 @@ pub fn check<D>(machine: &Measures<'_, D>) -> Result<(), OutOfLimits>
 where
     D: ExactSizeIterator<Item = u64> + Clone,
 {
-    check_at(LEVELS.newest, machine)
-}
-
-fn check_at<D>(level: u32, machine: &Measures<'_, D>) -> Result<(), OutOfLimits>
-where
-    D: ExactSizeIterator<Item = u64> + Clone,
-{
     within("memory_mib", machine.memory_mib, &MEMORY_MIB, "MiB")?;
     let vcpus = machine
         .boot
         .pc()
         .map_or(VCPUS, |pc| pc.hardware_revision.vcpus());
-    within("vcpus", machine.vcpus, &vcpus, "virtual processors")?;
+    within("vcpus", machine.vcpus, &vcpus, text!(VirtualProcessors))?;
     let (disks, nics) = (machine.disk_bytes.len(), machine.nics);
     let too_many = match machine.boot.pc() {
         // Its NVRAM is among them, and each has a place on the PCI bus.
@@ -291,13 +254,22 @@ where
         if has_revision_2(machine.boot) {
             return out(
                 "disks",
-                format!("use at most {QEMU_DISKS_MAX} disks and {NICS_MAX} network interfaces"),
+                text!(
+                    TooManyQemuDevices,
+                    qemu_disks_max = QEMU_DISKS_MAX,
+                    nics_max = NICS_MAX
+                ),
             );
         }
         return out(
             "disks",
-            format!(
-                "{disks} disks and {nics} network interfaces; use at most {DISKS_MAX} and {NICS_MAX}, and {SLOTS_MAX} together"
+            text!(
+                TooManyDevices,
+                disks,
+                nics,
+                disks_max = DISKS_MAX,
+                nics_max = NICS_MAX,
+                slots_max = SLOTS_MAX
             ),
         );
     }
@@ -305,7 +277,7 @@ where
         if !DISK_BYTES.contains(&bytes) || bytes % SECTOR_BYTES != 0 {
             return out(
                 format!("disks[{number}]"),
-                format!("{bytes} bytes; use 64 KiB to 64 TiB, a multiple of {SECTOR_BYTES}"),
+                text!(InvalidDiskSize, bytes, sector_bytes = SECTOR_BYTES),
             );
         }
     }
@@ -314,31 +286,23 @@ where
             working_set_mib, ..
         } => {
             let first_disk = machine.disk_bytes.clone().next();
-            check_self_check(
-                level,
-                machine.memory_mib,
-                (*working_set_mib).into(),
-                first_disk,
-            )
+            check_self_check(machine.memory_mib, (*working_set_mib).into(), first_disk)
         }
-        Boot::Disk(pc) => check_pc(level, pc, disks),
+        Boot::Disk(pc) => check_pc(pc, disks),
         Boot::Linux {
             kernel,
             initrd,
             cmdline,
-        } => check_linux(level, kernel, initrd.as_deref(), cmdline),
+        } => check_linux(kernel, initrd.as_deref(), cmdline),
     }
 }
 
-fn check_pc(level: u32, pc: &Pc, disks: usize) -> Result<(), OutOfLimits> {
+fn check_pc(pc: &Pc, disks: usize) -> Result<(), OutOfLimits> {
     if disks == 0 && pc.cdroms.is_empty() {
-        return out("disks", text!(level, "add a disk or a CD to boot from"));
+        return out("disks", text!(NoBootDevice));
     }
     if pc.cdroms.len() > CDROMS {
-        return out(
-            "cdroms",
-            text!(level, "a VM has only {CDROMS} CD drives", CDROMS),
-        );
+        return out("cdroms", text!(TooManyCds, cdroms = CDROMS));
     }
     if let Some(timeout) = pc.shutdown_timeout_s {
         within(
@@ -357,14 +321,14 @@ fn check_pc(level: u32, pc: &Pc, disks: usize) -> Result<(), OutOfLimits> {
     if !pc.smbios_serial.as_deref().is_none_or(is_smbios_serial) {
         return out(
             "smbios_serial",
-            format!("use 1 to {SMBIOS_SERIAL_BYTES_MAX} printable ASCII characters"),
+            text!(
+                InvalidSmbiosSerial,
+                smbios_serial_bytes_max = SMBIOS_SERIAL_BYTES_MAX
+            ),
         );
     }
     if pc.has_cpu_options() && pc.hardware_revision < HardwareRevision::V2 {
-        return out(
-            "hardware_revision",
-            "CPU flags and nested virtualization need hardware revision 2 or later",
-        );
+        return out("hardware_revision", text!(CpuOptionsNeedRevision));
     }
     // They become parts of QEMU's command line, where a comma begins another option.
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
@@ -373,22 +337,15 @@ fn check_pc(level: u32, pc: &Pc, disks: usize) -> Result<(), OutOfLimits> {
             .as_ref()
             .is_some_and(|name| !(1..=64).contains(&name.len()) || !name.bytes().all(plain))
         {
-            return out(
-                field,
-                text!(
-                    level,
-                    "use a name that QEMU supports; see: clusterctl node check"
-                ),
-            );
+            return out(field, text!(InvalidQemuName));
         }
     }
     let told = pc.cloud_init.iter();
     let bytes = told.map(|told| told.user_data.len() + told.network_config.len());
     if bytes.sum::<usize>() > CLOUD_INIT_BYTES_MAX {
         let problem = text!(
-            level,
-            "more than {CLOUD_INIT_BYTES_MAX} bytes; use `#include` to fetch the rest",
-            CLOUD_INIT_BYTES_MAX
+            CloudInitTooLarge,
+            cloud_init_bytes_max = CLOUD_INIT_BYTES_MAX
         );
         return out("cloud_init", problem);
     }
@@ -396,7 +353,6 @@ fn check_pc(level: u32, pc: &Pc, disks: usize) -> Result<(), OutOfLimits> {
 }
 
 fn check_self_check(
-    level: u32,
     memory_mib: u64,
     working_set_mib: u64,
     first_disk_bytes: Option<u64>,
@@ -407,45 +363,35 @@ fn check_self_check(
     if !(1..=most).contains(&working_set_mib) {
         return out(
             "boot.working_set_mib",
-            format!("{working_set_mib} MiB; use 1 to {most} with {memory_mib} MiB of memory"),
+            text!(InvalidWorkingSet, working_set_mib, most, memory_mib),
         );
     }
     match first_disk_bytes {
         Some(bytes) if bytes < SELF_CHECK_DISK_BYTES_MIN => out(
             "disks[0]",
             text!(
-                level,
-                "{bytes} bytes; the test guest needs at least {SELF_CHECK_DISK_BYTES_MIN}",
+                TestDiskTooSmall,
                 bytes,
-                SELF_CHECK_DISK_BYTES_MIN
+                self_check_disk_bytes_min = SELF_CHECK_DISK_BYTES_MIN
             ),
         ),
         _ => Ok(()),
     }
 }
 
-fn check_linux(
-    level: u32,
-    kernel: &str,
-    initrd: Option<&str>,
-    cmdline: &str,
-) -> Result<(), OutOfLimits> {
+fn check_linux(kernel: &str, initrd: Option<&str>, cmdline: &str) -> Result<(), OutOfLimits> {
     let path_fits = |path: &str| path.starts_with('/') && path.len() <= PATH_BYTES_MAX;
     if !path_fits(kernel) || !initrd.is_none_or(path_fits) {
         return out(
             "boot",
-            text!(
-                level,
-                "kernel and initrd must be absolute paths that exist on every node, of at most {PATH_BYTES_MAX} bytes each",
-                PATH_BYTES_MAX
-            ),
+            text!(InvalidKernelPath, path_bytes_max = PATH_BYTES_MAX),
         );
     }
     if cmdline.len() > CMDLINE_BYTES_MAX || !cmdline.bytes().all(|byte| matches!(byte, b' '..=b'~'))
     {
         return out(
             "boot.cmdline",
-            format!("use at most {CMDLINE_BYTES_MAX} printable ASCII characters"),
+            text!(InvalidCmdline, cmdline_bytes_max = CMDLINE_BYTES_MAX),
         );
     }
     Ok(())
@@ -461,10 +407,7 @@ pub(crate) fn within<T: PartialOrd + fmt::Display>(
         return Ok(());
     }
     let (least, most) = (limits.start(), limits.end());
-    out(
-        field,
-        format!("{value} {unit}; use {least} to {most} {unit}"),
-    )
+    out(field, text!(OutOfRange, value, unit, least, most))
 }
 
 fn out(field: impl Into<String>, problem: impl Into<String>) -> Result<(), OutOfLimits> {
@@ -490,10 +433,10 @@ pub fn check_labels(labels: &Labels) -> Result<(), OutOfLimits> {
         None => Ok(()),
         Some((key, value)) => Err(OutOfLimits {
             field: "label".into(),
-            problem: format!(
-                "`{:.80}={:.80}` is invalid; a key and a value each have 1 to 63 letters, digits, `.`, `_`, `-` or `/`",
-                key.escape_debug().to_string(),
-                value.escape_debug().to_string()
+            problem: text!(
+                InvalidLabel,
+                key = format!("{:.80}", key.escape_debug().to_string()),
+                value = format!("{:.80}", value.escape_debug().to_string())
             ),
         }),
     }

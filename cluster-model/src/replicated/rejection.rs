@@ -1,26 +1,26 @@
 //! Defines the reasons for rejecting a command, and their error messages.
 
 mod display;
-mod frozen;
 
 use serde::{Deserialize, Serialize};
 
 use crate::access::TrustRefusal;
 use crate::ids::{MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId};
 use crate::replicated::settings::SettingsError;
+use crate::replicated::text::text;
 
 /// Why a command was refused. The text says what to try.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum Rejection {
     /// There is a cluster already.
-    #[error("this node already belongs to the cluster `{0}`")]
+    #[error("{}", text!(AlreadyInitialised, name = _0))]
     AlreadyInitialised(Name),
     /// There is none yet.
-    #[error("there is no cluster yet; try: clusterctl cluster init")]
+    #[error("{}", text!(NotInitialised))]
     NotInitialised,
     /// Names are unique among their kind.
-    #[error("{kind} `{name}` already exists; choose another name")]
+    #[error("{}", text!(NameTaken, kind, name))]
     NameTaken {
         /// node, machine, volume.
         kind: String,
@@ -28,7 +28,7 @@ pub enum Rejection {
         name: Name,
     },
     /// No such thing.
-    #[error("there is no {kind} {what}; try: clusterctl {kind} list")]
+    #[error("{}", text!(UnknownObject, kind, what))]
     Unknown {
         /// node, vm, volume, migration, rule.
         kind: String,
@@ -36,7 +36,7 @@ pub enum Rejection {
         what: String,
     },
     /// The spec cannot be.
-    #[error("{field}: {problem}")]
+    #[error("{}", text!(InvalidField, field, problem))]
     BadSpec {
         /// Which field.
         field: String,
@@ -47,7 +47,7 @@ pub enum Rejection {
     #[error(transparent)]
     BadSettings(SettingsError),
     /// The caller believes in an older owner or token.
-    #[error("{vm} is owned by {} under {token}, but the request expected {expected}; see: clusterctl vm show", owner.map_or("nobody".to_owned(), |node| node.to_string()))]
+    #[error("{}", text!(StaleOwner, vm, owner = owner.map_or(text!(Nobody).to_owned(), |node| node.to_string()), token, expected))]
     Stale {
         /// Which machine.
         vm: VmId,
@@ -59,7 +59,7 @@ pub enum Rejection {
         expected: String,
     },
     /// The machine has an owner.
-    #[error("{vm} is on {owner}; stop it first: clusterctl vm stop")]
+    #[error("{}", text!(VmOwned, vm, owner))]
     Owned {
         /// Which machine.
         vm: VmId,
@@ -67,19 +67,19 @@ pub enum Rejection {
         owner: NodeId,
     },
     /// The machine has no owner.
-    #[error("{vm} is not running; start it first: clusterctl vm start")]
+    #[error("{}", text!(VmNotRunning, vm))]
     NotRunning {
         /// Which machine.
         vm: VmId,
     },
     /// The machine should not run.
-    #[error("{vm} is set to be stopped; to start it: clusterctl vm start")]
+    #[error("{}", text!(VmNotDesired, vm))]
     NotDesired {
         /// Which machine.
         vm: VmId,
     },
     /// The machine is held.
-    #[error("{vm} is held: {reason}; to try again: clusterctl vm start")]
+    #[error("{}", text!(VmHeld, vm, reason))]
     Held {
         /// Which machine.
         vm: VmId,
@@ -87,7 +87,7 @@ pub enum Rejection {
         reason: String,
     },
     /// A node cannot take machines.
-    #[error("{node} does not accept VMs: {reason}")]
+    #[error("{}", text!(NodeUnfit, node, reason))]
     NodeUnfit {
         /// Which node.
         node: NodeId,
@@ -95,7 +95,7 @@ pub enum Rejection {
         reason: String,
     },
     /// A node's QEMU is not what a machine needs.
-    #[error("{node} cannot run {vm}: {why}")]
+    #[error("{}", text!(CannotRun, node, vm, why))]
     Hypervisor {
         /// Which machine.
         vm: VmId,
@@ -105,15 +105,13 @@ pub enum Rejection {
         why: String,
     },
     /// A machine stands still for a snapshot.
-    #[error(
-        "the memory of {vm} is being saved for a snapshot; try again when the snapshot is complete"
-    )]
+    #[error("{}", text!(SavingMemory, vm))]
     Saving {
         /// Which.
         vm: VmId,
     },
     /// A node has no room.
-    #[error("{node} has insufficient {what}: {needs} needed, {free} free")]
+    #[error("{}", text!(NoRoom, node, what, needs, free))]
     NoRoom {
         /// Which node.
         node: NodeId,
@@ -125,9 +123,7 @@ pub enum Rejection {
         free: u64,
     },
     /// A node does not reach a volume.
-    #[error(
-        "{node} cannot reach volume `{volume}`; choose a node that can (clusterctl volume list), or migrate the disks too with --with-storage"
-    )]
+    #[error("{}", text!(VolumeUnreachable, node, volume))]
     VolumeUnreachable {
         /// Which node.
         node: NodeId,
@@ -135,9 +131,7 @@ pub enum Rejection {
         volume: VolumeId,
     },
     /// A node lacks a bridge that the VM uses.
-    #[error(
-        "{node} has no bridge {bridge}; create it there, or correct the VM's NIC or its network"
-    )]
+    #[error("{}", text!(BridgeMissing, node, bridge))]
     BridgeMissing {
         /// The node.
         node: NodeId,
@@ -145,9 +139,7 @@ pub enum Rejection {
         bridge: String,
     },
     /// CPUs differ too much.
-    #[error(
-        "cannot migrate between CPU vendors: {from} has {ours} and {to} has {theirs}; stop the VM and start it on the destination"
-    )]
+    #[error("{}", text!(CpuVendorsDiffer, from, ours, to, theirs))]
     CpuDiffers {
         /// Source.
         from: NodeId,
@@ -159,9 +151,7 @@ pub enum Rejection {
         theirs: String,
     },
     /// A CPU cannot do what a guest was told that its own can.
-    #[error(
-        "cannot migrate {vm} to {node}: missing CPU features ({lacks}); choose a node that has them, or stop the VM and start it there"
-    )]
+    #[error("{}", text!(CpuLacksFeatures, vm, node, lacks))]
     CpuLacks {
         /// Whose guest.
         vm: VmId,
@@ -171,9 +161,7 @@ pub enum Rejection {
         lacks: String,
     },
     /// The destination speaks another stream version.
-    #[error(
-        "{to} runs an older Baton ({theirs}) that cannot read the migration stream of {from} ({ours}); upgrade it first"
-    )]
+    #[error("{}", text!(VersionsDiffer, to, theirs, from, ours))]
     VersionsDiffer {
         /// Source.
         from: NodeId,
@@ -185,7 +173,7 @@ pub enum Rejection {
         theirs: String,
     },
     /// A migration to where it is.
-    #[error("{vm} is already on {node}; choose another node with --to")]
+    #[error("{}", text!(SameNode, vm, node))]
     SameNode {
         /// Which machine.
         vm: VmId,
@@ -193,9 +181,7 @@ pub enum Rejection {
         node: NodeId,
     },
     /// One migration of a machine at a time.
-    #[error(
-        "{vm} is already migrating ({migration}); wait for it, or: clusterctl migration cancel {migration}"
-    )]
+    #[error("{}", text!(AlreadyMigrating, vm, migration))]
     AlreadyMigrating {
         /// Which machine.
         vm: VmId,
@@ -203,9 +189,7 @@ pub enum Rejection {
         migration: MigrationId,
     },
     /// The simultaneous migrations of a node are used up.
-    #[error(
-        "{node} already has {running} of {max} migrations {direction}; this migration waits in the queue"
-    )]
+    #[error("{}", text!(TooManyMigrations, node, running, max, direction))]
     TooManyMigrations {
         /// Which node.
         node: NodeId,
@@ -217,7 +201,7 @@ pub enum Rejection {
         max: u32,
     },
     /// The migration is not in the state that the command needs.
-    #[error("{migration} is {is}, so {cannot}")]
+    #[error("{}", text!(WrongMigrationState, migration, is, cannot))]
     MigrationState {
         /// Which migration.
         migration: MigrationId,
@@ -227,9 +211,7 @@ pub enum Rejection {
         cannot: String,
     },
     /// The destination burnt its token too often.
-    #[error(
-        "{migration}: the destination's storage did not acknowledge {tries} claims; the migration must be aborted"
-    )]
+    #[error("{}", text!(RenewalsUsedUp, migration, tries))]
     RenewalsUsedUp {
         /// Which migration.
         migration: MigrationId,
@@ -237,13 +219,13 @@ pub enum Rejection {
         tries: u8,
     },
     /// The node lives another life than the caller believes.
-    #[error("{node} has registered again since the request was made; see: clusterctl node show")]
+    #[error("{}", text!(OtherIncarnation, node))]
     OtherIncarnation {
         /// Which node.
         node: NodeId,
     },
     /// The node is in use.
-    #[error("{node} {reason}")]
+    #[error("{}", text!(NodeInUse, node, reason))]
     NodeInUse {
         /// Which node.
         node: NodeId,
@@ -251,9 +233,7 @@ pub enum Rejection {
         reason: String,
     },
     /// The volume is in use.
-    #[error(
-        "volume `{volume}` is in use by {vms}; delete them first: clusterctl vm delete, image delete"
-    )]
+    #[error("{}", text!(VolumeInUse, volume, vms))]
     VolumeInUse {
         /// Which volume.
         volume: Name,
@@ -261,7 +241,7 @@ pub enum Rejection {
         vms: String,
     },
     /// The drain is not as the command needs.
-    #[error("{node} is {is}; {hint}")]
+    #[error("{}", text!(WrongDrainState, node, is, hint))]
     DrainState {
         /// Which node.
         node: NodeId,
@@ -271,7 +251,7 @@ pub enum Rejection {
         hint: String,
     },
     /// A placement rule forbids it.
-    #[error("rule `{rule}` does not allow {vm} on {node}; change the rule, or choose another node")]
+    #[error("{}", text!(RuleForbids, rule, vm, node))]
     RuleForbids {
         /// Which rule.
         rule: Name,
@@ -281,37 +261,31 @@ pub enum Rejection {
         node: NodeId,
     },
     /// The storage cannot fence the lost owner.
-    #[error(
-        "{vm} is on a volume of fence class none, so its lost owner may still write to it; make sure that the host is powered off, then run: clusterctl node confirm-off (or, for this VM only: clusterctl vm start)"
-    )]
+    #[error("{}", text!(NoFence, vm))]
     NoFence {
         /// Which machine.
         vm: VmId,
     },
     /// Programs have its disks.
-    #[error("the disks of {vm} are exported; stop the export first: clusterctl vm stop")]
+    #[error("{}", text!(DisksExported, vm))]
     Exported {
         /// Which machine.
         vm: VmId,
     },
     /// Snapshots are of the disks that they were taken of.
-    #[error(
-        "{vm} has snapshots, which cannot migrate with its disks; delete them first (clusterctl vm snapshot list), or migrate it without its disks"
-    )]
+    #[error("{}", text!(SnapshotsCannotMigrate, vm))]
     HasSnapshots {
         /// Which machine.
         vm: VmId,
     },
     /// The counter's end.
-    #[error("all 2^30 fencing tokens have been issued; restore into a new cluster")]
+    #[error("{}", text!(TokensUsedUp))]
     TokensUsedUp,
     /// Certificates and tokens.
     #[error(transparent)]
     Trust(TrustRefusal),
     /// Older nodes could not read it.
-    #[error(
-        "this requires level {needs}, but the cluster is at level {level}; upgrade every node and finalize the upgrade; see: clusterctl cluster upgrade status"
-    )]
+    #[error("{}", text!(LevelTooLow, needs, level))]
     TooNew {
         /// The level that brought it.
         needs: u32,
@@ -319,9 +293,7 @@ pub enum Rejection {
         level: u32,
     },
     /// A node cannot work at the cluster's level.
-    #[error(
-        "{node} does not support level {level}: its clusterd is too old or has not registered yet; upgrade it first"
-    )]
+    #[error("{}", text!(NodeTooOld, node, level))]
     TooOld {
         /// Which.
         node: NodeId,
@@ -329,16 +301,13 @@ pub enum Rejection {
         level: u32,
     },
     /// The id was used for something else.
-    #[error(
-        "the request id `{}` was already used for a different request; try again with a new id",
-        request.0
-    )]
+    #[error("{}", text!(RequestTaken, request = request.0))]
     RequestTaken {
         /// Which.
         request: RequestId,
     },
     /// A text or list is too long, or another bound was passed.
-    #[error("limit of {max} exceeded: {what}")]
+    #[error("{}", text!(LimitExceeded, max, what))]
     TooLarge {
         /// What.
         what: String,
@@ -346,13 +315,13 @@ pub enum Rejection {
         max: u64,
     },
     /// A pairing, a shared volume or a move between clusters does not allow it.
-    #[error("{problem}")]
+    #[error("{}", text!(RemoteRefused, problem))]
     Remote {
         /// What is wrong.
         problem: String,
     },
     /// A move between clusters has to wait for something that passes by itself.
-    #[error("{problem}")]
+    #[error("{}", text!(RemoteRefused, problem))]
     RemoteBusy {
         /// What it waits for.
         problem: String,

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Name;
 use crate::migration::networks::Networks;
-use crate::replicated::level::LEVELS;
 use crate::replicated::state::CpuBaseline;
 use crate::replicated::text::text;
 
@@ -269,7 +268,7 @@ impl Default for Settings {
 
 /// Which setting makes no sense, and what would.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-#[error("{setting} = {value} is invalid: must be {must}")]
+#[error("{}", text!(InvalidSetting, setting, value, must))]
 pub struct SettingsError {
     /// The setting's name.
     pub setting: String,
@@ -314,11 +313,6 @@ impl Settings {
     /// # Errors
     /// Names the first setting that is out of its range.
     pub fn validate(&self) -> Result<(), SettingsError> {
-        self.validate_at(LEVELS.newest)
-    }
-
-    /// [`Settings::validate`], with errors in the wording that `level` stores.
-    pub(crate) fn validate_at(&self, level: u32) -> Result<(), SettingsError> {
         let bad = |setting: &str, value: String, must: &str| {
             Err(SettingsError {
                 setting: setting.into(),
@@ -330,18 +324,11 @@ impl Settings {
             return bad(
                 "heartbeat_ms",
                 self.heartbeat_ms.to_string(),
-                "100 to 60000",
+                &text!(Range, least = 100, most = 60_000),
             );
         }
         if self.freeze_ms < self.heartbeat_ms.saturating_mul(3) || self.freeze_ms > 600_000 {
-            return bad(
-                "freeze_ms",
-                self.freeze_ms.to_string(),
-                text!(
-                    level,
-                    "at least three heartbeats (so that one lost packet freezes no VM) and at most 600000"
-                ),
-            );
+            return bad("freeze_ms", self.freeze_ms.to_string(), text!(FreezeRange));
         }
         // Clocks may differ in rate by some percent between two nodes, so lost must be clearly later.
         let lost_min = self.freeze_ms + (self.freeze_ms / 5).max(MARGIN_MS_MIN);
@@ -349,61 +336,59 @@ impl Settings {
             return bad(
                 "lost_ms",
                 self.lost_ms.to_string(),
-                &text!(
-                    level,
-                    "{lost_min} (freeze_ms plus 20 %, and at least {MARGIN_MS_MIN} ms more) to 900000",
-                    lost_min,
-                    MARGIN_MS_MIN
-                ),
+                &text!(LostRange, lost_min, margin_ms_min = MARGIN_MS_MIN),
             );
         }
         if self.migrations_out_max > 64 {
             return bad(
                 "migrations_out_max",
                 self.migrations_out_max.to_string(),
-                text!(level, "1 to 64, or 0 for a limit based on the link speed"),
+                text!(MigrationLimitRange),
             );
         }
         if self.migrations_in_max > 64 {
             return bad(
                 "migrations_in_max",
                 self.migrations_in_max.to_string(),
-                text!(level, "1 to 64, or 0 for a limit based on the link speed"),
+                text!(MigrationLimitRange),
             );
         }
         if !(1..=60_000).contains(&self.downtime_max_ms) {
             return bad(
                 "downtime_max_ms",
                 self.downtime_max_ms.to_string(),
-                "1 to 60000",
+                &text!(Range, least = 1, most = 60_000),
             );
         }
         if !(1..=16).contains(&self.migration_channels) {
             return bad(
                 "migration_channels",
                 self.migration_channels.to_string(),
-                "1 to 16",
+                &text!(Range, least = 1, most = 16),
             );
         }
         if !(10..=86_400).contains(&self.migration_timeout_s) {
             return bad(
                 "migration_timeout_s",
                 self.migration_timeout_s.to_string(),
-                "10 to 86400",
+                &text!(Range, least = 10, most = 86_400),
             );
         }
         if !(1..=64).contains(&self.cpu_overcommit) {
-            return bad("cpu_overcommit", self.cpu_overcommit.to_string(), "1 to 64");
+            return bad(
+                "cpu_overcommit",
+                self.cpu_overcommit.to_string(),
+                &text!(Range, least = 1, most = 64),
+            );
         }
         if !(SETTLE_MS_MIN..=SETTLE_MS_MAX).contains(&self.settle_ms_min) {
             return bad(
                 "settle_ms_min",
                 self.settle_ms_min.to_string(),
                 &text!(
-                    level,
-                    "{SETTLE_MS_MIN} to {SETTLE_MS_MAX}, because a lost owner's writes can arrive up to a second late",
-                    SETTLE_MS_MIN,
-                    SETTLE_MS_MAX
+                    SettleRange,
+                    settle_ms_min = SETTLE_MS_MIN,
+                    settle_ms_max = SETTLE_MS_MAX
                 ),
             );
         }
@@ -411,43 +396,42 @@ impl Settings {
             return bad(
                 "balance_interval_s",
                 self.balance_interval_s.to_string(),
-                "1 to 86400",
+                &text!(Range, least = 1, most = 86_400),
             );
         }
         if !(1..=20).contains(&self.drain_tries_max) {
             return bad(
                 "drain_tries_max",
                 self.drain_tries_max.to_string(),
-                "1 to 20",
+                &text!(Range, least = 1, most = 20),
             );
         }
         if self.backup_every_h > 8_760 {
             return bad(
                 "backup_every_h",
                 self.backup_every_h.to_string(),
-                "0 (never) to 8760",
+                text!(BackupIntervalRange),
             );
         }
         if !(1..=1_000).contains(&self.backups_kept) {
-            return bad("backups_kept", self.backups_kept.to_string(), "1 to 1000");
+            return bad(
+                "backups_kept",
+                self.backups_kept.to_string(),
+                &text!(Range, least = 1, most = 1_000),
+            );
         }
         if !self.backup_volume.is_empty() && self.backup_volume.parse::<Name>().is_err() {
             return bad(
                 "backup_volume",
                 self.backup_volume.clone(),
-                text!(level, "a volume name, or empty"),
+                text!(VolumeNameOrEmpty),
             );
         }
         if let Err(wrong) = self.migration_networks.parse::<Networks>() {
-            let wrong = wrong.message_at(level);
             return bad(
                 "migration_networks",
                 self.migration_networks.clone(),
-                &text!(
-                    level,
-                    "a comma-separated list of networks, or empty ({wrong})",
-                    wrong
-                ),
+                &text!(NetworksOrEmpty, wrong),
             );
         }
         for (setting, value, least, most) in [
@@ -457,14 +441,14 @@ impl Settings {
             ("quarantine_s", self.quarantine_s, 0, 2_592_000),
         ] {
             if !(least..=most).contains(&value) {
-                return bad(setting, value.to_string(), &format!("{least} to {most}"));
+                return bad(setting, value.to_string(), &text!(Range, least, most));
             }
         }
         if self.crashes_max == 0 {
-            return bad("crashes_max", "0".into(), "at least 1");
+            return bad("crashes_max", "0".into(), text!(AtLeastOne));
         }
         if self.losses_max == 0 {
-            return bad("losses_max", "0".into(), "at least 1");
+            return bad("losses_max", "0".into(), text!(AtLeastOne));
         }
         Ok(())
     }

@@ -1,17 +1,37 @@
-//! Selects the wording of text that `apply` stores, by the cluster's level.
+//! Produces the text of events, rejections and reasons: in stored form inside `apply`, and in words elsewhere.
 //!
-//! Event details, hold reasons and the fields of rejections are part of the replicated state, so every replica must
-//! produce the same bytes, whichever release it runs. The code shows the current wording, and [`frozen`] maps it to
-//! the wording of older levels. A literal without an entry there does not compile.
+//! Every replica must store the same bytes, whichever release it runs. So from level 4 the state holds a message as a
+//! kind with its facts, and [`worded`] looks up the wording when the message is shown.
 //!
-//! A stored text that does not use [`text!`] is the same at every level. Text that is only displayed, or that a
-//! proposer puts into a command, can change freely.
+//! | Where [`text!`] runs | Result |
+//! |---|---|
+//! | In `apply`, from level 4 | The kind and its facts: see [`encoding`] |
+//! | In `apply`, below level 4 | The [`frozen`] wording of that level |
+//! | Anywhere else | The current wording, from the [`catalog`] |
+//!
+//! The level is set for the duration of `apply` by [`store_at`], instead of being passed down. `apply` shares its checks
+//! and `Display` implementations with the planners and the API, and their signatures are public. `apply` is
+//! synchronous and always sets the level from the state, so its result still depends only on its arguments.
 
-pub(crate) mod frozen;
+pub(crate) mod catalog;
+pub(crate) mod encoding;
+mod frozen;
+#[cfg(test)]
+mod tests;
 
-/// Returns a stored text in the wording of `level`: a `&str` without arguments, and a `String` with them.
+use std::cell::Cell;
+use std::fmt::Display;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use self::encoding::Fact;
+use crate::replicated::level::STORED_FACTS;
+
+/// Returns a message of the [`catalog`]: a `&'static str` without facts, and a `String` with them.
 ///
-/// Unlike `format!`, it needs every argument to be listed, as `name` or `name = value`.
+/// Facts are listed as `name` or `name = value`. An unknown kind, or a missing or extra fact, does not compile.
 macro_rules! text {
     (@value $name:ident) => {
         $name
@@ -19,77 +39,130 @@ macro_rules! text {
     (@value $name:ident $value:expr) => {
         $value
     };
-    ($level:expr, $text:tt $(,)?) => {
-        if $level >= $crate::replicated::level::REVISED_WORDING {
-            $text
-        } else {
-            $crate::replicated::text::frozen::frozen!($text)
-        }
-    };
-    ($level:expr, $text:tt, $($name:ident $(= $value:expr)?),+ $(,)?) => {
-        if $level >= $crate::replicated::level::REVISED_WORDING {
-            format!($text, $($name = text!(@value $name $($value)?)),+)
-        } else {
-            format!(
-                $crate::replicated::text::frozen::frozen!($text),
-                $($name = text!(@value $name $($value)?)),+
-            )
-        }
-    };
+    ($kind:ident) => {{
+        let _ = $crate::replicated::text::catalog::$kind {};
+        $crate::replicated::text::template(stringify!($kind))
+            .unwrap_or($crate::replicated::text::encoding::without_facts!($kind))
+    }};
+    ($kind:ident, $($name:ident $(= $value:expr)?),+ $(,)?) => {{
+        let _ = $crate::replicated::text::catalog::$kind { $($name: ()),+ };
+        $crate::replicated::text::compose(
+            stringify!($kind),
+            &[$((stringify!($name), &text!(@value $name $($value)?))),+],
+        )
+    }};
 }
 
 pub(crate) use text;
 
-#[cfg(test)]
-mod tests {
-    use crate::access::Asked;
-    use crate::ids::{LogIndex, NodeId, RequestId};
-    use crate::replicated::command::{Command, Envelope};
-    use crate::replicated::level::REVISED_WORDING;
-    use crate::testing::World;
+/// Returns a text from the replicated state, such as [`crate::Event::detail`], in the current wording.
+///
+/// Plain text is returned unchanged. A kind that this build does not know is shown by name, with its facts.
+pub fn worded(stored: &str) -> String {
+    encoding::decode(stored, |kind, facts| match catalog::wording(kind) {
+        Some(template) => fill(kind, template, facts),
+        None => describe_unknown(kind, facts),
+    })
+}
 
-    /// The event of a drain, and the audit record of a second, rejected one.
-    fn stored_at(level: u32) -> [String; 2] {
-        let mut world = World::new(2, 1_024);
-        world.state.level = level;
-        world.done(Command::StartDrain {
-            node: NodeId(2),
-            reason: String::new(),
-            with_storage: false,
-        });
-        let (index, first) = world.log.pop().unwrap();
-        let second = Envelope {
-            request: RequestId("second".into()),
-            asked: Some(Asked {
-                from: String::new(),
-                reason: String::new(),
-                method: String::new(),
-                content: 1,
-            }),
-            ..first
-        };
-        world.state.apply(LogIndex(index.0 + 1), &second);
-        [
-            world.state.events.back().unwrap().detail.clone(),
-            world.state.trust.audit.back().unwrap().refused.clone(),
-        ]
+/// Applies [`worded`] to every string in `value`.
+pub(crate) fn all_worded<T: Serialize + DeserializeOwned>(value: T) -> T {
+    fn word(json: &mut Value) {
+        match json {
+            Value::String(text) => *text = worded(text),
+            Value::Array(items) => items.iter_mut().for_each(word),
+            Value::Object(fields) => fields.values_mut().for_each(word),
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
     }
+    let worded = serde_json::to_value(&value).and_then(|mut json| {
+        word(&mut json);
+        serde_json::from_value(json)
+    });
+    worded.unwrap_or(value)
+}
 
-    #[test]
-    fn the_wording_of_stored_text_follows_the_level() {
-        assert_eq!(
-            stored_at(REVISED_WORDING - 1),
-            [
-                "n2 is being emptied",
-                "n2 is being drained already; watch it: clusterctl node show n2"
-            ]
-        );
-        assert_eq!(
-            stored_at(REVISED_WORDING),
-            [
-                "draining n2",
-                "n2 is already being drained; to follow the progress: clusterctl node show n2"
-            ]
-        );
+thread_local! {
+    /// The level of the state that this thread is applying an entry to.
+    static LEVEL: Cell<Option<u32>> = const { Cell::new(None) };
+}
+
+/// Restores the previous form of [`text!`] when it is dropped.
+#[must_use]
+pub(crate) struct Storing(Option<u32>);
+
+/// Makes [`text!`] produce what `level` stores, until the result is dropped.
+pub(crate) fn store_at(level: u32) -> Storing {
+    Storing(LEVEL.replace(Some(level)))
+}
+
+impl Drop for Storing {
+    fn drop(&mut self) {
+        LEVEL.set(self.0);
     }
+}
+
+/// Shortens a text to at most `bytes_max` bytes. Stored messages keep their structure.
+pub(crate) fn clip(mut text: String, bytes_max: usize) -> String {
+    if text.len() > bytes_max && LEVEL.get() >= Some(STORED_FACTS) {
+        return encoding::shorten(&text, bytes_max);
+    }
+    text.truncate(encoding::prefix(&text, bytes_max).len());
+    text
+}
+
+/// The wording that [`text!`] uses now, or `None` if it stores the kind.
+pub(crate) fn template(kind: &str) -> Option<&'static str> {
+    match LEVEL.get() {
+        None => catalog::wording(kind),
+        Some(level) => frozen::wording(level, kind),
+    }
+}
+
+/// Implements [`text!`] for a message with facts.
+pub(crate) fn compose(kind: &str, facts: &[(&str, &dyn Display)]) -> String {
+    let facts = facts.iter().map(|(name, value)| (*name, value.to_string()));
+    let facts: Vec<Fact<'_>> = facts.collect();
+    match template(kind) {
+        None => encoding::encode(kind, &facts),
+        Some(template) if LEVEL.get().is_some() => fill(kind, template, &facts),
+        // A fact may come from the state, such as a hold reason.
+        Some(template) => worded(&fill(kind, template, &facts)),
+    }
+}
+
+/// Replaces each `{name}` in `template` with that fact. Braces in facts have no meaning.
+fn fill(kind: &str, template: &str, facts: &[Fact<'_>]) -> String {
+    let fact = |wanted: &str| {
+        let found = facts.iter().find(|(name, _)| *name == wanted);
+        found.map_or("…", |(_, value)| value.as_str())
+    };
+    let mut text = String::with_capacity(template.len());
+    for piece in template.split('{') {
+        match piece.split_once('}') {
+            Some((name, rest)) => text.extend([fact(name), rest]),
+            None => text.push_str(piece),
+        }
+    }
+    // Whether a rejection ends in a command depends on its wording.
+    match kind {
+        "Rejected" => frozen::complete_command(text, fact("vm"), fact("node")),
+        _ => text,
+    }
+}
+
+/// Turns `DiskFull` into `disk full (vm: web)`.
+fn describe_unknown(kind: &str, facts: &[Fact<'_>]) -> String {
+    let mut text = String::new();
+    for character in kind.chars() {
+        if character.is_ascii_uppercase() && !text.is_empty() {
+            text.push(' ');
+        }
+        text.push(character.to_ascii_lowercase());
+    }
+    if facts.is_empty() {
+        return text;
+    }
+    let facts = facts.iter().map(|(name, value)| format!("{name}: {value}"));
+    format!("{text} ({})", facts.collect::<Vec<_>>().join(", "))
 }

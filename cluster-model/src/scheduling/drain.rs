@@ -19,6 +19,7 @@ use crate::replicated::command::{Command, SchedulingCommand};
 use crate::replicated::event::Why;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{ClusterState, Desired, Drain, DrainStrategy, MigrationCause, Vm};
+use crate::replicated::text::worded;
 use crate::scheduling::failover::Intentions;
 use crate::scheduling::fleet::{Count, Fleet, Item, Observed};
 use crate::scheduling::forecast::{Forecast, Work};
@@ -435,7 +436,7 @@ fn migrate(mut present: Fleet<'_>, drains: &[&Drain]) -> Vec<Command> {
                         is_delayed = true
                     }
                     (_, Some(attempt)) if !attempt.is_counted => {
-                        commands.push(trouble(node, vm.id, attempt.reason, false));
+                        commands.push(trouble(node, vm.id, &worded(attempt.reason), false));
                         is_delayed = true;
                     }
                     (Verdict::NoPlace(reason), _) if !waits_for_deadline => {

@@ -18,6 +18,7 @@ use crate::replicated::apply::{DETAIL_BYTES_MAX, clip};
 use crate::replicated::command::{Command, SchedulingCommand};
 use crate::replicated::event::{Event, Object, Severity, Why};
 use crate::replicated::state::{ClusterState, Desired, OwnershipCause, Vm};
+use crate::replicated::text::worded;
 use crate::scheduling::fleet::{Count, Fleet, Observed};
 use crate::scheduling::placement::{explain_choice, forbidding_rule};
 use crate::scheduling::planner::Means;
@@ -241,7 +242,7 @@ pub fn why_not_running(state: &ClusterState, vm: &Vm) -> Option<String> {
         return Some("it is set to be stopped".into());
     }
     if let Some(reason) = &vm.held {
-        return Some(format!("it is held: {reason}"));
+        return Some(format!("it is held: {}", worded(reason)));
     }
     Some(
         Notes::new(state)

@@ -26,6 +26,7 @@ use crate::ids::{MigrationId, NodeId, Token, VmId, VolumeId};
 use crate::replicated::level::SNAPSHOT_MERGES;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{ClusterState, Disk, Node, Vm, Volume, moved_file};
+use crate::replicated::text::text;
 use crate::storage::snapshots::snapshot_file;
 
 /// Which disks of a machine go along with it.
@@ -116,17 +117,22 @@ impl ClusterState {
         let moves_memory = along.disks.first().is_some_and(|disk| !disk.made);
         for snapshot in &along.snapshots {
             let problem = if snapshot.deleted {
-                "is still being deleted; try again when `clusterctl vm snapshot list` no longer shows it"
+                text!(SnapshotBeingDeleted)
             } else if !snapshot.taken || !snapshot.is_made() {
-                "is still being taken; try again afterwards"
+                text!(SnapshotBeingTaken)
             } else if moves_memory && snapshot.memory_file().is_some() {
-                "includes memory, which cannot move while the VM runs; stop the VM, or delete the snapshot"
+                text!(SnapshotIncludesMemory)
             } else {
                 continue;
             };
             return Err(Rejection::BadSpec {
                 field: "storage".into(),
-                problem: format!("snapshot {} of {} {problem}", snapshot.name, along.name),
+                problem: text!(
+                    SnapshotCannotMove,
+                    snapshot = snapshot.name,
+                    vm = along.name,
+                    problem
+                ),
             });
         }
         Ok(())

@@ -6,7 +6,7 @@ use cluster_model::scheduling::failback;
 use cluster_model::scheduling::forecast::Forecast;
 use cluster_model::{
     Command, Duty, Liveness, MigrationCause, MigrationState, Observed, Rejection,
-    SchedulingCommand, Vm,
+    SchedulingCommand, Vm, worded,
 };
 use proto::admin::{
     DrainMove, DrainState, DrainStatus, NodeCheckReply, NodeCheckRequest, NodeConfirmOffRequest,
@@ -222,7 +222,7 @@ impl AdminService {
                 _ if drain.stuck.contains_key(&vm.id) => status.stuck.push(DrainMove {
                     vm: vm.name.to_string(),
                     how: "none".into(),
-                    why: drain.stuck[&vm.id].clone(),
+                    why: worded(&drain.stuck[&vm.id]),
                     ..DrainMove::default()
                 }),
                 _ => status.waiting.push(vm.name.to_string()),

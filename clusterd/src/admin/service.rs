@@ -228,7 +228,7 @@ impl AdminService {
             command,
         };
         self.backend
-            .propose(envelope, change.principal.credential())
+            .propose(envelope.sanitized(), change.principal.credential())
             .await?
             .into_result()
             .map_err(|rejection| rejected(&self.state(), &rejection))

@@ -1,5 +1,7 @@
 //! Tests the admin API against an in-memory backend.
 
+mod wording;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! API calls for join tokens, access tokens and the audit log.
 
 use cluster_model::access::{Role, Sha256};
-use cluster_model::{ClusterState, Command, Liveness, NodeRole};
+use cluster_model::{ClusterState, Command, Liveness, NodeRole, worded};
 use proto::admin::{
     AuditListReply, AuditListRequest, AuditView, Done, JoinTokenListReply, JoinTokenListRequest,
     JoinTokenRevokeRequest, JoinTokenState, JoinTokenView, NodeAddReply, NodeAddRequest,
@@ -303,10 +303,10 @@ impl AdminService {
                 actor: record.actor.clone(),
                 from: record.asked.from.clone(),
                 method: record.asked.method.clone(),
-                object: record.object.clone(),
+                object: worded(&record.object),
                 reason: record.asked.reason.clone(),
                 request: record.request.clone(),
-                refused: record.refused.clone(),
+                refused: worded(&record.refused),
             })
             .collect();
         records.reverse();

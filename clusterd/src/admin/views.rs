@@ -5,7 +5,7 @@ use cluster_model::scheduling::machine_types::machine_type_warning;
 use cluster_model::{
     ClusterState, Desired, Duty, Event, Keeps, Leftover, Liveness, Migration, MigrationCause,
     MigrationId, MigrationState, MigrationSummary, Name, Node, NodeId, Object, OwnershipCause,
-    Severity, Vm, VmId, Volume,
+    Severity, Vm, VmId, Volume, worded,
 };
 use proto::admin::{
     self as wire, DiskCopyView, EventView, FileState, GuestView, LeaseState, LeaseView,
@@ -147,7 +147,7 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
             Desired::Stopped => "stopped",
         }
         .into(),
-        held: vm.held.clone().unwrap_or_default(),
+        held: vm.held.as_deref().map(worded).unwrap_or_default(),
         disks: leases(state, soft, vm),
         priority: u32::from(vm.spec.priority),
         failover: vm.spec.failover,
@@ -496,7 +496,7 @@ pub fn migration(state: &ClusterState, soft: &SoftState, migration: &Migration) 
         }
         MigrationState::Aborted { reason, .. } => {
             view.state = wire::MigrationState::Aborted.into();
-            view.reason = reason.clone();
+            view.reason = worded(reason);
         }
     }
     if let Some(progress) = progress {
@@ -629,12 +629,14 @@ pub fn event(state: &ClusterState, event: &Event) -> EventView {
             .map(|&object| object_label(state, object))
             .collect(),
         kind: event.kind.clone(),
-        detail: event.detail.clone(),
+        detail: worded(&event.detail),
         actor: event.actor.clone(),
-        rule: why.map(|why| why.rule.clone()).unwrap_or_default(),
+        rule: why.map(|why| worded(&why.rule)).unwrap_or_default(),
         inputs: why
-            .map(|why| why.inputs.clone().into_iter().collect())
-            .unwrap_or_default(),
+            .iter()
+            .flat_map(|why| &why.inputs)
+            .map(|(name, value)| (worded(name), worded(value)))
+            .collect(),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cluster_model::remote::{self, ClusterIdentity, RemoteCommand, protocol};
-use cluster_model::{Command, DiskId, MigrationState, Name, RequestId, Sha256};
+use cluster_model::{Command, DiskId, MigrationState, Name, RequestId, Sha256, worded};
 use proto::failpoint;
 use proto::peer::remote_server::{Remote, RemoteServer};
 use proto::peer::{
@@ -192,7 +192,7 @@ impl Remote for RemoteService {
             state.migrations.get(&migration).map(|it| &it.state)
         {
             return Ok(Response::new(PrepareIncomingReply {
-                refused: reason.clone(),
+                refused: worded(reason),
                 ..PrepareIncomingReply::default()
             }));
         }

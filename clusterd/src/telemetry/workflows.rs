@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use cluster_model::replicated::state::FailoverReport;
 use cluster_model::{
     ClusterState, Drain, Event, LogIndex, Migration, MigrationCause, MigrationId, MigrationState,
-    NodeId, Object,
+    NodeId, Object, worded,
 };
 
 /// The exporter queues 2,048 spans and drops the rest.
@@ -77,7 +77,7 @@ impl Workflows {
                 let current = state.drains.get(node).filter(|it| it.since <= event.index);
                 let current = current.map(|it| (it.clone(), state.node_label(*node)));
                 let ended = self.drains.remove(node).or(current)?;
-                let error = (event.kind != "drain.done").then(|| event.detail.clone());
+                let error = (event.kind != "drain.done").then(|| worded(&event.detail));
                 Some(drain(state, ended, event.at_ms, error))
             }
             ("node.uncordoned" | "node.removed" | "drain.started", Object::Node(node)) => {
@@ -120,7 +120,7 @@ fn migration(state: &ClusterState, migration: &Migration) -> Record {
         end_ms: migration.ended_at_ms,
         attributes: migration_attributes(state, migration),
         error: match &migration.state {
-            MigrationState::Aborted { reason, .. } => Some(reason.clone()),
+            MigrationState::Aborted { reason, .. } => Some(worded(reason)),
             _ => None,
         },
         migration: Some(migration.id),

@@ -28,7 +28,7 @@ impl ClusterState {
             }
             (Some(at), None) => {
                 let alert = self.alerts.remove(at);
-                let detail = text!(self.level, "resolved: {alert}", alert = alert.says);
+                let detail = text!(AlertResolved, alert = alert.says);
                 (Severity::Info, "alert.over".to_owned(), detail)
             }
             (Some(_), Some(_)) | (None, None) => return Ok(Outcome::Nothing),

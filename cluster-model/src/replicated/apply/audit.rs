@@ -24,7 +24,7 @@ impl ClusterState {
         let Some(asked) = &envelope.asked else { return };
         let refused = match reply {
             Reply::Done { .. } => String::new(),
-            Reply::Rejected(rejection) => rejection.in_words_at(self.level, self),
+            Reply::Rejected(rejection) => rejection.in_words(self),
         };
         let short = |text: &str| clip(text.to_owned(), SHORT_BYTES_MAX);
         self.trust.audit.push_back(Arc::new(AuditRecord {

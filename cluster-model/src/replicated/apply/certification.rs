@@ -37,7 +37,7 @@ impl ClusterState {
     ) -> Applied {
         if settle_ms > SETTLE_MS_MAX {
             return Err(Rejection::TooLarge {
-                what: "volume's settle time (ms)".into(),
+                what: text!(LimitSettleTime).into(),
                 max: u64::from(SETTLE_MS_MAX),
             });
         }
@@ -58,8 +58,7 @@ impl ClusterState {
             false => Severity::Info,
         };
         let detail = text!(
-            self.level,
-            "{volume} has fence class {class} (was {former_class}) and a settle time of {settle_ms} ms (was {settled_ms} ms)",
+            VolumeCertified,
             volume = volume.name,
             class = fence.as_str(),
             former_class = before.as_str(),

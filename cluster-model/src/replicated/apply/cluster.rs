@@ -15,7 +15,7 @@ use crate::replicated::state::{
     Absence, ClusterInfo, ClusterState, Duty, LOSSES_MAX, Liveness, Node, NodeFacts, NodeRole,
     OwnershipCause,
 };
-use crate::replicated::text::text;
+use crate::replicated::text::{encoding, store_at, text};
 use crate::safeguards::Safeguard;
 use crate::{ABSENT_MS_MAX, FIRST_NODE};
 
@@ -53,7 +53,7 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Cluster, Object::Node(FIRST_NODE)],
             "cluster.made",
-            format!("cluster {name} with its first node {node_name}"),
+            text!(ClusterCreated, name, node_name),
             None,
         );
         Ok(Outcome::Node(FIRST_NODE))
@@ -94,18 +94,12 @@ impl ClusterState {
     }
 
     pub(super) fn remove_node(&mut self, entry: &mut Entry<'_>, node: NodeId) -> Applied {
-        let level = self.level;
         let name = self.node(node)?.name.clone();
         let owned: Vec<String> = self.owned_by(node).map(|vm| vm.name.to_string()).collect();
         if !owned.is_empty() {
             return Err(Rejection::NodeInUse {
                 node,
-                reason: text!(
-                    level,
-                    "still runs {vms}; drain it first: clusterctl drain {name}",
-                    vms = owned.join(", "),
-                    name
-                ),
+                reason: text!(NodeRunsVms, vms = owned.join(", "), name),
             });
         }
         let open = self
@@ -115,27 +109,19 @@ impl ClusterState {
         if let Some(vm) = self.served_by(node).next() {
             return Err(Rejection::NodeInUse {
                 node,
-                reason: text!(
-                    level,
-                    "still serves memory to {vm} after a post-copy migration; wait until that has finished",
-                    vm = vm.name
-                ),
+                reason: text!(NodeServesMemory, vm = vm.name),
             });
         }
         if open {
             return Err(Rejection::NodeInUse {
                 node,
-                reason: text!(
-                    level,
-                    "has migrations in progress; wait for them: clusterctl migration list"
-                )
-                .into(),
+                reason: text!(NodeHasMigrations).into(),
             });
         }
         if self.nodes.len() == 1 {
             return Err(Rejection::NodeInUse {
                 node,
-                reason: "is the last node of the cluster".into(),
+                reason: text!(LastNode).into(),
             });
         }
         if self.voters.contains(&node) {
@@ -149,11 +135,7 @@ impl ClusterState {
                     Severity::Info,
                     vec![Object::Node(node)],
                     "node.leaving",
-                    text!(
-                        level,
-                        "removing {name} from the cluster, starting with its vote",
-                        name
-                    ),
+                    text!(NodeLeaving, name),
                     None,
                 );
             }
@@ -185,7 +167,7 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Node(node)],
             "node.removed",
-            format!("{} left the cluster", gone.name),
+            text!(NodeLeft, node = gone.name),
             None,
         );
     }
@@ -199,18 +181,15 @@ impl ClusterState {
             let before = self.labels(&self.voters);
             self.voters = voters.clone();
             let after = self.labels(voters);
-            let why = Why::rule(text!(
-                self.level,
-                "keep an odd number of healthy voters, at most five, and replace lost ones"
-            ))
-            .with("before", before)
-            .with("after", &after);
+            let why = Why::rule(text!(VoterPolicy))
+                .with("before", before)
+                .with("after", &after);
             self.note(
                 entry,
                 Severity::Info,
                 voters.iter().map(|node| Object::Node(*node)).collect(),
                 "raft.voters",
-                format!("voters: {after}"),
+                text!(VotersChanged, after),
                 Some(why),
             );
         }
@@ -239,7 +218,6 @@ impl ClusterState {
         address: &str,
         facts: &NodeFacts,
     ) -> Applied {
-        let level = self.level;
         let known = self.node(node)?;
         if !facts.levels.include(self.level) {
             return Err(Rejection::TooOld {
@@ -258,7 +236,7 @@ impl ClusterState {
             ended.extend(self.owned_by(node).map(|vm| vm.id));
             self.tokens_left(ended.len())?;
             self.take_machines_from(entry, node, OwnershipCause::NodeRebooted)?;
-            self.abort_migrations_of(entry, node, &format!("{name} rebooted"));
+            self.abort_migrations_of(entry, node, &text!(NodeRebooted, name));
         }
         if self.level >= crate::replicated::level::QEMU_CHANGES {
             self.track_qemu(node, facts)?;
@@ -288,12 +266,8 @@ impl ClusterState {
         if before != Liveness::Up || rebooted {
             let reboot = match (rebooted, ended.len()) {
                 (false, _) => String::new(),
-                (true, 0) => text!(level, ", after a host reboot").into(),
-                (true, some) => text!(
-                    level,
-                    ", after a host reboot that stopped {vms}",
-                    vms = counted(some, text!(level, "VM"))
-                ),
+                (true, 0) => text!(AfterReboot).into(),
+                (true, some) => text!(AfterRebootWithVms, vms = counted(some, text!(NounVm))),
             };
             let severity = match ended.is_empty() {
                 true => Severity::Info,
@@ -302,21 +276,21 @@ impl ClusterState {
             let mut objects = vec![Object::Node(node)];
             objects.extend(ended.iter().map(|&vm| Object::Vm(vm)));
             let why = (!ended.is_empty()).then(|| {
-                Why::rule(text!(
-                    level,
-                    "a host reboot stops all of its VMs, so each is placed again with a new fencing token"
-                ))
-                    .with("former life", former)
-                    .with("present life", incarnation)
+                Why::rule(text!(RebootPolicy))
+                    .with(text!(FormerIncarnation), former)
+                    .with(text!(CurrentIncarnation), incarnation)
             });
             self.note(
                 entry,
                 severity,
                 objects,
                 "node.up",
-                format!(
-                    "{name} is up: {} CPUs, {} MiB{reboot}",
-                    facts.cpus, facts.memory_mib
+                text!(
+                    NodeUp,
+                    name,
+                    cpus = facts.cpus,
+                    memory_mib = facts.memory_mib,
+                    reboot
                 ),
                 why,
             );
@@ -361,6 +335,13 @@ impl ClusterState {
             });
         }
         self.level = to;
+        let _storing = store_at(to);
+        // Lower levels stored users' text unchecked.
+        if to == crate::replicated::level::STORED_FACTS
+            && let Some(state) = encoding::sanitized(self)
+        {
+            *self = state;
+        }
         if to == crate::replicated::level::LOSSLESS_RECOVERY && self.last_recovery().is_some() {
             self.distrust_disk_sizes();
         }
@@ -372,11 +353,7 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Cluster],
             "cluster.upgraded",
-            text!(
-                self.level,
-                "the cluster is now at level {to}; nodes can no longer be downgraded below it",
-                to
-            ),
+            text!(LevelRaised, to),
             None,
         );
         Ok(Outcome::Nothing)
@@ -389,7 +366,6 @@ impl ClusterState {
         incarnation: Incarnation,
         duration_ms: u32,
     ) -> Applied {
-        let level = self.level;
         let disarmed_ms = self
             .scheduling
             .disarmed
@@ -397,7 +373,7 @@ impl ClusterState {
             .map_or(0, |it| it.duration_ms);
         if duration_ms > ABSENT_MS_MAX.max(disarmed_ms) {
             return Err(Rejection::TooLarge {
-                what: "announced absence (ms)".into(),
+                what: text!(LimitAbsence).into(),
                 max: u64::from(ABSENT_MS_MAX),
             });
         }
@@ -408,7 +384,7 @@ impl ClusterState {
         if known.liveness != Liveness::Up {
             return Err(Rejection::NodeUnfit {
                 node,
-                reason: "it is not up".into(),
+                reason: text!(NodeNotUp).into(),
             });
         }
         // Monitors that did not hear of the second announcement may still go by the first.
@@ -427,12 +403,7 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Node(node)],
             "node.absent",
-            text!(
-                level,
-                "clusterd on {name} is stopping for up to {duration_ms} ms; its VMs keep running",
-                name,
-                duration_ms
-            ),
+            text!(NodeAbsent, name, duration_ms),
             None,
         );
         Ok(Outcome::Nothing)
@@ -462,7 +433,6 @@ impl ClusterState {
         incarnation: Incarnation,
         why: &Why,
     ) -> Applied {
-        let level = self.level;
         let known = self.node(node)?;
         if known.incarnation != incarnation {
             return Err(Rejection::OtherIncarnation { node });
@@ -498,9 +468,10 @@ impl ClusterState {
             Severity::Error,
             objects,
             "node.lost",
-            format!(
-                "{name} is lost with {}",
-                counted(owned.len(), text!(level, "VM"))
+            text!(
+                NodeLostWithVms,
+                name,
+                vms = counted(owned.len(), text!(NounVm))
             ),
             Some(why.clone()),
         );
@@ -510,17 +481,12 @@ impl ClusterState {
                 Severity::Warn,
                 vec![Object::Node(node)],
                 "node.quarantined",
-                text!(
-                    level,
-                    "{name} was lost {recent} times within an hour and is quarantined; to release it: clusterctl node uncordon {name}",
-                    name,
-                    recent
-                ),
+                text!(NodeQuarantined, name, recent),
                 None,
             );
         }
         self.take_machines_from(entry, node, OwnershipCause::NodeLost)?;
-        self.abort_migrations_of(entry, node, &format!("{name} was lost"));
+        self.abort_migrations_of(entry, node, &text!(NodeWasLost, name));
         Ok(Outcome::Nothing)
     }
 
@@ -550,17 +516,12 @@ impl ClusterState {
         vm: VmId,
         node: NodeId,
     ) -> Result<(), Rejection> {
-        let level = self.level;
         let known = self.vm(vm)?;
         let unfenced = !self.fence_allows_failover(known);
         let reason = if unfenced {
-            Rejection::NoFence { vm }.message_at(level)
+            Rejection::NoFence { vm }.to_string()
         } else if !known.spec.failover {
-            text!(
-                level,
-                "its node was lost and failover is disabled for this VM; to start it on another node: clusterctl vm start"
-            )
-                .to_owned()
+            text!(FailoverDisabled).to_owned()
         } else {
             return Ok(());
         };
@@ -579,7 +540,7 @@ impl ClusterState {
             Severity::Error,
             vec![Object::Vm(vm)],
             "vm.held",
-            format!("{name} is not restarted: {reason}"),
+            text!(HeldAfterLoss, name, reason),
             None,
         );
         Ok(())

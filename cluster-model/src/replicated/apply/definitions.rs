@@ -63,25 +63,16 @@ impl ClusterState {
             .iter()
             .all(|it| it.deleted || it.keeps != Keeps::Contents);
         if vm.has_contents_kept() && is_deleting && self.level >= SNAPSHOT_MERGES {
-            Some("the VM's deleted snapshots are still being removed; try again shortly")
+            Some(text!(SnapshotsBeingRemoved))
         } else if vm.has_contents_kept() {
-            Some(text!(
-                self.level,
-                "cannot add or remove disks while the VM has snapshots; delete them first"
-            ))
+            Some(text!(SnapshotsFixDisks))
         } else if was_lost || vm.unfenced.is_some() || vm.unheard.is_some() {
-            Some(text!(
-                self.level,
-                "another host may still be using the VM's disks; start the VM once first"
-            ))
+            Some(text!(DisksMayBeInUse))
         } else if placement::possible_owners(self, vm.id, others)
             .next()
             .is_none()
         {
-            Some(text!(
-                self.level,
-                "no node can reach all of the requested disks; see: clusterctl volume list"
-            ))
+            Some(text!(NoNodeReachesDisks))
         } else {
             None
         }
@@ -122,7 +113,7 @@ impl ClusterState {
     ) -> Result<Vm, Rejection> {
         let known = self.vm(vm)?;
         if self.vm_named(name).is_some_and(|other| other.id != vm) {
-            return Err(name_taken(text!(self.level, "VM"), name));
+            return Err(name_taken(text!(NounVm), name));
         }
         let mut wanted = self.definition(index, (vm, name), asked)?;
         let before = known.wanted();
@@ -136,13 +127,7 @@ impl ClusterState {
                 return bad("disks", why);
             }
             if self.leftovers.len() + known.disks_spoken_for().count() > LEFTOVERS_MAX {
-                return bad(
-                    "disks",
-                    text!(
-                        self.level,
-                        "too many files await deletion or reuse; see: clusterctl volume files"
-                    ),
-                );
+                return bad("disks", text!(TooManyLeftovers));
             }
         }
         let is_new = |disk: &&mut Disk| known.disks_spoken_for().all(|it| it.id != disk.id);
@@ -203,14 +188,7 @@ impl ClusterState {
     ) -> Applied {
         let before = self.vm(vm)?.clone();
         if before.defined != expects {
-            return bad(
-                text!(self.level, "vm"),
-                text!(
-                    self.level,
-                    "{vm} was changed by another request; review it and try again",
-                    vm = before.name
-                ),
-            );
+            return bad(text!(FieldVm), text!(ConcurrentChange, vm = before.name));
         }
         let changed = self.defined_anew(entry.index, vm, name, asked)?;
         let spoken_for: Vec<Disk> = changed.disks_spoken_for().cloned().collect();
@@ -218,7 +196,7 @@ impl ClusterState {
         given_back.retain(|disk| before.may_have_file(disk));
         self.keep_disks(entry, &before, &given_back);
         self.take_kept_files(&spoken_for);
-        let detail = changes_in_words(self.level, &before, &changed);
+        let detail = changes_in_words(&before, &changed);
         self.vms.insert(vm, changed);
         self.note(
             entry,
@@ -273,12 +251,7 @@ impl ClusterState {
         }
         let other_disks = !are_same_disks(&disks, &known.disks);
         if other_disks && let Some(why) = self.keeps_its_disks(known, &disks) {
-            let detail = text!(
-                self.level,
-                "the changes to {vm} remain pending: {why}",
-                vm = known.name,
-                why
-            );
+            let detail = text!(ChangesPending, vm = known.name, why);
             return self.note(
                 entry,
                 Severity::Warn,
@@ -315,7 +288,7 @@ impl Vm {
 }
 
 /// As `web: memory_mib 512, nics`.
-fn changes_in_words(level: u32, before: &Vm, after: &Vm) -> String {
+fn changes_in_words(before: &Vm, after: &Vm) -> String {
     let (was, is) = (before.wanted(), after.wanted());
     let fields = |spec| match serde_json::to_value(spec) {
         Ok(serde_json::Value::Object(fields)) => fields,
@@ -329,7 +302,7 @@ fn changes_in_words(level: u32, before: &Vm, after: &Vm) -> String {
         .map(
             |(field, value)| match value.is_object() || value.is_array() {
                 true => field.clone(),
-                false => format!("{field} {}", value.to_string().trim_matches('"')),
+                false => text!(FieldSet, field, value = value.to_string().trim_matches('"')),
             },
         )
         .collect();
@@ -339,11 +312,9 @@ fn changes_in_words(level: u32, before: &Vm, after: &Vm) -> String {
             .cloned(),
     );
     words.extend((was.disks != is.disks).then(|| "disks".to_owned()));
-    words.extend(
-        (before.name != after.name).then(|| text!(level, "renamed to {name}", name = after.name)),
-    );
+    words.extend((before.name != after.name).then(|| text!(Renamed, name = after.name)));
     if words.is_empty() {
-        words.push(text!(level, "unchanged").into());
+        words.push(text!(Unchanged).into());
     }
-    format!("{}: {}", before.name, words.join(", "))
+    text!(VmRedefined, vm = before.name, changes = words.join(", "))
 }

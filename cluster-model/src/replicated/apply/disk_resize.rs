@@ -64,69 +64,41 @@ impl ClusterState {
         number: u32,
         size_bytes: u64,
     ) -> Applied {
-        let level = self.level;
         let known = self.vm(vm)?;
         known.check_not_attaching()?;
         let name = known.name.clone();
         let Some(disk) = known.disks.get(number as usize) else {
-            return bad(format!("{name} has no disk {number}"));
+            return bad(text!(NoSuchDisk, name, number));
         };
         if disk.grows_to == Some(size_bytes) {
             // Asked for twice; the guest may be yet to hear of it.
             return Ok(Outcome::Nothing);
         }
         if disk.bus == Bus::Nvram {
-            return bad(text!(
-                level,
-                "disk {number} of {name} is its NVRAM, which cannot be resized",
-                number,
-                name
-            ));
+            return bad(text!(ResizeNvram, number, name));
         }
         if disk.read_only && known.goes_on() {
-            return bad(format!(
-                "disk {number} of {name} is read-only; stop the VM to resize it"
-            ));
+            return bad(text!(ResizeReadOnly, number, name));
         }
         let has = disk.size_bytes;
         if size_bytes < has || (size_bytes == has && disk.grows_to.is_none()) {
-            return bad(text!(
-                level,
-                "disk {number} of {name} already has {has} bytes; disks can only grow",
-                number,
-                name,
-                has
-            ));
+            return bad(text!(ResizeSmaller, number, name, has));
         }
         let sizes = known.disks.iter().enumerate().map(|(at, disk)| {
             let grows = at == number as usize;
             if grows { size_bytes } else { disk.size_bytes }
         });
-        limits::check_spec_at(self.level, &known.spec, sizes)?;
+        limits::check_spec(&known.spec, sizes)?;
         let volume = self.volumes.get(&disk.volume);
         if volume.is_some_and(Volume::is_device) {
-            return bad(text!(
-                level,
-                "disk {number} of {name} is a block device, which Baton cannot resize",
-                number,
-                name
-            ));
+            return bad(text!(ResizeDevice, number, name));
         }
         let keeps = |known: &&crate::Snapshot| known.keeps == Keeps::Contents && !known.deleted;
         if let Some(snapshot) = known.snapshots.iter().find(keeps) {
-            return bad(text!(
-                level,
-                "cannot resize a disk while {name} has snapshots; delete them first, including {snapshot}",
-                snapshot = snapshot.name,
-                name
-            ));
+            return bad(text!(ResizeWithSnapshots, name, snapshot = snapshot.name));
         }
         if self.open_migration(vm).is_some() {
-            return bad(text!(
-                level,
-                "{name} is migrating; try again when the migration has finished",
-                name
-            ));
+            return bad(text!(ResizeWhileMigrating, name));
         }
         let owner = known.ownership.owner;
         // Another size may be under way to its file.
@@ -150,7 +122,7 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Vm(vm)],
             "vm.disk-grows",
-            format!("disk {number} of {name}, from {has} to {size_bytes} bytes"),
+            text!(DiskResized, number, name, has, size_bytes),
             None,
         );
         Ok(Outcome::Nothing)
@@ -164,10 +136,9 @@ impl ClusterState {
         sizes: &[u64],
         told: bool,
     ) -> Applied {
-        let level = self.level;
         if self.active_migration(vm).is_some() {
             // Who receives it has opened them as they were.
-            return bad(text!(level, "the VM is migrating"));
+            return bad(text!(VmIsMigrating));
         }
         let known = self.under(vm, token)?;
         let grown = known.disks.iter_mut().zip(sizes);

@@ -17,6 +17,7 @@ use crate::replicated::level::LOSSLESS_RECOVERY;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Disk, Leftover, SnapshotChange, Vm};
+use crate::replicated::text::text;
 
 impl ClusterState {
     pub(super) fn distrust_disk_sizes(&mut self) {
@@ -62,15 +63,16 @@ impl ClusterState {
             return Ok(());
         };
         let next_step = match self.level >= LOSSLESS_RECOVERY {
-            true => "try again when a node reaches the volume: clusterctl volume list",
-            false => "start the VM once, or run: clusterctl cluster upgrade finalize",
+            true => text!(HintReachVolume),
+            false => text!(HintStartOrFinalize),
         };
         bad(
             "disks",
-            format!(
-                "the size of {} on {} has not been checked since the cluster was recovered; {next_step}",
-                disk.path,
-                self.volume_label(disk.volume)
+            text!(
+                SizeUnchecked,
+                path = disk.path,
+                volume = self.volume_label(disk.volume),
+                next_step
             ),
         )
     }
@@ -131,9 +133,12 @@ impl ClusterState {
                 let Some(&real) = real.filter(|real| **real > disk.size_bytes) else {
                     continue;
                 };
-                let detail = format!(
-                    "{} of {} grew after the recovered state was written, from {} to {real} bytes",
-                    disk.path, vm.name, disk.size_bytes
+                let detail = text!(
+                    GrewAfterRecovery,
+                    path = disk.path,
+                    vm = vm.name,
+                    size_bytes = disk.size_bytes,
+                    real
                 );
                 adopted.push((vm.id, detail));
                 disk.size_bytes = real;

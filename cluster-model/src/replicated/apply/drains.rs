@@ -16,10 +16,9 @@ use crate::safeguards::Safeguard;
 
 impl ClusterState {
     pub(super) fn check_drain(&self, node: NodeId, reason: &str) -> Result<(), Rejection> {
-        let level = self.level;
         if reason.len() > REASON_BYTES_MAX {
             return Err(Rejection::TooLarge {
-                what: "reason (bytes)".into(),
+                what: text!(LimitReason).into(),
                 max: REASON_BYTES_MAX as u64,
             });
         }
@@ -32,8 +31,8 @@ impl ClusterState {
         if running {
             return Err(Rejection::DrainState {
                 node,
-                is: text!(level, "already being drained").into(),
-                hint: text!(level, "to follow the progress: clusterctl node show").into(),
+                is: text!(AlreadyDraining).into(),
+                hint: text!(HintFollowDrain).into(),
             });
         }
         Ok(())
@@ -46,7 +45,6 @@ impl ClusterState {
         reason: &str,
         with_storage: bool,
     ) -> Applied {
-        let level = self.level;
         self.check_drain(node, reason)?;
         let name = self.node(node)?.name.clone();
         self.failbacks.remove(&node);
@@ -82,7 +80,7 @@ impl ClusterState {
             .map(|migration| migration.id)
             .collect();
         for migration in coming {
-            self.end_migration_aborted(entry, migration, &format!("{name} is being drained"));
+            self.end_migration_aborted(entry, migration, &text!(NodeBeingDrained, name));
         }
         self.note(
             entry,
@@ -90,9 +88,9 @@ impl ClusterState {
             vec![Object::Node(node)],
             "drain.started",
             if reason.is_empty() {
-                text!(level, "draining {name}", name)
+                text!(DrainStarted, name)
             } else {
-                text!(level, "draining {name}: {reason}", name, reason)
+                text!(DrainStartedWithReason, name, reason)
             },
             None,
         );
@@ -107,7 +105,6 @@ impl ClusterState {
         reason: &str,
         stuck: bool,
     ) -> Applied {
-        let level = self.level;
         self.running_drain(node)?;
         let label = self.vm_label(vm);
         let owner = self.vm(vm)?.ownership.owner;
@@ -115,8 +112,8 @@ impl ClusterState {
         if owner != Some(node) && !leaves_stopped {
             return Err(Rejection::DrainState {
                 node,
-                is: text!(level, "no longer the owner of {label}", label),
-                hint: text!(level, "see: clusterctl vm show").into(),
+                is: text!(NoLongerOwner, label),
+                hint: text!(HintShowVm).into(),
             });
         }
         let reason = &super::clip(reason.to_owned(), REASON_BYTES_MAX);
@@ -136,16 +133,9 @@ impl ClusterState {
             vec![Object::Vm(vm), Object::Node(node)],
             if stays { "drain.stuck" } else { "drain.retry" },
             if stays {
-                text!(level, "cannot move {label}: {reason}", label, reason)
+                text!(DrainStuck, label, reason)
             } else {
-                text!(
-                    level,
-                    "will retry {label} ({tries} of {tries_max} attempts failed): {reason}",
-                    label,
-                    tries,
-                    tries_max,
-                    reason
-                )
+                text!(DrainRetry, label, tries, tries_max, reason)
             },
             None,
         );
@@ -157,14 +147,13 @@ impl ClusterState {
             Some(drain) if drain.ended_at_ms == 0 => Ok(drain),
             _ => Err(Rejection::DrainState {
                 node,
-                is: "not being drained".into(),
-                hint: text!(self.level, "to start a drain: clusterctl drain").into(),
+                is: text!(NotDraining).into(),
+                hint: text!(HintStartDrain).into(),
             }),
         }
     }
 
     pub(super) fn end_drain(&mut self, entry: &mut Entry<'_>, node: NodeId) -> Applied {
-        let level = self.level;
         let left: Vec<VmId> = self.owned_by(node).map(|vm| vm.id).collect();
         let served = self.served_by(node).map(|vm| vm.name.clone()).next();
         let at_ms = entry.at_ms;
@@ -173,17 +162,13 @@ impl ClusterState {
         if let Some(vm) = left.iter().find(|vm| !drain.stuck.contains_key(vm)) {
             return Err(Rejection::NodeInUse {
                 node,
-                reason: text!(level, "still runs {vm}, which can be migrated", vm),
+                reason: text!(DrainHasMovableVm, vm),
             });
         }
         if let Some(vm) = &served {
             return Err(Rejection::NodeInUse {
                 node,
-                reason: text!(
-                    level,
-                    "still serves memory to {vm} after a post-copy migration",
-                    vm
-                ),
+                reason: text!(DrainServesMemory, vm),
             });
         }
         drain.ended_at_ms = at_ms.max(1);
@@ -196,13 +181,12 @@ impl ClusterState {
                 vec![Object::Node(node)],
                 "drain.done",
                 match quorum::may_power_off(self, node) {
-                    Ok(()) => format!(
-                        "{name} is drained and safe to power off; {}",
-                        self.where_they_went(&machines)
-                    ),
-                    Err(why) => format!(
-                        "{name} is drained, {}; {why}",
-                        self.where_they_went(&machines)
+                    Ok(()) => text!(Drained, name, summary = self.where_they_went(&machines)),
+                    Err(why) => text!(
+                        DrainedButNeeded,
+                        name,
+                        summary = self.where_they_went(&machines),
+                        why
                     ),
                 },
                 None,
@@ -214,10 +198,9 @@ impl ClusterState {
                 vec![Object::Node(node)],
                 "drain.incomplete",
                 text!(
-                    level,
-                    "{name} still runs {vms} that cannot be moved",
-                    vms = counted(left.len(), text!(level, "VM")),
-                    name
+                    DrainIncomplete,
+                    name,
+                    vms = counted(left.len(), text!(NounVm))
                 ),
                 None,
             );
@@ -242,16 +225,12 @@ impl ClusterState {
                 _ => stopped += 1,
             }
         }
-        let mut words = format!("{} moved", counted(moved, text!(self.level, "VM")));
+        let mut words = text!(DrainMoved, vms = counted(moved, text!(NounVm)));
         if stopped > 0 {
-            words += &format!(", {stopped} stopped meanwhile");
+            words += &text!(DrainStopped, stopped);
         }
         if waits > 0 {
-            words += &text!(
-                self.level,
-                ", {waits} waiting to restart on another node",
-                waits
-            );
+            words += &text!(DrainWaiting, waits);
         }
         words
     }
@@ -262,7 +241,6 @@ impl ClusterState {
         node: NodeId,
         failback: bool,
     ) -> Applied {
-        let level = self.level;
         let known = self.node_mut(node)?;
         let name = known.name.clone();
         known.duty = Duty::Active;
@@ -285,18 +263,14 @@ impl ClusterState {
             .map(|migration| migration.id)
             .collect();
         for migration in queued {
-            self.end_migration_aborted(
-                entry,
-                migration,
-                text!(level, "the drain was cancelled by uncordon"),
-            );
+            self.end_migration_aborted(entry, migration, text!(DrainCancelled));
         }
         self.note(
             entry,
             Severity::Info,
             vec![Object::Node(node)],
             "node.uncordoned",
-            text!(level, "{name} accepts VMs again", name),
+            text!(Uncordoned, name),
             None,
         );
         if failback {

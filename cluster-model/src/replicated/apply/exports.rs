@@ -40,7 +40,6 @@ impl ClusterState {
         vm: VmId,
         on: Option<NodeId>,
     ) -> Applied {
-        let level = self.level;
         if let Some(node) = on {
             self.node(node)?;
         }
@@ -56,8 +55,8 @@ impl ClusterState {
             return Err(Rejection::Owned { vm, owner });
         }
         let problem = match known.desired {
-            Desired::Running => text!(level, "the VM is set to run; stop it first"),
-            Desired::Stopped if known.disks.is_empty() => text!(level, "the VM has no disks"),
+            Desired::Running => text!(ExportWhileRunning),
+            Desired::Stopped if known.disks.is_empty() => text!(ExportWithoutDisks),
             Desired::Stopped => "",
         };
         if !problem.is_empty() {
@@ -77,7 +76,7 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Vm(vm)],
             "vm.export-asked",
-            text!(level, "export of the disks of {name} requested", name),
+            text!(ExportRequested, name),
             None,
         );
         Ok(Outcome::Nothing)

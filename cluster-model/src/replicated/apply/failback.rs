@@ -28,10 +28,10 @@ impl ClusterState {
         };
         let count = away(self, &failback).len();
         self.failbacks.insert(node, failback);
-        let detail = format!(
-            "{} to {}",
-            returns(self.level, count),
-            self.node_label(node)
+        let detail = text!(
+            FailbackStarted,
+            returning = returns(count),
+            node = self.node_label(node)
         );
         self.note(
             entry,
@@ -79,8 +79,8 @@ impl ClusterState {
         if !away(self, failback).iter().any(|known| known.id == vm) {
             return Err(Rejection::DrainState {
                 node,
-                is: format!("not waiting for {} to return", self.vm_label(vm)),
-                hint: text!(self.level, "see: clusterctl vm show").into(),
+                is: text!(FailbackNotWaiting, vm = self.vm_label(vm)),
+                hint: text!(HintShowVm).into(),
             });
         }
         self.stays_away(entry, node, vm, reason);
@@ -90,8 +90,7 @@ impl ClusterState {
     fn stays_away(&mut self, entry: &mut Entry<'_>, node: NodeId, vm: VmId, reason: &str) {
         let reason = clip(reason.to_owned(), REASON_BYTES_MAX);
         let detail = text!(
-            self.level,
-            "{vm} cannot return to {node}: {reason}",
+            FailbackStuck,
             vm = self.vm_label(vm),
             node = self.node_label(node),
             reason
@@ -114,11 +113,7 @@ impl ClusterState {
         if let Some(vm) = away(self, failback).first() {
             return Err(Rejection::NodeInUse {
                 node,
-                reason: text!(
-                    self.level,
-                    "is still waiting for {vm} to return",
-                    vm = vm.name
-                ),
+                reason: text!(FailbackWaiting, vm = vm.name),
             });
         }
         let stays = failback.stays.len();
@@ -131,17 +126,13 @@ impl ClusterState {
         });
         let name = self.node_label(node);
         let (severity, detail) = match stays {
-            0 => (
-                Severity::Info,
-                text!(self.level, "failback to {name} is complete", name),
-            ),
+            0 => (Severity::Info, text!(FailbackComplete, name)),
             stays => (
                 Severity::Warn,
                 text!(
-                    self.level,
-                    "failback to {name} is complete except for {vms}; to try again: clusterctl uncordon {name} --failback",
-                    vms = counted(stays, text!(self.level, "VM")),
-                    name
+                    FailbackIncomplete,
+                    name,
+                    vms = counted(stays, text!(NounVm))
                 ),
             ),
         };
@@ -161,16 +152,16 @@ impl ClusterState {
             .get(&node)
             .ok_or_else(|| Rejection::DrainState {
                 node,
-                is: text!(self.level, "not the target of a failback").into(),
-                hint: text!(self.level, "to start one: clusterctl uncordon --failback").into(),
+                is: text!(NoFailback).into(),
+                hint: text!(HintStartFailback).into(),
             })
     }
 }
 
-fn returns(level: u32, count: usize) -> String {
+fn returns(count: usize) -> String {
     match count {
-        0 => text!(level, "no VMs will return").into(),
-        1 => text!(level, "1 VM will return").into(),
-        more => text!(level, "{more} VMs will return", more),
+        0 => text!(NoVmReturns).into(),
+        1 => text!(OneVmReturns).into(),
+        more => text!(VmsReturn, more),
     }
 }

@@ -10,6 +10,7 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
     BootTimes, ClusterState, Desired, FailoverReport, OwnershipCause, Restarted,
 };
+use crate::replicated::text::text;
 
 /// Closed reports that are kept. Open ones are never dropped; the scheduler closes each within minutes.
 const CLOSED_MAX: usize = 32;
@@ -106,10 +107,10 @@ impl ClusterState {
                 true => Severity::Info,
                 false => Severity::Warn,
             };
-            let detail = format!(
-                "failover of {}: {}",
-                report.node_name,
-                self.failover_summary(&report)
+            let detail = text!(
+                FailoverClosed,
+                node = report.node_name,
+                summary = self.failover_summary(&report)
             );
             let objects = vec![Object::Node(report.node)];
             self.note(entry, severity, objects, "failover.done", detail, None);
@@ -128,13 +129,17 @@ impl ClusterState {
     /// The outcome of a failover in one line.
     pub fn failover_summary(&self, report: &FailoverReport) -> String {
         let restarts = || report.vms.values().flatten();
-        let mut text = format!(
-            "{} of {} restarted",
-            restarts().count(),
-            counted(report.vms.len(), "VM")
+        let mut text = text!(
+            FailoverRestarted,
+            count = restarts().count(),
+            vms = counted(report.vms.len(), "VM")
         );
         if let Some(last_ms) = restarts().map(|restart| restart.after_ms).max() {
-            text += &format!(" within {}.{} s", last_ms / 1_000, last_ms % 1_000 / 100);
+            text += &text!(
+                FailoverDuration,
+                seconds = last_ms / 1_000,
+                tenths = last_ms % 1_000 / 100
+            );
         }
         let down = report.vms.iter().filter(|(_, restart)| restart.is_none());
         let mut names: Vec<String> = down
@@ -142,10 +147,10 @@ impl ClusterState {
             .map(|(vm, _)| self.vm_label(*vm))
             .collect();
         if let Some(last) = names.get_mut(NAMED_MAX) {
-            *last = "and others".into();
+            *last = text!(AndOthers).into();
         }
         if !names.is_empty() {
-            text += &format!("; not restarted: {}", names.join(", "));
+            text += &text!(FailoverNotRestarted, vms = names.join(", "));
         }
         text
     }

@@ -25,22 +25,13 @@ impl ClusterState {
         }
         if known.liveness == Liveness::Up && known.absence.is_some() && self.level >= SCHEDULER {
             // No monitor is left that could use the absence's late deadline, so the loss need not wait for it.
-            self.node_lost(
-                entry,
-                node,
-                incarnation,
-                &Why::rule(format!("its host is off: {says}")),
-            )?;
+            self.node_lost(entry, node, incarnation, &Why::rule(text!(HostIsOff, says)))?;
         }
         let known = self.node(node)?;
         if !matches!(known.liveness, Liveness::Lost | Liveness::Quarantined) {
             return Err(Rejection::NodeInUse {
                 node,
-                reason: text!(
-                    self.level,
-                    "is not lost: it still responds, so its host is not powered off"
-                )
-                .into(),
+                reason: text!(HostStillResponds).into(),
             });
         }
         let name = known.name.clone();
@@ -49,13 +40,9 @@ impl ClusterState {
         objects.extend(freed.iter().map(|&vm| Object::Vm(vm)));
         let machines = match freed.len() {
             0 => String::new(),
-            count => text!(
-                self.level,
-                "; {vms} can now fail over",
-                vms = counted(count, text!(self.level, "VM"))
-            ),
+            count => text!(CanFailOver, vms = counted(count, text!(NounVm))),
         };
-        let detail = format!("the host of {name} is off: {says}{machines}");
+        let detail = text!(HostConfirmedOff, name, says, machines);
         self.note(entry, Severity::Warn, objects, "node.off", detail, None);
         Ok(Outcome::Nothing)
     }
@@ -124,7 +111,7 @@ mod tests {
         world.done(off(1));
         assert_eq!((starts(&world), world.vm(vm).held.clone()), (1, None));
         assert!(world.state.to_switch_off().is_empty());
-        let told = &world.state.events.back().expect("an event").detail;
+        let told = crate::worded(&world.state.events.back().expect("an event").detail);
         assert!(told.contains("1 VM can now fail over"), "{told}");
     }
 

@@ -103,7 +103,7 @@ impl ClusterState {
         if !super::specs::file_name_is_plain(path) {
             return Err(Rejection::BadSpec {
                 field: "file".into(),
-                problem: text!(self.level, "`{path}` is not a valid disk file name", path),
+                problem: text!(InvalidFileName, path),
             });
         }
         if token.0 >= Token::LIMIT {
@@ -112,50 +112,37 @@ impl ClusterState {
         if let Some(vm) = self.disk_user(volume, path) {
             return Err(Rejection::BadSpec {
                 field: "file".into(),
-                problem: format!("{path} on {name} is a disk of {}", vm.name),
+                problem: text!(FileIsDisk, path, name, vm = vm.name),
             });
         }
         if let Some(image) = self.image_at(volume, path) {
             return Err(Rejection::BadSpec {
                 field: "file".into(),
-                problem: text!(
-                    self.level,
-                    "{path} on {name} is the image {image}; use: clusterctl image delete",
-                    path,
-                    name,
-                    image
-                ),
+                problem: text!(FileIsImage, path, name, image),
             });
         }
         if let Some(operation) = self.operation_at(volume, path) {
             return Err(Rejection::BadSpec {
                 field: "file".into(),
-                problem: format!(
-                    "{path} on {name} is being written by operation {operation}; to stop it: clusterctl operation cancel {operation}"
-                ),
+                problem: text!(FileBeingWritten, path, name, operation),
             });
         }
         let key = Leftover::key(volume, path);
         if self.is_shared(volume) && !self.leftovers.contains_key(&key) {
             return Err(Rejection::Remote {
-                problem: format!("{name} is shared, so {path} may belong to another cluster"),
+                problem: text!(FileMayBeForeign, name, path),
             });
         }
         let goes = self.leftovers.get(&key).is_some_and(|known| !known.keep);
         if keep && goes {
             return Err(Rejection::BadSpec {
                 field: "file".into(),
-                problem: text!(
-                    self.level,
-                    "{path} on {name} is being deleted and may no longer exist",
-                    path,
-                    name
-                ),
+                problem: text!(FileMayBeGone, path, name),
             });
         }
         if self.leftovers.len() >= LEFTOVERS_MAX && !self.leftovers.contains_key(&key) {
             return Err(Rejection::TooLarge {
-                what: text!(self.level, "files that belong to no VM").into(),
+                what: text!(LimitUnusedFiles).into(),
                 max: LEFTOVERS_MAX as u64,
             });
         }
@@ -179,18 +166,15 @@ impl ClusterState {
             },
         );
         let (kind, words) = match keep {
-            true => (
-                "file.kept",
-                text!(self.level, "is kept and can be attached to a VM"),
-            ),
-            false => ("file.to-delete", text!(self.level, "will be deleted")),
+            true => ("file.kept", text!(FileKept)),
+            false => ("file.to-delete", text!(FileToBeDeleted)),
         };
         self.note(
             entry,
             Severity::Info,
             vec![Object::Volume(volume)],
             kind,
-            format!("{path} on {name} {words}"),
+            text!(FileLeft, path, name, words),
             None,
         );
         Ok(Outcome::Nothing)
@@ -215,11 +199,10 @@ impl ClusterState {
                 vec![Object::Volume(volume)],
                 "file.deleted",
                 text!(
-                    self.level,
-                    "{path} on {volume} (belonged to {owner})",
+                    FileDeleted,
+                    path,
                     volume = self.volume_label(volume),
-                    owner = gone.of,
-                    path
+                    owner = gone.of
                 ),
                 None,
             );
@@ -232,13 +215,7 @@ impl ClusterState {
         let before = self.leftovers.len();
         self.leftovers.retain(|_, known| known.volume != volume);
         let gone = before - self.leftovers.len();
-        (gone > 0).then(|| {
-            text!(
-                self.level,
-                "; unused files left on the volume: {files}",
-                files = counted(gone, "file")
-            )
-        })
+        (gone > 0).then(|| text!(FilesLeftOnVolume, files = counted(gone, "file")))
     }
 
     /// Whether a node is to delete a file that is left, and as which of those that reach it: 0 begins. The leader goes
@@ -313,20 +290,20 @@ impl ClusterState {
             })
         };
         match left {
-            Some(known) if !known.keep => {
-                bad(format!("{} on {} is being deleted", disk.path, disk.volume))
-            }
-            Some(known) if known.size_bytes != disk.size_bytes => bad(format!(
-                "{} on {} has {} bytes, not {}",
-                disk.path, disk.volume, known.size_bytes, disk.size_bytes
-            )),
-            Some(known) => Ok(known),
-            None => bad(text!(
-                self.level,
-                "{path} is not a kept file on {volume}; see: clusterctl volume files {volume}",
+            Some(known) if !known.keep => bad(text!(
+                FileBeingDeleted,
                 path = disk.path,
                 volume = disk.volume
             )),
+            Some(known) if known.size_bytes != disk.size_bytes => bad(text!(
+                FileSizeDiffers,
+                path = disk.path,
+                volume = disk.volume,
+                actual = known.size_bytes,
+                requested = disk.size_bytes
+            )),
+            Some(known) => Ok(known),
+            None => bad(text!(FileNotKept, path = disk.path, volume = disk.volume)),
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
     ClusterState, Definition, Device, Disk, HotplugStep, LEFTOVERS_MAX, OwnershipCause, Vm,
 };
+use crate::replicated::text::text;
 
 /// Inserts `new` after the last of the items that precede it in `wanted`, and not before `first`.
 fn insert_in_order<T>(
@@ -46,8 +47,8 @@ impl Vm {
     fn device_label(&self, device: Device) -> String {
         let disk = self.disks.iter().find(|it| it.device() == Some(device));
         let nic = self.spec.nics.iter().find(|it| it.device() == Some(device));
-        let label = disk.map(|disk| format!("disk {}", disk.path));
-        let label = label.or(nic.map(|nic| format!("NIC {}", nic.mac)));
+        let label = disk.map(|disk| text!(DiskLabel, path = disk.path));
+        let label = label.or(nic.map(|nic| text!(NicLabel, mac = nic.mac)));
         label.unwrap_or_else(|| device.to_string())
     }
 
@@ -57,10 +58,10 @@ impl Vm {
             None => Ok(()),
             Some((device, _)) => bad(
                 "vm",
-                format!(
-                    "{} is being added to {}; try again shortly",
-                    self.device_label(device),
-                    self.name
+                text!(
+                    DeviceBeingAdded,
+                    device = self.device_label(device),
+                    vm = self.name
                 ),
             ),
         }
@@ -77,7 +78,7 @@ impl ClusterState {
         self.under(vm, token)?;
         if self.active_migration(vm).is_some() {
             // The destination was built with the devices that the VM had at the start.
-            return bad("vm", "the VM is migrating");
+            return bad("vm", text!(VmIsMigrating));
         }
         match step {
             HotplugStep::Prepare => self.prepare_hotplug(entry, vm)?,
@@ -85,7 +86,11 @@ impl ClusterState {
             HotplugStep::Attached => {
                 let known = self.vm_mut(vm)?;
                 if let Some((device, _)) = known.hotplug.attaching.take() {
-                    let detail = format!("{}: {}", known.name, known.device_label(device));
+                    let detail = text!(
+                        DeviceChanged,
+                        vm = known.name,
+                        device = known.device_label(device)
+                    );
                     self.note_device(entry, vm, (Severity::Info, "vm.device-added"), detail);
                 }
             }
@@ -94,7 +99,7 @@ impl ClusterState {
                 if let Some((device, _)) = known.hotplug.attaching.take() {
                     known.remove_device(device);
                 }
-                let detail = format!("the change to {} remains pending: {why}", known.name);
+                let detail = text!(HotplugFailed, vm = known.name, why);
                 known.hotplug.failure = Some(why);
                 self.note_device(entry, vm, (Severity::Warn, "vm.change-waits"), detail);
             }
@@ -116,7 +121,7 @@ impl ClusterState {
     fn prepare_hotplug(&mut self, entry: &mut Entry<'_>, vm: VmId) -> Result<(), Rejection> {
         let known = self.vm(vm)?;
         if known.has_contents_kept() {
-            return bad("vm", "the VM has snapshots");
+            return bad("vm", text!(VmHasSnapshots));
         }
         if self.device_changes(known).needs_newer_token(known) {
             let (owner, settle) = (known.ownership.owner, known.ownership.settle);
@@ -143,7 +148,7 @@ impl ClusterState {
             || changes.next_addition(known) != Some(device)
             || (disk.is_some() && !known.snapshots.is_empty())
         {
-            return bad("vm", format!("{device} cannot be added now"));
+            return bad("vm", text!(CannotAttach, device));
         }
         if disk.as_ref().is_some_and(|disk| disk.made) {
             // An existing file must be claimed, and a token is claimed only once.
@@ -179,9 +184,13 @@ impl ClusterState {
         if !self.device_changes(known).removed.contains(&device)
             || (is_disk && (!known.snapshots.is_empty() || self.leftovers.len() >= LEFTOVERS_MAX))
         {
-            return bad("vm", format!("{device} cannot be removed now"));
+            return bad("vm", text!(CannotDetach, device));
         }
-        let detail = format!("{}: {}", known.name, known.device_label(device));
+        let detail = text!(
+            DeviceChanged,
+            vm = known.name,
+            device = known.device_label(device)
+        );
         let known = self.vm_mut(vm)?;
         let (removed, known) = (known.remove_device(device), known.clone());
         self.keep_disks(entry, &known, &removed);

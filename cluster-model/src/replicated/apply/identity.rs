@@ -7,6 +7,7 @@ use crate::ids::VmId;
 use crate::replicated::limits::NICS_MAX;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{Bus, ClusterState, Definition, DiskSpec, Key, VmSpec};
+use crate::replicated::text::text;
 
 impl ClusterState {
     /// Checks the UUID and slots that a definition states, and records them in it.
@@ -38,12 +39,7 @@ impl ClusterState {
         if let Some(known) = self.vms.get(&vm) {
             let (name, uuid) = (&known.name, known.uuid());
             if spec.uuid.is_some_and(|stated| stated != uuid) {
-                return bad(
-                    "uuid",
-                    format!(
-                        "{name} has the UUID {uuid}, which cannot change; remove `uuid` from the specification"
-                    ),
-                );
+                return bad("uuid", text!(UuidFixed, name, uuid));
             }
             spec.uuid = known.spec.uuid;
         } else if let Some(uuid) = spec.uuid
@@ -52,13 +48,7 @@ impl ClusterState {
                 .with(Key::uuid(uuid))
                 .find(|other| other.uuid() == uuid)
         {
-            return bad(
-                "uuid",
-                format!(
-                    "{uuid} is already the UUID of {}; remove `uuid` from the specification, or restore under a new name, to get a new one",
-                    other.name
-                ),
-            );
+            return bad("uuid", text!(UuidTaken, uuid, other = other.name));
         }
         Ok(())
     }
@@ -72,16 +62,10 @@ fn check_slots(
     let mut taken = BTreeSet::new();
     for slot in slots {
         if usize::from(slot) >= count {
-            return bad(
-                field,
-                format!("slot {slot} does not exist; use 0 to {}", count - 1),
-            );
+            return bad(field, text!(NoSuchSlot, slot, last = count - 1));
         }
         if !taken.insert(slot) {
-            return bad(
-                field,
-                format!("two devices have slot {slot}; omit the slot of the new one"),
-            );
+            return bad(field, text!(SlotTaken, slot));
         }
     }
     Ok(())

@@ -101,7 +101,7 @@ impl ClusterState {
         }
         if self.images.len() >= IMAGES_MAX {
             return Err(Rejection::TooLarge {
-                what: text!(self.level, "images in the cluster").into(),
+                what: text!(LimitImages).into(),
                 max: IMAGES_MAX as u64,
             });
         }
@@ -110,31 +110,25 @@ impl ClusterState {
         let there = self.volumes.get(&volume);
         let there = there.ok_or_else(|| unknown("volume", volume))?;
         if there.is_device() {
-            return bad(text!(
-                self.level,
-                "{volume} is a block device and cannot hold files",
-                volume = there.name
-            ));
+            return bad(text!(ImageOnDevice, volume = there.name));
         }
         if let Some(node) = through.filter(|node| !there.reaches(*node)) {
             return Err(Rejection::VolumeUnreachable { node, volume });
         }
         if !DISK_BYTES.contains(&size_bytes) || !size_bytes.is_multiple_of(SECTOR_BYTES) {
             return bad(text!(
-                self.level,
-                "{size_bytes} bytes; use {min} to {max}, a multiple of {SECTOR_BYTES}",
+                InvalidImageSize,
+                size_bytes,
                 min = DISK_BYTES.start(),
                 max = DISK_BYTES.end(),
-                size_bytes,
-                SECTOR_BYTES
+                sector_bytes = SECTOR_BYTES
             ));
         }
         if kind == ImageKind::Firmware && size_bytes > FIRMWARE_BYTES_MAX {
             return bad(text!(
-                self.level,
-                "{size_bytes} bytes; firmware is limited to {FIRMWARE_BYTES_MAX}",
+                FirmwareTooLarge,
                 size_bytes,
-                FIRMWARE_BYTES_MAX
+                firmware_bytes_max = FIRMWARE_BYTES_MAX
             ));
         }
         Ok(())
@@ -159,7 +153,7 @@ impl ClusterState {
         known.content = Some(content);
         known.at_ms = at_ms;
         let volume = known.volume;
-        let detail = format!("image {name} on {}", self.volume_label(volume));
+        let detail = text!(ImageOnVolume, name, volume = self.volume_label(volume));
         let objects = vec![Object::Volume(volume)];
         self.note(entry, Severity::Info, objects, "image.added", detail, None);
         Ok(Outcome::Nothing)
@@ -168,7 +162,7 @@ impl ClusterState {
     fn leave_image(&mut self, entry: &Entry<'_>, name: &Name, keep: bool) -> Applied {
         if self.leftovers.len() >= LEFTOVERS_MAX {
             return Err(Rejection::TooLarge {
-                what: text!(self.level, "files that belong to no VM").into(),
+                what: text!(LimitUnusedFiles).into(),
                 max: LEFTOVERS_MAX as u64,
             });
         }
@@ -191,31 +185,21 @@ impl ClusterState {
 
     fn delete_image(&mut self, entry: &mut Entry<'_>, name: &Name) -> Applied {
         if let Some(vm) = self.to_be_filled_from(name) {
-            return bad(text!(
-                self.level,
-                "the disks of {vm} have not been created from {name} yet; start or delete that VM first",
-                vm = vm.name,
-                name
-            ));
+            return bad(text!(ImageNeededByDisk, vm = vm.name, name));
         }
         let reads_it = |vm: &&Vm| {
             let pcs = vm.specs().filter_map(|spec| spec.boot.pc());
             pcs.flat_map(Pc::images).any(|image| image == name)
         };
         if let Some(vm) = self.vms.values().find(reads_it) {
-            return bad(text!(
-                self.level,
-                "{vm} uses {name} as a CD or as firmware; eject it first: clusterctl vm set {vm} --eject",
-                vm = vm.name,
-                name
-            ));
+            return bad(text!(ImageInUse, vm = vm.name, name));
         }
         let volume = match self.images.get(name) {
             Some(known) => known.volume,
             None => return self.give_up_disk(name),
         };
         self.leave_image(entry, name, false)?;
-        let detail = format!("image {name} on {}", self.volume_label(volume));
+        let detail = text!(ImageOnVolume, name, volume = self.volume_label(volume));
         let objects = vec![Object::Volume(volume)];
         let kind = "image.deleted";
         self.note(entry, Severity::Info, objects, kind, detail, None);
@@ -245,19 +229,13 @@ impl ClusterState {
         let known = Name::new(name).ok();
         let known = known.and_then(|name| self.images.get(&name));
         match known {
-            None => Err(text!(
-                self.level,
-                "there is no image `{name}` (see: clusterctl image list); for a file on the nodes, use its absolute path",
-                name
-            )),
-            Some(known) if known.content.is_none() => Err(text!(
-                self.level,
-                "image {name} is still being imported",
-                name
-            )),
-            Some(known) if known.size_bytes > disk_bytes => Err(format!(
-                "image {name} has {} bytes, more than the disk's {disk_bytes}",
-                known.size_bytes
+            None => Err(text!(UnknownDiskImage, name)),
+            Some(known) if known.content.is_none() => Err(text!(ImageBeingImported, name)),
+            Some(known) if known.size_bytes > disk_bytes => Err(text!(
+                ImageLargerThanDisk,
+                name,
+                size_bytes = known.size_bytes,
+                disk_bytes
             )),
             Some(_) => Ok(()),
         }

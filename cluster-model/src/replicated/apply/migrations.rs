@@ -56,7 +56,7 @@ impl ClusterState {
             >= OPEN_MIGRATIONS_MAX
         {
             return Err(Rejection::TooLarge {
-                what: "open migrations".into(),
+                what: text!(LimitMigrations).into(),
                 max: OPEN_MIGRATIONS_MAX as u64,
             });
         }
@@ -72,11 +72,7 @@ impl ClusterState {
             if known.is_device() {
                 return Err(Rejection::BadSpec {
                     field: "to-volume".into(),
-                    problem: text!(
-                        self.level,
-                        "{volume} is a block device and cannot receive disk files",
-                        volume = known.name
-                    ),
+                    problem: text!(MoveToDevice, volume = known.name),
                 });
             }
         }
@@ -101,11 +97,11 @@ impl ClusterState {
                 remote: None,
             },
         );
-        let detail = format!(
-            "{} {} → {}",
-            self.vm_label(vm),
-            self.node_label(from),
-            self.node_label(to)
+        let detail = text!(
+            MigrationQueued,
+            vm = self.vm_label(vm),
+            from = self.node_label(from),
+            to = self.node_label(to)
         );
         self.note(
             entry,
@@ -139,7 +135,7 @@ impl ClusterState {
         let known = self.along(known, destination, storage, MigrationId(0));
         let in_place = storage.is_some_and(|storage| storage.in_place);
         if in_place && from != to {
-            return super::specs::bad("storage", "an in-place move cannot change the VM's node");
+            return super::specs::bad("storage", text!(InPlaceChangesNode));
         }
         let checks = placement::preflight(self, &known, source, destination);
         let mut checks = checks.filter(|(name, _)| placement::applies(name, storage));
@@ -159,12 +155,12 @@ impl ClusterState {
             MigrationState::Queued => {}
             // The same start again, after its answer was lost.
             MigrationState::Active { reserved, .. } => return Ok(Outcome::Token(*reserved)),
-            _ => return Err(wrong_state(self.level, migration, "it cannot start")),
+            _ => return Err(wrong_state(migration, text!(CannotStart))),
         }
         if !is_ticket(ticket) {
             return Err(Rejection::BadSpec {
                 field: "ticket".into(),
-                problem: "32 bytes in hex".into(),
+                problem: text!(TicketFormat).into(),
             });
         }
         self.check_owner(vm, from, expects)?;
@@ -172,14 +168,14 @@ impl ClusterState {
         if !self.vm(vm)?.ownership.activated {
             return Err(Rejection::MigrationState {
                 migration: id,
-                is: "queued".into(),
-                cannot: text!(self.level, "it cannot start until its VM is running").into(),
+                is: text!(StateQueued).into(),
+                cannot: text!(CannotStartYet).into(),
             });
         }
         if self.node(from)?.liveness != Liveness::Up {
             return Err(Rejection::NodeUnfit {
                 node: from,
-                reason: "the source is not up".into(),
+                reason: text!(SourceNotUp).into(),
             });
         }
         let storage = self.migration(id)?.options.storage.clone();
@@ -212,11 +208,13 @@ impl ClusterState {
                 disk.since = reserved;
             }
         }
-        let detail = format!(
-            "{} {} ({expects}) → {} ({reserved})",
-            self.vm_label(vm),
-            self.node_label(from),
-            self.node_label(to)
+        let detail = text!(
+            MigrationStarted,
+            vm = self.vm_label(vm),
+            from = self.node_label(from),
+            expects,
+            to = self.node_label(to),
+            reserved
         );
         self.note(
             entry,
@@ -252,7 +250,11 @@ impl ClusterState {
             })
             .count();
         let running = u32::try_from(running).unwrap_or(u32::MAX);
-        let direction = if out { "out" } else { "in" };
+        let direction = if out {
+            text!(Outgoing)
+        } else {
+            text!(Incoming)
+        };
         let max = self.migrations_max(node, out);
         if running < max {
             Ok(())
@@ -277,11 +279,7 @@ impl ClusterState {
             reserved, renewals, ..
         } = &migration.state
         else {
-            return Err(wrong_state(
-                self.level,
-                migration,
-                text!(self.level, "its fencing token cannot be renewed"),
-            ));
+            return Err(wrong_state(migration, text!(CannotRenewToken)));
         };
         if *reserved != burnt {
             // Replaced since: by a re-key of the source, or by this very request.
@@ -312,12 +310,7 @@ impl ClusterState {
             Severity::Warn,
             vec![Object::Migration(id), Object::Vm(vm)],
             "migration.token-renewed",
-            text!(
-                self.level,
-                "the claim with fencing token {burnt} was not acknowledged; the destination retries with {fresh}",
-                burnt,
-                fresh
-            ),
+            text!(TokenRenewed, burnt, fresh),
             None,
         );
         Ok(Outcome::Token(fresh))
@@ -330,16 +323,11 @@ impl ClusterState {
         (expects, claimed): (Token, Token),
         post_copy: bool,
     ) -> Applied {
-        let level = self.level;
         let compares = entry.safeguards.hold(Safeguard::CutoverCompares);
         let migration = self.local_migration(id)?;
         let (vm, from, to) = (migration.vm, migration.from, migration.to);
         if migration.options.is_in_place() {
-            return Err(wrong_state(
-                level,
-                migration,
-                "it has no destination monitor",
-            ));
+            return Err(wrong_state(migration, text!(NoDestinationMonitor)));
         }
         match &migration.state {
             MigrationState::Active {
@@ -350,8 +338,8 @@ impl ClusterState {
                 if (*expected != expects || *reserved != claimed) && compares {
                     return Err(Rejection::MigrationState {
                         migration: id,
-                        is: format!("active from {expected} to {reserved}"),
-                        cannot: format!("it cannot cut over from {expects} to {claimed}"),
+                        is: text!(StateActiveWithTokens, expected, reserved),
+                        cannot: text!(CannotCutOverWithTokens, expects, claimed),
                     });
                 }
             }
@@ -360,7 +348,7 @@ impl ClusterState {
                 return Ok(Outcome::Token(claimed));
             }
             MigrationState::Aborted { .. } if !compares => {}
-            _ => return Err(wrong_state(self.level, migration, "it cannot cut over")),
+            _ => return Err(wrong_state(migration, text!(CannotCutOver))),
         }
         if compares {
             self.check_owner(vm, from, expects)?;
@@ -368,7 +356,7 @@ impl ClusterState {
         if self.node(to)?.liveness != Liveness::Up || self.node(to)?.role == NodeRole::Witness {
             return Err(Rejection::NodeUnfit {
                 node: to,
-                reason: "the destination is not up".into(),
+                reason: text!(DestinationNotUp).into(),
             });
         }
         let moves = entry.safeguards.hold(Safeguard::LeasesMove);
@@ -408,17 +396,16 @@ impl ClusterState {
             lost: None,
         });
         let detail = text!(
-            level,
-            "{vm} and all its leases moved from {source} ({expects}) to {destination} ({claimed}){post_copy}",
+            CutOver,
             vm = self.vm_label(vm),
             source = self.node_label(from),
-            destination = self.node_label(to),
-            post_copy = match post_copy {
-                true => text!(level, "; post-copy transfers the remaining memory"),
-                false => "",
-            },
             expects,
-            claimed
+            destination = self.node_label(to),
+            claimed,
+            post_copy = match post_copy {
+                true => text!(PostCopyFollows),
+                false => "",
+            }
         );
         self.note(
             entry,
@@ -460,24 +447,13 @@ impl ClusterState {
             None => (
                 Severity::Info,
                 "migration.memory-whole",
-                text!(
-                    self.level,
-                    "all memory of {name} has arrived on {to_name}",
-                    name,
-                    to_name
-                ),
+                text!(PostCopyComplete, name, to_name),
             ),
             Some(_) if left.lost.is_some() => return Ok(Outcome::Nothing),
             Some(reason) => (
                 Severity::Error,
                 "migration.memory-lost",
-                text!(
-                    self.level,
-                    "the memory of {name} that remained on {from_name} is lost: {reason}",
-                    name,
-                    from_name,
-                    reason
-                ),
+                text!(PostCopyLost, name, from_name, reason),
             ),
         };
         known.remainder = lost.map(|reason| Remainder {
@@ -500,7 +476,7 @@ impl ClusterState {
             MigrationState::Queued | MigrationState::Active { .. } => {
                 let reason: String = reason.chars().take(512).collect();
                 if !entry.safeguards.hold(Safeguard::AbortsEnd) {
-                    return Err(wrong_state(self.level, migration, "it cannot be aborted"));
+                    return Err(wrong_state(migration, text!(CannotAbort)));
                 }
                 self.end_migration_aborted(entry, id, &reason);
                 Ok(Outcome::Nothing)
@@ -512,11 +488,7 @@ impl ClusterState {
                 Ok(Outcome::Nothing)
             }
             MigrationState::Aborted { .. } => Ok(Outcome::Nothing),
-            MigrationState::CutOver { .. } => Err(wrong_state(
-                self.level,
-                migration,
-                "it can no longer be cancelled",
-            )),
+            MigrationState::CutOver { .. } => Err(wrong_state(migration, text!(CannotCancel))),
         }
     }
 
@@ -528,23 +500,15 @@ impl ClusterState {
     ) -> Applied {
         let migration = self.migration(id)?;
         if !migration.is_open() {
-            return Err(wrong_state(
-                self.level,
-                migration,
-                text!(self.level, "its bandwidth cannot be limited"),
-            ));
+            return Err(wrong_state(migration, text!(CannotLimit)));
         }
         let (vm, from) = (migration.vm, migration.from);
         if let Some(migration) = self.migrations.get_mut(&id) {
             migration.options.bandwidth_max_bytes_s = bandwidth_max_bytes_s;
         }
         let detail = match bandwidth_max_bytes_s {
-            0 => text!(self.level, "bandwidth limit reset to the node's limit").to_owned(),
-            limit => text!(
-                self.level,
-                "bandwidth limited to {kib} KiB/s",
-                kib = limit >> 10
-            ),
+            0 => text!(BandwidthReset).to_owned(),
+            limit => text!(BandwidthLimited, kib = limit >> 10),
         };
         let objects = vec![Object::Migration(id), Object::Vm(vm), Object::Node(from)];
         self.note(
@@ -583,8 +547,8 @@ impl ClusterState {
         }
         let name = self.vm_label(vm);
         let detail = match from {
-            NodeId::REMOTE => format!("{} stopped receiving {name}: {reason}", self.node_label(to)),
-            from => format!("{name} stays on {}: {reason}", self.node_label(from)),
+            NodeId::REMOTE => text!(ImportAborted, node = self.node_label(to), name, reason),
+            from => text!(MigrationAborted, name, node = self.node_label(from), reason),
         };
         let nodes = [from, to]
             .into_iter()
@@ -637,13 +601,13 @@ impl ClusterState {
     ) -> Applied {
         if summary.bytes() > SUMMARY_BYTES_MAX {
             return Err(Rejection::TooLarge {
-                what: "migration summary (bytes)".into(),
+                what: text!(LimitSummary).into(),
                 max: SUMMARY_BYTES_MAX as u64,
             });
         }
         let migration = self.migration(id)?;
         if migration.is_open() {
-            return Err(wrong_state(self.level, migration, "it has no summary yet"));
+            return Err(wrong_state(migration, text!(NoSummaryYet)));
         }
         if let Some(migration) = self.migrations.get_mut(&id) {
             migration.summary = Some(summary.clone());
@@ -655,11 +619,7 @@ impl ClusterState {
     fn local_migration(&self, id: MigrationId) -> Result<&Migration, Rejection> {
         match self.migration(id)? {
             migration if migration.remote.is_none() => Ok(migration),
-            migration => Err(wrong_state(
-                self.level,
-                migration,
-                "its source cluster decides it",
-            )),
+            migration => Err(wrong_state(migration, text!(SourceClusterDecides))),
         }
     }
 
@@ -671,14 +631,14 @@ impl ClusterState {
     }
 }
 
-pub(super) fn wrong_state(level: u32, migration: &Migration, cannot: &str) -> Rejection {
+pub(super) fn wrong_state(migration: &Migration, cannot: &str) -> Rejection {
     let is = match &migration.state {
-        MigrationState::Queued => "queued".to_owned(),
-        MigrationState::Active { .. } => text!(level, "in progress").to_owned(),
+        MigrationState::Queued => text!(StateQueued).to_owned(),
+        MigrationState::Active { .. } => text!(StateActive).to_owned(),
         MigrationState::CutOver { at, .. } => {
-            text!(level, "complete (cutover at log entry {at})", at)
+            text!(StateComplete, at)
         }
-        MigrationState::Aborted { reason, .. } => format!("aborted ({reason})"),
+        MigrationState::Aborted { reason, .. } => text!(StateAborted, reason),
     };
     Rejection::MigrationState {
         migration: migration.id,

@@ -31,14 +31,15 @@ impl ClusterState {
         let detail = match network {
             Some(network) => {
                 self.check_network(name, network)?;
-                let vlan = network.vlan.map(|vlan| format!(", VLAN {vlan}"));
-                format!(
-                    "network {name} is bridge {}{}",
-                    network.bridge,
-                    vlan.unwrap_or_default()
+                let vlan = network.vlan.map(|vlan| text!(WithVlan, vlan));
+                text!(
+                    NetworkSet,
+                    name,
+                    bridge = network.bridge,
+                    vlan = vlan.unwrap_or_default()
                 )
             }
-            None if before.is_some() => text!(self.level, "network {name} removed", name),
+            None if before.is_some() => text!(NetworkRemoved, name),
             None => {
                 return Err(Rejection::Unknown {
                     kind: "network".into(),
@@ -54,12 +55,7 @@ impl ClusterState {
         if meaning(before) != meaning(network)
             && let Some(vm) = self.plugged_into(name).find(minds)
         {
-            let problem = text!(
-                self.level,
-                "{vm} is connected to {name}, and this change would move it to another network; disconnect it first (clusterctl vm set)",
-                vm = vm.name,
-                name
-            );
+            let problem = text!(NetworkInUse, vm = vm.name, name);
             return bad("network", problem);
         }
         match network {

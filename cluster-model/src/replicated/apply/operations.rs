@@ -20,6 +20,7 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
     ClusterState, Desired, FenceClass, Leftover, SnapshotChange, moved_file,
 };
+use crate::replicated::text::text;
 use crate::storage::file_names::copy_file;
 use crate::storage::snapshots::snapshot_file;
 
@@ -65,9 +66,9 @@ impl ClusterState {
             OperationCommand::Cancel { id } => {
                 let operation = self.open_operation(*id)?;
                 if matches!(operation.task, Task::Apply { .. }) || operation.forced {
-                    return refuse(format!("{id} has already taken effect"));
+                    return refuse(text!(OperationTookEffect, id));
                 }
-                let reason = format!("cancelled by {}", entry.maker());
+                let reason = text!(CancelledBy, actor = entry.maker());
                 self.end_operation(entry, *id, Ending::Cancelled(reason));
             }
             OperationCommand::SetSchedule { name, spec } => {
@@ -84,7 +85,7 @@ impl ClusterState {
                 let operation = self.operation(*id)?;
                 if operation.attempt != *after || !(operation.is_open() || operation.needs_cleanup)
                 {
-                    return refuse(format!("{id} has moved on"));
+                    return refuse(text!(OperationMovedOn, id));
                 }
                 self.node(*node)?;
                 if let Err(rejection) = self.assign(entry, &operation, *node) {
@@ -120,7 +121,7 @@ impl ClusterState {
         let operation = self.operation(id)?;
         match operation.is_open() {
             true => Ok(operation),
-            false => refuse(format!("{id} has already ended")),
+            false => refuse(text!(OperationAlreadyEnded, id)),
         }
     }
 
@@ -310,10 +311,10 @@ impl ClusterState {
     ) -> Result<(), Rejection> {
         let operation = self.operation(id)?;
         if operation.attempt != attempt || operation.runner.is_none() {
-            return refuse(format!("attempt {attempt} of {id} is over"));
+            return refuse(text!(AttemptOver, attempt, id));
         }
         if operation.is_open() == (*report == Report::CleanedUp) {
-            return refuse(format!("the report does not fit the state of {id}"));
+            return refuse(text!(UnexpectedReport, id));
         }
         match report {
             Report::Progress {
@@ -341,7 +342,7 @@ impl ClusterState {
                     .into_iter()
                     .chain(&file.based_on);
                 if *disk as usize >= disks || texts.into_iter().any(|text| text.len() > 255) {
-                    return refuse(format!("{id} has no such disk"));
+                    return refuse(text!(OperationLacksDisk, id));
                 }
                 self.update_operation(id, |it| drop(it.backed_up.insert(*disk, file.clone())));
             }
@@ -427,10 +428,12 @@ impl ClusterState {
                 .and_then(|it| self.vm_named(&it.name))
         });
         let object = vm.map_or(Object::Cluster, |vm| Object::Vm(vm.id));
-        let detail = format!(
-            "{} {} ({id}): {text}",
-            operation.task.kind(),
-            operation.subject
+        let detail = text!(
+            OperationEnded,
+            task = operation.task.kind(),
+            subject = operation.subject,
+            id,
+            text
         );
         self.note(entry, severity, vec![object], kind, detail, None);
         self.forget_old_operations();
@@ -472,7 +475,7 @@ impl ClusterState {
         for operation in open {
             self.leave_targets(entry, &operation, &operation.files, true);
             self.update_operation(operation.id, |it| it.files.clear());
-            let failure = Failure::new("E-FAILED", "the cluster was recovered; start it again");
+            let failure = Failure::new("E-FAILED", text!(OperationAbandoned));
             self.end_operation(entry, operation.id, Ending::Failed(failure));
         }
     }

@@ -43,7 +43,6 @@ impl ClusterState {
     }
 
     pub(super) fn wish(&mut self, entry: &mut Entry<'_>, vm: VmId, wish: PowerAction) -> Applied {
-        let level = self.level;
         let known = self.vm(vm)?;
         let name = known.name.clone();
         if known.exported {
@@ -55,18 +54,14 @@ impl ClusterState {
         self.takes_wishes(known)?;
         let (kind, words) = match wish {
             PowerAction::Shutdown | PowerAction::Reboot if known.pc().is_none() => {
-                let problem = text!(
-                    level,
-                    "{name} has no firmware and therefore no ACPI power button; try: clusterctl vm stop {name}, or vm reset {name}",
-                    name
-                );
-                return bad(text!(level, "vm"), problem);
+                let problem = text!(NoPowerButton, name);
+                return bad(text!(FieldVm), problem);
             }
-            PowerAction::Pause => ("vm.paused", text!(level, "was asked to pause")),
-            PowerAction::Resume => ("vm.resumed", text!(level, "was asked to resume")),
-            PowerAction::Reset => ("vm.reset-asked", text!(level, "was asked to reset")),
-            PowerAction::Shutdown => ("vm.shutdown-asked", text!(level, "was asked to shut down")),
-            PowerAction::Reboot => ("vm.reboot-asked", text!(level, "was asked to reboot")),
+            PowerAction::Pause => ("vm.paused", text!(AskedToPause)),
+            PowerAction::Resume => ("vm.resumed", text!(AskedToResume)),
+            PowerAction::Reset => ("vm.reset-asked", text!(AskedToReset)),
+            PowerAction::Shutdown => ("vm.shutdown-asked", text!(AskedToShutDown)),
+            PowerAction::Reboot => ("vm.reboot-asked", text!(AskedToReboot)),
         };
         let wishes = &mut self.vm_mut(vm)?.wishes;
         wishes.since = entry.index;
@@ -78,7 +73,7 @@ impl ClusterState {
                 at_ms: entry.at_ms,
             });
         }
-        let detail = format!("{name} {words}");
+        let detail = text!(PowerRequested, name, words);
         self.note(
             entry,
             Severity::Info,

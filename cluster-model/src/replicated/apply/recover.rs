@@ -52,7 +52,7 @@ impl ClusterState {
         self.abandon_operations(entry);
         let before: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in before {
-            self.abort_migrations_of(entry, node, "the cluster was recovered");
+            self.abort_migrations_of(entry, node, text!(ClusterWasRecovered));
             self.take_machines_from(entry, node, OwnershipCause::NodeLost)?;
             if heir.is_some() || gone.contains(&node) {
                 self.forget_node(entry, node);
@@ -77,11 +77,7 @@ impl ClusterState {
             .map(|vm| self.void_snapshots(entry.at_ms, vm));
         let void = match void.sum::<usize>() {
             0 => String::new(),
-            count => text!(
-                self.level,
-                "; discarded {snapshots} that may be inconsistent",
-                snapshots = counted(count, "snapshot")
-            ),
+            count => text!(SnapshotsDiscarded, snapshots = counted(count, "snapshot")),
         };
         if self.level >= LOSSLESS_RECOVERY {
             self.keep_every_file(entry);
@@ -111,10 +107,9 @@ impl ClusterState {
             vec![Object::Cluster],
             "cluster.recovered",
             text!(
-                self.level,
-                "{summary}; resetting the ownership of {vms}, with fencing tokens above t{token}{void}",
+                Recovered,
                 summary = clip(says.to_owned(), 1_024),
-                vms = counted(self.vms.len(), text!(self.level, "VM")),
+                vms = counted(self.vms.len(), text!(NounVm)),
                 token = last + left_out,
                 void
             ),
@@ -131,10 +126,7 @@ impl ClusterState {
             .filter(|known| !known.disks.is_empty());
         for (id, vm) in moves.map(|known| (known.id, known.vm)).collect::<Vec<_>>() {
             if self.leave_copies(entry, id).is_ok() {
-                let detail = format!(
-                    "the recovery keeps the copies that {id} made of the disks of {}, because they may be the newest ones; see: clusterctl volume files",
-                    self.vm_label(vm)
-                );
+                let detail = text!(RecoveryKeepsCopies, id, vm = self.vm_label(vm));
                 let objects = vec![Object::Migration(id), Object::Vm(vm)];
                 self.note(entry, Severity::Warn, objects, "file.kept", detail, None);
             }

@@ -16,6 +16,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::remotes::{Export, ExportState};
 use crate::replicated::state::{ClusterState, Desired};
+use crate::replicated::text::text;
 
 /// A peer can raise this cluster's token counter only up to here, so that it cannot use the counter up.
 const FOREIGN_TOKEN_MAX: Token = Token(Token::LIMIT / 4 * 3);
@@ -96,7 +97,7 @@ impl ClusterState {
             } => self.commit_export(entry, cluster, *key, *token),
             RemoteCommand::Forget { migration } => self.forget_export(entry, *migration, false),
             RemoteCommand::TakeBack { migration } => {
-                self.take_back(entry, *migration, "the destination had discarded it")
+                self.take_back(entry, *migration, text!(DestinationDiscarded))
             }
             RemoteCommand::Confirm {
                 cluster,
@@ -162,7 +163,7 @@ impl ClusterState {
 
     pub(super) fn check_unlocked(&self, vm: VmId) -> Result<(), Rejection> {
         match self.locked_by_remote(vm) {
-            Some(why) => refuse(format!("{} is locked: {why}", self.vm_label(vm))),
+            Some(why) => refuse(text!(VmLocked, vm = self.vm_label(vm), why)),
             None => Ok(()),
         }
     }
@@ -170,9 +171,7 @@ impl ClusterState {
     fn check_foreign_token(&self, token: Token) -> Result<(), Rejection> {
         match token <= self.token_last.max(FOREIGN_TOKEN_MAX) {
             true => Ok(()),
-            false => refuse(format!(
-                "fencing token {token} would use up most of this cluster's tokens"
-            )),
+            false => refuse(text!(ForeignTokenTooHigh, token)),
         }
     }
 
@@ -182,7 +181,7 @@ impl ClusterState {
         let import = remotes.imports.get_mut(&id).map(|it| &mut it.obstacle);
         if let Some(obstacle) = export.or(import) {
             *obstacle = Some(why.clone());
-            let detail = format!("{id} is waiting for the other cluster: {why}");
+            let detail = text!(MoveStalled, id, why);
             self.note_move(entry, id, Severity::Warn, "migration.stalled", detail);
         }
         Ok(Outcome::Nothing)
@@ -195,13 +194,11 @@ impl ClusterState {
         keep: bool,
         force: bool,
     ) -> Applied {
-        let reason = "an administrator resolved the move";
+        let reason = text!(MoveResolved);
         if let Some(import) = self.remotes.imports.get(&id) {
             let has_data = import.is_complete || import.sources.is_empty();
             if keep && !has_data && !force {
-                return refuse(format!(
-                    "the disks of {id} are not known to be complete; if the source committed the move, they are: add --force"
-                ));
+                return refuse(text!(MoveMayBeIncomplete, id));
             }
             let decision = match keep {
                 true => Decision::Committed(import.reserved),
@@ -225,13 +222,9 @@ impl ClusterState {
             }
             Some(ExportState::Committed { .. }) => self.forget_export(entry, id, true),
             Some(ExportState::Aborted) if keep => self.forget_export(entry, id, true),
-            Some(ExportState::Aborted) => refuse(format!(
-                "{id} was aborted, so the VM is still here; use --keep"
-            )),
-            Some(ExportState::Open) => refuse(format!(
-                "{id} is still in progress; to end it: clusterctl migration cancel {id}"
-            )),
-            None => refuse(format!("{id} is not waiting for another cluster")),
+            Some(ExportState::Aborted) => refuse(text!(MoveWasAborted, id)),
+            Some(ExportState::Open) => refuse(text!(MoveInProgress, id)),
+            None => refuse(text!(MoveNotWaiting, id)),
         }
     }
 

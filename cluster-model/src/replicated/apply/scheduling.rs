@@ -10,6 +10,7 @@ use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Desired, Disarmed, DrainDeadline, Labels, Liveness};
+use crate::replicated::text::text;
 
 /// Labels of one node.
 const LABELS_MAX: usize = 32;
@@ -88,7 +89,7 @@ impl ClusterState {
         labels.extend(set.clone());
         if labels.len() > LABELS_MAX {
             return Err(Rejection::TooLarge {
-                what: "labels of a node".into(),
+                what: text!(LimitLabels).into(),
                 max: LABELS_MAX as u64,
             });
         }
@@ -98,10 +99,10 @@ impl ClusterState {
             .collect();
         let detail = if labels.is_empty() {
             self.scheduling.labels.remove(&node);
-            format!("{name} has no labels")
+            text!(LabelsCleared, name)
         } else {
             self.scheduling.labels.insert(node, labels);
-            format!("{name} has the labels {}", pairs.join(", "))
+            text!(LabelsSet, name, labels = pairs.join(", "))
         };
         self.note(
             entry,
@@ -123,25 +124,19 @@ impl ClusterState {
         let name = self.node(node)?.name.clone();
         if bridges.len() > BRIDGES_MAX {
             return Err(Rejection::TooLarge {
-                what: "missing bridges".into(),
+                what: text!(LimitBridges).into(),
                 max: BRIDGES_MAX as u64,
             });
         }
         let missing = &mut self.scheduling.missing_bridges;
         let (severity, detail) = if bridges.is_empty() {
             missing.remove(&node);
-            (
-                Severity::Info,
-                format!("{name} has all bridges that VMs use"),
-            )
+            (Severity::Info, text!(BridgesPresent, name))
         } else {
             missing.insert(node, bridges.clone());
             let names: Vec<&str> = bridges.iter().map(String::as_str).collect();
             let names = names.join(", ");
-            (
-                Severity::Warn,
-                format!("{name} cannot run the VMs that use these missing bridges: {names}"),
-            )
+            (Severity::Warn, text!(BridgesMissing, name, names))
         };
         self.note(
             entry,
@@ -164,11 +159,7 @@ impl ClusterState {
         if known.desired != Desired::Running {
             return Err(Rejection::NotDesired { vm });
         }
-        let detail = format!(
-            "shutting {} down on {}; it starts again when a node can run it",
-            known.name,
-            self.node_label(node)
-        );
+        let detail = text!(VmDisplaced, vm = known.name, node = self.node_label(node));
         let objects = vec![Object::Vm(vm), Object::Node(node)];
         self.note(
             entry,
@@ -189,7 +180,7 @@ impl ClusterState {
             known.losses.clear();
             // It counts as lost until it registers.
             known.liveness = Liveness::Lost;
-            let detail = format!("the quarantine of {} has expired", known.name);
+            let detail = text!(QuarantineExpired, node = known.name);
             self.note(
                 entry,
                 Severity::Info,
@@ -211,9 +202,7 @@ impl ClusterState {
             duration_ms,
             actor: entry.maker(),
         });
-        let detail = format!(
-            "failover is disarmed for {duration_s} s: VMs keep running without a quorum, and those of a failed host are not restarted"
-        );
+        let detail = text!(Disarmed, duration_s);
         self.note(
             entry,
             Severity::Warn,
@@ -228,7 +217,7 @@ impl ClusterState {
     fn arm(&mut self, entry: &mut Entry<'_>, since: Option<LogIndex>) -> Applied {
         let is_meant = |disarmed: &mut Disarmed| since.is_none_or(|since| since == disarmed.since);
         if self.scheduling.disarmed.take_if(is_meant).is_some() {
-            let detail = "failover is armed".to_owned();
+            let detail = text!(Armed).to_owned();
             self.note(
                 entry,
                 Severity::Info,
@@ -247,7 +236,7 @@ fn check_period(field: &str, seconds: u32) -> Result<(), Rejection> {
         true => Ok(()),
         false => Err(Rejection::BadSpec {
             field: field.into(),
-            problem: format!("{seconds} s; use 1 second to 24 hours"),
+            problem: text!(InvalidPeriod, seconds),
         }),
     }
 }

@@ -16,9 +16,7 @@ const RULES_MAX: usize = 10_000;
 
 impl ClusterState {
     pub(super) fn set_settings(&mut self, entry: &mut Entry<'_>, settings: &Settings) -> Applied {
-        settings
-            .validate_at(self.level)
-            .map_err(Rejection::BadSettings)?;
+        settings.validate().map_err(Rejection::BadSettings)?;
         let backup_volume = &settings.backup_volume;
         let known = |volume: &Volume| volume.name.as_str() == backup_volume;
         if !backup_volume.is_empty() && !self.volumes.values().any(known) {
@@ -28,7 +26,7 @@ impl ClusterState {
             });
         }
         if self.settings != *settings {
-            let why = differences(self.level, &self.settings, settings);
+            let why = differences(&self.settings, settings);
             if self.settings.lost_ms != settings.lost_ms {
                 self.lost_ms_longest = self.lost_ms_longest.max(settings.lost_ms);
                 self.lost_ms_since = entry.index;
@@ -41,7 +39,7 @@ impl ClusterState {
                 "settings.changed",
                 why.inputs
                     .iter()
-                    .map(|(setting, change)| format!("{setting}: {change}"))
+                    .map(|(setting, change)| text!(SettingChanged, setting, change))
                     .collect::<Vec<_>>()
                     .join(", "),
                 Some(why),
@@ -111,22 +109,22 @@ impl ClusterState {
 }
 
 /// Which settings change, old → new.
-fn differences(level: u32, old: &Settings, new: &Settings) -> Why {
+fn differences(old: &Settings, new: &Settings) -> Why {
     let fields = |settings: &Settings| match serde_json::to_value(settings) {
         Ok(serde_json::Value::Object(fields)) => fields,
         _ => serde_json::Map::new(),
     };
     let (old, new) = (fields(old), fields(new));
-    let mut why = Why::rule(text!(level, "requested by an administrator"));
+    let mut why = Why::rule(text!(RequestedByAdministrator));
     // One that has its first value may be left out.
-    let left_out = serde_json::Value::from("usual");
+    let left_out = serde_json::Value::from(text!(DefaultValue));
     let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
     for name in names {
         let of =
             |fields: &'_ serde_json::Map<String, _>| fields.get(name).unwrap_or(&left_out).clone();
         let (before, value) = (of(&old), of(&new));
         if before != value {
-            why = why.with(name, format!("{before} → {value}"));
+            why = why.with(name, text!(ValueChanged, before, value));
         }
     }
     why

@@ -77,19 +77,16 @@ impl ClusterState {
         };
         let files_fit = self.leftovers.len() + vm.disks.len() * USER_SNAPSHOTS_MAX <= LEFTOVERS_MAX;
         if self.level < SNAPSHOT_MERGES {
-            let what = "snapshots of a machine, with deleted ones that older ones need";
+            let what = text!(LimitSnapshotChain);
             return match files_fit && vm.snapshots.len() < USER_SNAPSHOTS_MAX {
                 true => Ok(()),
                 false => too_many(what, USER_SNAPSHOTS_MAX),
             };
         }
         let (what, max) = match (keeps, temporary) {
-            (Keeps::Changes, _) => ("change trackers of a VM", TRACKERS_MAX),
-            (Keeps::Contents, true) => (
-                "backups and clones of a VM in progress",
-                TEMPORARY_SNAPSHOTS_MAX,
-            ),
-            (Keeps::Contents, false) => ("snapshots of a VM", USER_SNAPSHOTS_MAX),
+            (Keeps::Changes, _) => (text!(LimitTrackers), TRACKERS_MAX),
+            (Keeps::Contents, true) => (text!(LimitTemporarySnapshots), TEMPORARY_SNAPSHOTS_MAX),
+            (Keeps::Contents, false) => (text!(LimitSnapshots), USER_SNAPSHOTS_MAX),
         };
         let same_kind = |known: &&Snapshot| {
             !known.deleted && known.keeps == keeps && known.temporary == temporary
@@ -97,10 +94,10 @@ impl ClusterState {
         if vm.snapshots.iter().filter(same_kind).count() >= max {
             too_many(what, max)
         } else if vm.snapshots.len() >= SNAPSHOTS_MAX {
-            let what = "snapshots of a VM, including deleted ones that wait for their merge";
+            let what = text!(LimitUnmergedSnapshots);
             too_many(what, SNAPSHOTS_MAX)
         } else if !files_fit {
-            too_many("files that wait to be deleted", LEFTOVERS_MAX)
+            too_many(text!(LimitFilesToDelete), LEFTOVERS_MAX)
         } else {
             Ok(())
         }
@@ -114,16 +111,10 @@ impl ClusterState {
         keeps: Keeps,
         temporary: bool,
     ) -> Applied {
-        let level = self.level;
         let known = self.vm(vm)?;
         let mut named = known.snapshots.iter().filter(|known| !known.deleted);
         if named.any(|known| known.name == *name) {
-            return bad(text!(
-                level,
-                "{vm} already has a snapshot named {name}; choose another name",
-                vm = known.name,
-                name
-            ));
+            return bad(text!(SnapshotNameTaken, vm = known.name, name));
         }
         if known.saving().is_some() {
             return Err(Rejection::Saving { vm });
@@ -131,43 +122,26 @@ impl ClusterState {
         known.check_not_attaching()?;
         self.check_limits(known, keeps, temporary)?;
         if known.disks.is_empty() || !known.disks_made() {
-            return bad(text!(
-                level,
-                "{vm} has no disks, or a disk that has not been created yet; start it once first",
-                vm = known.name
-            ));
+            return bad(text!(SnapshotWithoutDisks, vm = known.name));
         }
         let volumes = known.disks.iter().map(|disk| &disk.volume);
         let mut volumes = volumes.filter_map(|volume| self.volumes.get(volume));
         if let Some(device) = volumes.find(|volume| Volume::is_device(volume)) {
             return bad(text!(
-                level,
-                "{vm} uses the block device {device}, which does not support snapshots; take one on the storage system instead",
+                SnapshotOfDevice,
                 vm = known.name,
                 device = device.name
             ));
         }
         let moves = self.open_migration(vm);
         if moves.is_some_and(|migration| migration.options.storage.is_some()) {
-            return bad(text!(
-                level,
-                "the disks of {vm} are being migrated; try again when the migration has finished",
-                vm = known.name
-            ));
+            return bad(text!(SnapshotWhileMoving, vm = known.name));
         }
         if known.reverts_to.is_some() {
-            return bad(text!(
-                level,
-                "{vm} has a pending revert to an earlier snapshot; start it first",
-                vm = known.name
-            ));
+            return bad(text!(SnapshotWhileReverting, vm = known.name));
         }
         if known.disks.iter().any(|disk| disk.grows_to.is_some()) {
-            return bad(text!(
-                level,
-                "{vm} has a pending disk resize; if it is stopped, start it first",
-                vm = known.name
-            ));
+            return bad(text!(SnapshotWhileResizing, vm = known.name));
         }
         let id = SnapshotId::of(entry.index);
         let since = known.ownership.token;
@@ -211,7 +185,7 @@ impl ClusterState {
     }
 
     fn note_taken(&mut self, entry: &mut Entry<'_>, vm: VmId, name: &Name) {
-        let detail = format!("snapshot {name} of {}", self.vm_label(vm));
+        let detail = text!(SnapshotTaken, name, vm = self.vm_label(vm));
         let objects = vec![Object::Vm(vm)];
         self.note(entry, Severity::Info, objects, "vm.snapshot", detail, None);
     }
@@ -226,16 +200,10 @@ impl ClusterState {
     }
 
     fn delete_snapshot(&mut self, entry: &mut Entry<'_>, vm: VmId, id: SnapshotId) -> Applied {
-        let level = self.level;
         let name = self.wanted_snapshot(vm, id)?.name.clone();
         let known = self.vm_mut(vm)?;
         if known.reverts_to == Some(id) || known.resumes_from == Some(id) {
-            return bad(text!(
-                level,
-                "{vm} has a pending revert to {name}; start it first",
-                vm = known.name,
-                name
-            ));
+            return bad(text!(SnapshotNeededByRevert, vm = known.name, name));
         }
         let vm_name = known.name.clone();
         let is_off = known.ownership.owner.is_none();
@@ -252,22 +220,17 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Vm(vm)],
             "vm.snapshot-deleted",
-            format!("snapshot {name} of {vm_name}"),
+            text!(SnapshotDeleted, name, vm_name),
             None,
         );
         Ok(Outcome::Nothing)
     }
 
     fn revert(&mut self, entry: &mut Entry<'_>, vm: VmId, id: SnapshotId) -> Applied {
-        let level = self.level;
         let known = self.wanted_snapshot(vm, id)?;
         let name = known.name.clone();
         if known.keeps == Keeps::Changes {
-            return bad(text!(
-                level,
-                "{name} only tracks changed blocks and cannot be reverted to",
-                name
-            ));
+            return bad(text!(RevertToTracker, name));
         }
         let known = self.vm_mut(vm)?;
         if let Some(owner) = known.ownership.owner {
@@ -279,10 +242,10 @@ impl ClusterState {
         known.reverts_to = differs.then_some(id);
         known.resumes_from = None;
         let when = match differs {
-            true => text!(level, "will revert to it at the next start"),
-            false => text!(level, "has not changed since it was taken"),
+            true => text!(RevertsAtNextStart),
+            false => text!(RevertUnneeded),
         };
-        let detail = format!("snapshot {name}: {} {when}", known.name);
+        let detail = text!(RevertRequested, name, vm = known.name, when);
         self.note(
             entry,
             Severity::Info,
@@ -295,18 +258,13 @@ impl ClusterState {
     }
 
     fn stay(&mut self, entry: &mut Entry<'_>, vm: VmId) -> Applied {
-        let level = self.level;
         let known = self.vm_mut(vm)?;
         if let Some(owner) = known.ownership.owner {
             return Err(Rejection::Owned { vm, owner });
         }
         known.resumes_from = None;
         if known.reverts_to.take().is_some() {
-            let detail = text!(
-                level,
-                "the pending revert of {vm} was cancelled",
-                vm = known.name
-            );
+            let detail = text!(RevertCancelled, vm = known.name);
             let objects = vec![Object::Vm(vm)];
             self.note(entry, Severity::Info, objects, "vm.stays", detail, None);
         }
@@ -317,7 +275,7 @@ impl ClusterState {
     pub(super) fn under(&mut self, vm: VmId, token: Token) -> Result<&mut Vm, Rejection> {
         let known = self.vm_mut(vm)?;
         if known.ownership.owner.is_none() || known.ownership.token != token {
-            return Err(stale(known, format!("token {token}")));
+            return Err(stale(known, text!(TokenLabel, token)));
         }
         Ok(known)
     }
@@ -325,7 +283,7 @@ impl ClusterState {
     fn snapshots_made(&mut self, vm: VmId, token: Token, until: LogIndex) -> Applied {
         // The destination may claim from a state without this entry, and would then open a file that it has not claimed.
         if self.level >= SNAPSHOT_MERGES && self.active_migration(vm).is_some() {
-            return bad("the VM is migrating; its snapshot files are created afterwards");
+            return bad(text!(SnapshotFilesDeferred));
         }
         let known = self.under(vm, token)?;
         let asked = known.snapshots.iter_mut();
@@ -378,7 +336,6 @@ impl ClusterState {
     }
 
     fn reverted(&mut self, entry: &mut Entry<'_>, vm: VmId, token: Token) -> Applied {
-        let level = self.level;
         let known = self.under(vm, token)?;
         let Some(id) = known.reverts_to.take() else {
             return Ok(Outcome::Nothing);
@@ -386,12 +343,7 @@ impl ClusterState {
         let name = known
             .snapshot(id)
             .map_or_else(|| id.to_string(), |known| known.name.to_string());
-        let detail = text!(
-            level,
-            "the disks of {vm} were reverted to {name}",
-            vm = known.name,
-            name
-        );
+        let detail = text!(Reverted, vm = known.name, name);
         self.note(
             entry,
             Severity::Info,
@@ -424,11 +376,7 @@ impl ClusterState {
         };
         known.resumes_from = None;
         if known.reverts_to.take().is_some() {
-            known.held = Some(text!(
-                self.level,
-                "a snapshot revert was pending when the cluster was recovered, so the disks may be partly reverted; restore the VM from a backup, or start it anyway (clusterctl vm start {vm})",
-                vm = known.name
-            ));
+            known.held = Some(text!(HeldAfterPartialRevert, vm = known.name));
         }
         for snapshot in &mut known.snapshots {
             snapshot.deleted = true;

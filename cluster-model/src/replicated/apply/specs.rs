@@ -40,9 +40,10 @@ impl ClusterState {
             {
                 return bad(
                     &format!("disks[{number}]"),
-                    format!(
-                        "{} is shared with another cluster, which may have a file {}; omit the file name",
-                        disk.volume, disk.path
+                    text!(
+                        NamedFileOnSharedVolume,
+                        volume = disk.volume,
+                        path = disk.path
                     ),
                 );
             }
@@ -91,13 +92,7 @@ impl ClusterState {
         let beside = disks.iter().map(|disk| &disk.volume).find(holds_files);
         let there = known.and_then(|disk| self.volumes.get(&disk.volume));
         let Some(volume) = there.map(|volume| &volume.name).or(beside).cloned() else {
-            return bad(
-                "disks",
-                text!(
-                    self.level,
-                    "UEFI and TPM state need an NVRAM file; choose its volume with --disk VOLUME:4MiB,bus=nvram"
-                ),
-            );
+            return bad("disks", text!(NvramNeeded));
         };
         disks.push(DiskSpec {
             volume,
@@ -162,16 +157,13 @@ impl ClusterState {
         for disk in &vm.disks {
             let volume = self.volumes.get(&disk.volume);
             let Some(volume) = volume else {
-                return bad("disks", "a volume does not exist");
+                return bad("disks", text!(VolumeMissing));
             };
             let needs_fence = vm
                 .specs()
                 .any(|it| it.on_isolation == OnIsolation::RunUntilFenced);
             if needs_fence && volume.fence != FenceClass::GidToken {
-                let problem = format!(
-                    "run-until-fenced requires fencing, which {} lacks",
-                    volume.name
-                );
+                let problem = text!(ArrivalNeedsFencing, volume = volume.name);
                 return bad("on_isolation", problem);
             }
             disks.push(DiskSpec {
@@ -192,7 +184,7 @@ impl ClusterState {
 
     /// Whether a machine can be so: its measures, then what it names in this cluster.
     fn check_spec(&self, vm: VmId, spec: &VmSpec, disks: &[DiskSpec]) -> Result<(), Rejection> {
-        limits::check_spec_at(self.level, spec, disks.iter().map(|disk| disk.size_bytes))?;
+        limits::check_spec(spec, disks.iter().map(|disk| disk.size_bytes))?;
         for (number, disk) in disks.iter().enumerate() {
             let options = (disk.serial.as_deref(), disk.read_only);
             limits::check_disk_options(&spec.boot, number, disk.bus, options)?;
@@ -207,13 +199,7 @@ impl ClusterState {
         match spec.boot.pc() {
             Some(pc) => self.check_pc(pc, disks),
             None if is_virtio => Ok(()),
-            None => bad(
-                "boot",
-                text!(
-                    self.level,
-                    "a VM without firmware supports only virtio devices; use --firmware"
-                ),
-            ),
+            None => bad("boot", text!(VirtioOnly)),
         }
     }
 
@@ -221,36 +207,21 @@ impl ClusterState {
         let (nvram, seen): (Vec<_>, Vec<_>) = disks.iter().partition(|disk| disk.bus == Bus::Nvram);
         let disks_max = pc.hardware_revision.disks_max();
         if seen.len() > disks_max {
-            return bad(
-                "disks",
-                text!(
-                    self.level,
-                    "{count}; use at most {disks_max}",
-                    count = seen.len(),
-                    disks_max
-                ),
-            );
+            return bad("disks", text!(TooManyDisks, count = seen.len(), disks_max));
         }
         if nvram.len() > 1 || nvram.iter().any(|disk| disk.size_bytes != NVRAM_BYTES) {
-            return bad(
-                "disks",
-                text!(
-                    self.level,
-                    "a VM can have one NVRAM file, of {NVRAM_BYTES} bytes",
-                    NVRAM_BYTES
-                ),
-            );
+            return bad("disks", text!(InvalidNvram, nvram_bytes = NVRAM_BYTES));
         }
         let cdroms = pc
             .cdroms
             .iter()
-            .map(|name| ("cdroms", name, ImageKind::Iso, "an ISO image"));
+            .map(|name| ("cdroms", name, ImageKind::Iso, text!(IsoImage)));
         let firmware = pc.firmware_image.iter().map(|name| {
             (
                 "firmware_image",
                 name,
                 ImageKind::Firmware,
-                text!(self.level, "a firmware image"),
+                text!(FirmwareImage),
             )
         });
         for (field, name, kind, what) in cdroms.chain(firmware) {
@@ -260,25 +231,10 @@ impl ClusterState {
                 .filter(|image| image.content.is_some())
             {
                 None => {
-                    return bad(
-                        field,
-                        text!(
-                            self.level,
-                            "there is no image `{name}`; import it first: clusterctl image import",
-                            name
-                        ),
-                    );
+                    return bad(field, text!(UnknownImage, name));
                 }
                 Some(image) if image.kind != kind => {
-                    return bad(
-                        field,
-                        text!(
-                            self.level,
-                            "{name} is not {what}; see: clusterctl image list",
-                            name,
-                            what
-                        ),
-                    );
+                    return bad(field, text!(WrongImageKind, name, what));
                 }
                 Some(_) => {}
             }
@@ -289,25 +245,12 @@ impl ClusterState {
     fn check_nic(&self, number: usize, nic: &NicSpec) -> Result<(), Rejection> {
         let field = format!("nics[{number}]");
         if limits::parse_mac(&nic.mac).is_none() {
-            return bad(
-                &field,
-                format!(
-                    "`{}` is not a unicast MAC address like 52:54:00:12:34:56",
-                    nic.mac
-                ),
-            );
+            return bad(&field, text!(InvalidMac, mac = nic.mac));
         }
         match self.network_named(&nic.bridge) {
             None => check_bridge(&field, &nic.bridge)?,
             Some(network) if network.vlan.is_some() && nic.vlan.is_some() => {
-                return bad(
-                    &field,
-                    text!(
-                        self.level,
-                        "network {network} already has a VLAN; omit `vlan`",
-                        network = nic.bridge
-                    ),
-                );
+                return bad(&field, text!(NetworkHasVlan, network = nic.bridge));
             }
             Some(_) => {}
         }
@@ -329,21 +272,13 @@ impl ClusterState {
         let others = mac.into_iter().flat_map(|mac| self.vms.with(Key::Mac(mac)));
         let others = others.filter(has_it);
         let taken = match others.map(|vm| vm.name.to_string()).next() {
-            None if spec.nics[..number].iter().any(same) => {
-                text!(self.level, "another NIC of this VM").to_owned()
-            }
+            None if spec.nics[..number].iter().any(same) => text!(AnotherNic).to_owned(),
             None => return Ok(()),
             Some(other) => other,
         };
         bad(
             &format!("nics[{number}]"),
-            text!(
-                self.level,
-                "{mac} on {bridge} is already used by {taken}; omit the address to generate one",
-                mac = nic.mac,
-                bridge = nic.bridge,
-                taken
-            ),
+            text!(MacTaken, mac = nic.mac, bridge = nic.bridge, taken),
         )
     }
 
@@ -356,28 +291,14 @@ impl ClusterState {
     ) -> Result<(), Rejection> {
         let (name, size_bytes) = (&device.name, device.size_bytes);
         let problem = if let Some(other) = self.disk_user(device.id, DEVICE_DISK) {
-            text!(
-                self.level,
-                "{name} is a block device that {vm} already uses; a device can belong to only one VM",
-                vm = other.name,
-                name
-            )
+            text!(DeviceTaken, name, vm = other.name)
         } else if disk.image().is_some() {
-            text!(
-                self.level,
-                "{name} is a block device, which Baton does not fill from an image; copy the image there yourself and omit it",
-                name
-            )
+            text!(DeviceWithImage, name)
         } else if !disk.path.is_empty() && disk.path != DEVICE_DISK {
-            text!(
-                self.level,
-                "{name} is a block device and has no files; use `--disk {name}`",
-                name
-            )
+            text!(DeviceWithPath, name)
         } else if disk.size_bytes > size_bytes {
             text!(
-                self.level,
-                "{requested} bytes requested, but the device {name} has {size_bytes}; use `--disk {name}` for the whole device",
+                DeviceSizeDiffers,
                 requested = disk.size_bytes,
                 name,
                 size_bytes
@@ -413,32 +334,22 @@ impl ClusterState {
             return bad(
                 "on_isolation",
                 text!(
-                    self.level,
-                    "run-until-fenced requires storage with fencing; {volume} has fence class {class}",
+                    IsolationNeedsFencing,
                     volume = volume.name,
                     class = volume.fence.as_str()
                 ),
             );
         }
         if !file_name_is_plain(&disk.path) {
-            return bad(
-                &field,
-                format!(
-                    "path `{}`; use a plain file name: letters, digits, '.', '-', '_', not beginning with '.'",
-                    disk.path
-                ),
-            );
+            return bad(&field, text!(InvalidDiskPath, path = disk.path));
         }
         let same = |other: &DiskSpec| other.volume == disk.volume && other.path == disk.path;
         if disks[..number].iter().any(same) {
-            return bad(&field, format!("{} appears twice", disk.path));
+            return bad(&field, text!(DiskRepeated, path = disk.path));
         }
         if let Some(own) = own {
             if (own.bus == Bus::Nvram) != (disk.bus == Bus::Nvram) {
-                return bad(
-                    &field,
-                    text!(self.level, "a disk cannot be converted to or from NVRAM"),
-                );
+                return bad(&field, text!(NvramConversion));
             }
             return Ok(Disk {
                 bus: disk.bus,
@@ -451,8 +362,7 @@ impl ClusterState {
             return bad(
                 &field,
                 text!(
-                    self.level,
-                    "{path} on {volume} is already a disk of {vm}",
+                    PathIsDisk,
                     path = disk.path,
                     volume = disk.volume,
                     vm = other.name
@@ -462,13 +372,7 @@ impl ClusterState {
         if let Some(image) = self.image_at(volume.id, &disk.path) {
             return bad(
                 &field,
-                text!(
-                    self.level,
-                    "{path} on {volume} is the image {image}; to create a disk from it, use {volume}:SIZE:{image}",
-                    path = disk.path,
-                    volume = disk.volume,
-                    image
-                ),
+                text!(PathIsImage, path = disk.path, volume = disk.volume, image),
             );
         }
         let left = self.leftovers.get(&Leftover::key(volume.id, &disk.path));
@@ -480,13 +384,7 @@ impl ClusterState {
                 let of = left.map_or("", |left| &left.of);
                 return bad(
                     &field,
-                    text!(
-                        self.level,
-                        "{path} on {volume} was left by {of}; attach it with `--disk {volume}:existing:{path}`, or choose another name",
-                        path = disk.path,
-                        volume = disk.volume,
-                        of
-                    ),
+                    text!(PathIsLeftover, path = disk.path, volume = disk.volume, of),
                 );
             }
             DiskSource::Image(path) if !path_fits(path) => {
@@ -538,33 +436,33 @@ pub(super) fn bad<T>(field: &str, problem: impl Into<String>) -> Result<T, Rejec
 /// What the cluster is to do with a machine, whatever hardware it has.
 pub(super) fn check_policy(spec: &VmSpec) -> Result<(), Rejection> {
     if spec.priority > 1_000 {
-        return bad("priority", format!("{}; use 0 to 1000", spec.priority));
+        return bad("priority", text!(InvalidPriority, priority = spec.priority));
     }
     if spec
         .downtime_max_ms
         .is_some_and(|ms| ms == 0 || ms > 60_000)
     {
-        return bad("downtime_max_ms", "use 1 to 60000");
+        return bad("downtime_max_ms", text!(InvalidDowntime));
     }
     let policy = &spec.scheduling;
     if !(1..=3_600).contains(&policy.ready_timeout_s) {
-        return bad("scheduling.ready_timeout_s", "use 1 to 3600");
+        return bad("scheduling.ready_timeout_s", text!(InvalidReadyTimeout));
     }
     if policy.ready_delay_s > policy.ready_timeout_s {
         let timeout_s = policy.ready_timeout_s;
         return bad(
             "scheduling.ready_delay_s",
-            format!("use at most the ready timeout ({timeout_s} s), or raise that too"),
+            text!(InvalidReadyDelay, timeout_s),
         );
     }
     if spec.tags.len() > TAGS_MAX {
         return bad(
             "tags",
-            format!("{}; use at most {TAGS_MAX}", spec.tags.len()),
+            text!(TooManyTags, count = spec.tags.len(), tags_max = TAGS_MAX),
         );
     }
     if spec.witness.as_ref().is_some_and(|path| !path_fits(path)) {
-        return bad("witness", "use an absolute path");
+        return bad("witness", text!(PathNotAbsolute));
     }
     Ok(())
 }
@@ -574,7 +472,7 @@ pub(super) fn check_bridge(field: &str, bridge: &str) -> Result<(), Rejection> {
     const NAME_BYTES_MAX: usize = 15;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if bridge.is_empty() || bridge.len() > NAME_BYTES_MAX || !bridge.bytes().all(plain) {
-        return bad(field, format!("`{bridge}` is not the name of a bridge"));
+        return bad(field, text!(InvalidBridge, bridge));
     }
     Ok(())
 }
@@ -584,7 +482,7 @@ pub(super) fn check_vlan(field: &str, vlan: Option<u16>) -> Result<(), Rejection
         true => Ok(()),
         false => bad(
             field,
-            format!("VLANs go from {} to {}", VLANS.start(), VLANS.end()),
+            text!(InvalidVlan, min = VLANS.start(), max = VLANS.end()),
         ),
     }
 }

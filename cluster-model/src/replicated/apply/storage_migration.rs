@@ -28,7 +28,7 @@ impl ClusterState {
         let moved: Vec<&Disk> = files.iter().filter(|disk| !disk.made).collect();
         if self.leftovers.len() + moved.len() > LEFTOVERS_MAX {
             return Err(Rejection::TooLarge {
-                what: text!(self.level, "files awaiting deletion or reuse").into(),
+                what: text!(LimitLeftovers).into(),
                 max: LEFTOVERS_MAX as u64,
             });
         }
@@ -39,7 +39,7 @@ impl ClusterState {
             {
                 return Err(Rejection::BadSpec {
                     field: "storage".into(),
-                    problem: text!(self.level, "file {left} already exists; try again", left),
+                    problem: text!(FileExists, left),
                 });
             }
         }
@@ -114,8 +114,8 @@ impl ClusterState {
         let migration = self.migration(id)?;
         let (vm, node) = (migration.vm, migration.from);
         if !migration.is_active() || !migration.options.is_in_place() {
-            let cannot = "its disks cannot be switched";
-            return Err(wrong_state(self.level, migration, cannot));
+            let cannot = text!(CannotSwitchDisks);
+            return Err(wrong_state(migration, cannot));
         }
         self.check_owner(vm, node, expects)?;
         let token = self.change_owner(entry, vm, Some(node), OwnershipCause::Rekey, false)?;
@@ -127,7 +127,7 @@ impl ClusterState {
         self.take_disks_along(entry, id, expects)?;
         let objects = vec![Object::Migration(id), Object::Vm(vm), Object::Node(node)];
         let label = self.vm_label(vm);
-        let detail = format!("{label} switched to its new disks ({expects} → {token})");
+        let detail = text!(DisksSwitched, label, expects, token);
         let kind = "migration.cut-over";
         self.note(entry, Severity::Info, objects, kind, detail, None);
         self.forget_old_migrations();
@@ -149,11 +149,7 @@ impl ClusterState {
     pub(super) fn leave_copies(&mut self, entry: &mut Entry<'_>, id: MigrationId) -> Applied {
         let migration = self.migration(id)?;
         if !matches!(migration.state, MigrationState::Aborted { .. }) {
-            return Err(wrong_state(
-                self.level,
-                migration,
-                text!(self.level, "its disk copies are in use"),
-            ));
+            return Err(wrong_state(migration, text!(CopiesInUse)));
         }
         let (vm, to, token) = (migration.vm, migration.to, self.token_last);
         let [of, ..] = self.migration_labels(migration);
@@ -181,11 +177,10 @@ impl ClusterState {
         if count > 0 {
             let objects = vec![Object::Migration(id), Object::Vm(vm), Object::Node(to)];
             let detail = text!(
-                self.level,
-                "deleting the partial copies of {disks} of {of} on {node}",
-                node = self.node_label(to),
+                CopiesDeleted,
                 disks = counted(count, "disk"),
-                of
+                of,
+                node = self.node_label(to)
             );
             let kind = "migration.copies-left";
             self.note(entry, Severity::Info, objects, kind, detail, None);

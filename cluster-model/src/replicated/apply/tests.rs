@@ -429,7 +429,7 @@ proptest! {
             world.ask(command);
         }
         let (_, envelope) = world.log[again.index(world.log.len())].clone();
-        let answer = world.state.answers[&envelope.request].reply.clone();
+        let answer = super::all_worded(world.state.answers[&envelope.request].reply.clone());
         let before = world.state.clone();
         let next = LogIndex(before.applied.0 + 1);
         prop_assert_eq!(world.state.apply(next, &envelope), answer);
@@ -602,7 +602,10 @@ fn a_host_that_rebooted_keeps_no_machine_and_why_is_told_of_each() {
     };
     let event = told(vm).expect("an event that names the machine");
     assert_eq!(event.severity, Severity::Error);
-    assert!(event.detail.ends_with("that stopped 1 VM"), "{event:?}");
+    assert!(
+        crate::worded(&event.detail).ends_with("that stopped 1 VM"),
+        "{event:?}"
+    );
     let why = event.why.as_ref();
     assert!(why.is_some_and(|why| !why.rule.is_empty()));
     assert_eq!(told(other), None);
@@ -980,5 +983,8 @@ fn backups_go_to_a_volume_that_is_there_and_to_none_when_it_is_removed() {
     world.done(Command::RemoveVolume { volume });
     assert_eq!(world.state.settings, Settings::default());
     let told = world.state.events.back().expect("an event");
-    assert!(told.detail.contains("no longer written to it"), "{told:?}");
+    assert!(
+        crate::worded(&told.detail).contains("no longer written to it"),
+        "{told:?}"
+    );
 }

@@ -38,26 +38,18 @@ impl ClusterState {
         authority: &Authority,
         first_node_key: Sha256,
     ) -> Applied {
-        let level = self.level;
         match &self.trust.authority {
             Some(known) if known == authority => return Ok(Outcome::Nothing),
             Some(_) => return Err(TrustRefusal::AlreadyFounded.into()),
             None => {}
         }
         let [root] = authority.roots.as_slice() else {
-            return Err(bad_authority(text!(
-                level,
-                "a new authority must have exactly one root"
-            )));
+            return Err(bad_authority(text!(AuthorityNeedsOneRoot)));
         };
-        check_roots(self.level, &authority.roots)?;
+        check_roots(&authority.roots)?;
         self.node(authority.issuing.made_by)?;
         self.node_mut(FIRST_NODE)?.key = Some(first_node_key);
-        let detail = text!(
-            level,
-            "certificate authority created with the root {fingerprint}",
-            fingerprint = root.fingerprint
-        );
+        let detail = text!(AuthorityCreated, fingerprint = root.fingerprint);
         self.trust.authority = Some(authority.clone());
         self.note_trust(entry, "trust.founded", detail);
         Ok(Outcome::Nothing)
@@ -97,16 +89,15 @@ impl ClusterState {
             self.forget_spent_join_tokens(entry.at_ms);
         }
         room_for(
-            "join tokens (revoke some: clusterctl join-tokens list)",
+            text!(LimitJoinTokens),
             self.trust.join_tokens.len(),
             JOIN_TOKENS_MAX,
         )?;
         let detail = text!(
-            self.level,
-            "join token {id} created for {node} as {role}",
+            JoinTokenCreated,
+            id,
             node = token.node,
-            role = token.role.as_str(),
-            id
+            role = token.role.as_str()
         );
         self.trust.join_tokens.insert(id.to_owned(), token);
         self.note_trust(entry, "join-token.made", detail);
@@ -131,12 +122,7 @@ impl ClusterState {
         let Some(token) = self.trust.join_tokens.remove(id) else {
             return Err(TrustRefusal::UnknownJoinToken { id: id.to_owned() }.into());
         };
-        let detail = text!(
-            self.level,
-            "join token {id} for {node} revoked",
-            node = token.node,
-            id
-        );
+        let detail = text!(JoinTokenRevoked, id, node = token.node);
         self.note_trust(entry, "join-token.revoked", detail);
         Ok(Outcome::Nothing)
     }
@@ -221,17 +207,11 @@ impl ClusterState {
             return Err(TrustRefusal::KeyTaken { node }.into());
         }
         if address.len() > ADDRESS_BYTES_MAX {
-            return Err(too_large("address (bytes)", ADDRESS_BYTES_MAX));
+            return Err(too_large(text!(LimitAddress), ADDRESS_BYTES_MAX));
         }
         room_for("nodes", self.nodes.len(), NODES_MAX)?;
         if !membership::list_has_room(self, name.as_str(), address) {
-            return Err(too_large(
-                text!(
-                    self.level,
-                    "nodes, because their names and addresses are too long in total"
-                ),
-                self.nodes.len(),
-            ));
+            return Err(too_large(text!(LimitMembership), self.nodes.len()));
         }
         let role = token.role;
         let id_of_node = NodeId(entry.index.0);
@@ -248,14 +228,7 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Node(id_of_node)],
             "node.added",
-            text!(
-                self.level,
-                "{name} joined at {address} as {role} with join token {id}",
-                role = role.as_str(),
-                name,
-                address,
-                id
-            ),
+            text!(NodeJoined, name, address, role = role.as_str(), id),
             None,
         );
         Ok(Outcome::Node(id_of_node))
@@ -280,29 +253,24 @@ impl ClusterState {
             return Err(TrustRefusal::ExpiredAtOnce.into());
         }
         if token.tags.len() > TAGS_MAX {
-            return Err(too_large("tags of a token", TAGS_MAX));
+            return Err(too_large(text!(LimitTokenTags), TAGS_MAX));
         }
         let tokens = &mut self.trust.access_tokens;
         if tokens.len() >= ACCESS_TOKENS_MAX {
             tokens.retain(|_, known| known.expires_at_ms > entry.at_ms);
         }
-        room_for(
-            "access tokens (revoke some: clusterctl token list)",
-            tokens.len(),
-            ACCESS_TOKENS_MAX,
-        )?;
+        room_for(text!(LimitAccessTokens), tokens.len(), ACCESS_TOKENS_MAX)?;
         let tags: Vec<&str> = token.tags.iter().map(Name::as_str).collect();
         let detail = text!(
-            self.level,
-            "access token {id} created for {user} with role {role}, for {scope}",
+            AccessTokenCreated,
+            id,
             user = token.user,
             role = token.role.as_str(),
             scope = if tags.is_empty() {
-                "everything".to_owned()
+                text!(ScopeAll).to_owned()
             } else {
-                text!(self.level, "VMs tagged {tags}", tags = tags.join(", "))
-            },
-            id
+                text!(ScopeTags, tags = tags.join(", "))
+            }
         );
         tokens.insert(id.to_owned(), token);
         self.note_trust(entry, "access-token.made", detail);
@@ -313,12 +281,7 @@ impl ClusterState {
         let Some(token) = self.trust.access_tokens.remove(id) else {
             return Err(TrustRefusal::UnknownAccessToken { id: id.to_owned() }.into());
         };
-        let detail = text!(
-            self.level,
-            "access token {id} of {user} revoked",
-            user = token.user,
-            id
-        );
+        let detail = text!(AccessTokenRevoked, id, user = token.user);
         self.note_trust(entry, "access-token.revoked", detail);
         Ok(Outcome::Nothing)
     }
@@ -343,48 +306,32 @@ impl ClusterState {
             }
             .into());
         }
-        check_roots(self.level, roots)?;
+        check_roots(roots)?;
         let trusted = |root: &Root| {
             let mut trusted = known.roots.iter();
             trusted.find(|old| old.fingerprint == root.fingerprint)
         };
         if roots.iter().all(|root| trusted(root).is_none()) {
-            return Err(bad_authority(text!(
-                self.level,
-                "one root must already be trusted, or the nodes would reject the change; add the new root alongside the old one first"
-            )));
+            return Err(bad_authority(text!(NoTrustedRoot)));
         }
         let changed = |root: &Root| {
             trusted(root).is_some_and(|old| old.certificate_pem != root.certificate_pem)
         };
         if roots.iter().any(changed) {
-            return Err(bad_authority(text!(
-                self.level,
-                "the certificate of an existing root cannot change"
-            )));
+            return Err(bad_authority(text!(RootCertificateChanged)));
         }
         let (kind, detail) = if issuing.generation == expects {
             let added = roots.len() == 2 && known.roots.len() == 1 && roots[0] == known.roots[0];
             if !added || *issuing != known.issuing {
-                return Err(bad_authority(text!(
-                    self.level,
-                    "without a new generation, the only allowed change is to add a second root"
-                )));
+                return Err(bad_authority(text!(RotationNeedsGeneration)));
             }
-            ("ca.root-added", "a second root is trusted".to_owned())
+            ("ca.root-added", text!(SecondRootTrusted).to_owned())
         } else if Some(issuing.generation) == expects.checked_add(1) {
             self.node(issuing.made_by)?;
-            let detail = text!(
-                self.level,
-                "issuing CA generation {generation} now signs certificates",
-                generation = issuing.generation
-            );
+            let detail = text!(IssuingCaRotated, generation = issuing.generation);
             ("ca.rotated", detail)
         } else {
-            return Err(bad_authority(text!(
-                self.level,
-                "the new issuing CA must have the next generation number; see: clusterctl cluster ca show"
-            )));
+            return Err(bad_authority(text!(WrongGeneration)));
         };
         self.trust.authority = Some(Authority {
             roots: roots.to_vec(),
@@ -407,11 +354,7 @@ impl ClusterState {
             return Err(TrustRefusal::OnlyRoot.into());
         }
         roots.retain(|root| root.fingerprint != *fingerprint);
-        let detail = text!(
-            self.level,
-            "the root {fingerprint} is no longer trusted",
-            fingerprint
-        );
+        let detail = text!(RootRetired, fingerprint);
         self.note_trust(entry, "ca.root-retired", detail);
         Ok(Outcome::Nothing)
     }
@@ -437,20 +380,15 @@ impl ClusterState {
             return Err(TrustRefusal::RootTrustedAs { name }.into());
         }
         if cluster.root_pem.len() > PEM_BYTES_MAX {
-            return Err(too_large("certificate (bytes)", PEM_BYTES_MAX));
+            return Err(too_large(text!(LimitCertificate), PEM_BYTES_MAX));
         }
         room_for(
-            "trusted clusters (remove some: clusterctl cluster trust list)",
+            text!(LimitTrustedClusters),
             self.trust.clusters.len(),
             TRUSTED_CLUSTERS_MAX,
         )?;
         self.trust.clusters.insert(name.clone(), cluster.clone());
-        let detail = text!(
-            self.level,
-            "cluster {name} is now trusted, with the root {fingerprint}",
-            fingerprint = cluster.fingerprint,
-            name
-        );
+        let detail = text!(ClusterTrusted, name, fingerprint = cluster.fingerprint);
         self.note_trust(entry, "cluster.trusted", detail);
         Ok(Outcome::Nothing)
     }
@@ -460,7 +398,7 @@ impl ClusterState {
             let name = name.clone();
             return Err(TrustRefusal::UnknownCluster { name }.into());
         }
-        let detail = text!(self.level, "cluster {name} is no longer trusted", name);
+        let detail = text!(ClusterDistrusted, name);
         self.note_trust(entry, "cluster.distrusted", detail);
         Ok(Outcome::Nothing)
     }
@@ -488,7 +426,7 @@ fn room_for(what: &str, count: usize, max: usize) -> Result<(), Rejection> {
     if count < max {
         Ok(())
     } else {
-        Err(too_large(&format!("the number of {what}"), max))
+        Err(too_large(&text!(NumberOf, what), max))
     }
 }
 
@@ -510,23 +448,20 @@ fn check_token_id(id: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn check_roots(level: u32, roots: &[Root]) -> Result<(), Rejection> {
+fn check_roots(roots: &[Root]) -> Result<(), Rejection> {
     match roots {
         [_] => {}
         [old, new] if old.fingerprint != new.fingerprint => {}
         _ => {
-            return Err(bad_authority(text!(
-                level,
-                "it must have one root or two different roots"
-            )));
+            return Err(bad_authority(text!(InvalidRoots)));
         }
     }
     for root in roots {
         if root.certificate_pem.len() > PEM_BYTES_MAX {
-            return Err(too_large("certificate (bytes)", PEM_BYTES_MAX));
+            return Err(too_large(text!(LimitCertificate), PEM_BYTES_MAX));
         }
         if root.sealed_key.len() > SEALED_KEY_BYTES_MAX {
-            return Err(too_large("sealed key (bytes)", SEALED_KEY_BYTES_MAX));
+            return Err(too_large(text!(LimitSealedKey), SEALED_KEY_BYTES_MAX));
         }
     }
     Ok(())

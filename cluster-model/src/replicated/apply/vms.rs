@@ -108,11 +108,11 @@ impl ClusterState {
         desired: Desired,
     ) -> Applied {
         if self.vm_named(name).is_some() {
-            return Err(name_taken(text!(self.level, "VM"), name));
+            return Err(name_taken(text!(NounVm), name));
         }
         if self.vms.len() >= VMS_MAX {
             return Err(Rejection::TooLarge {
-                what: text!(self.level, "VMs").into(),
+                what: text!(LimitVms).into(),
                 max: VMS_MAX as u64,
             });
         }
@@ -138,11 +138,12 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Vm(id)],
             "vm.created",
-            format!(
-                "{name}: {}, {} MiB, {}",
-                counted(spec.vcpus as usize, "vCPU"),
-                spec.memory_mib,
-                counted(count, "disk")
+            text!(
+                VmCreated,
+                name,
+                vcpus = counted(spec.vcpus as usize, "vCPU"),
+                memory_mib = spec.memory_mib,
+                disks = counted(count, "disk")
             ),
             None,
         );
@@ -162,11 +163,7 @@ impl ClusterState {
             return Err(Rejection::Owned { vm, owner });
         }
         let (name, spec) = (known.name.clone(), change.of(&known.spec));
-        limits::check_spec_at(
-            self.level,
-            &spec,
-            known.disks.iter().map(|disk| disk.size_bytes),
-        )?;
+        limits::check_spec(&spec, known.disks.iter().map(|disk| disk.size_bytes))?;
         check_policy(&spec)?;
         if change.accept_disks {
             let known = self.vm_mut(vm)?;
@@ -185,7 +182,7 @@ impl ClusterState {
                 Severity::Info,
                 vec![Object::Vm(vm)],
                 "vm.changed",
-                format!("{name}: {}", change.in_words()),
+                text!(VmChanged, name, changes = change.in_words()),
                 None,
             );
         }
@@ -208,7 +205,7 @@ impl ClusterState {
         let files = known.disks.len() * (1 + known.snapshots.len());
         if self.leftovers.len() + files > LEFTOVERS_MAX {
             return Err(Rejection::TooLarge {
-                what: text!(self.level, "files awaiting deletion or reuse").into(),
+                what: text!(LimitLeftovers).into(),
                 max: LEFTOVERS_MAX as u64,
             });
         }
@@ -217,7 +214,7 @@ impl ClusterState {
         let devices =
             volumes.filter_map(|volume| self.volumes.get(volume).filter(|it| it.is_device()));
         let devices: String = devices
-            .map(|device| format!("; the device {} keeps its content", device.name))
+            .map(|device| text!(DeviceKeepsContent, device = device.name))
             .collect();
         if let Some(gone) = self.forget_vm(vm) {
             self.leave_disks(entry, &gone, keep_disks);
@@ -228,13 +225,8 @@ impl ClusterState {
             vec![Object::Vm(vm)],
             "vm.deleted",
             match keep_disks {
-                true => text!(
-                    self.level,
-                    "{name}; its disks are kept for another VM{devices}",
-                    name,
-                    devices
-                ),
-                false => format!("{name} and its disks{devices}"),
+                true => text!(VmDeletedKeepingDisks, name, devices),
+                false => text!(VmDeleted, name, devices),
             },
             None,
         );
@@ -258,7 +250,6 @@ impl ClusterState {
         forced: bool,
         on: Option<NodeId>,
     ) -> Applied {
-        let level = self.level;
         if let Some(node) = on {
             self.node(node)?;
         }
@@ -285,26 +276,20 @@ impl ClusterState {
         if desired == Desired::Stopped
             && let Some(migration) = self.open_migration(vm).map(|migration| migration.id)
         {
-            self.end_migration_aborted(entry, migration, text!(level, "the VM is being stopped"));
+            self.end_migration_aborted(entry, migration, text!(VmBeingStopped));
         }
         if changed {
             let (kind, words) = match desired {
-                Desired::Running => ("vm.start-asked", text!(level, "was asked to start")),
-                Desired::Stopped if forced => (
-                    "vm.stop-forced",
-                    text!(
-                        level,
-                        "was asked to stop immediately, without flushing its disks"
-                    ),
-                ),
-                Desired::Stopped => ("vm.stop-asked", text!(level, "was asked to stop")),
+                Desired::Running => ("vm.start-asked", text!(AskedToStart)),
+                Desired::Stopped if forced => ("vm.stop-forced", text!(AskedToForceStop)),
+                Desired::Stopped => ("vm.stop-asked", text!(AskedToStop)),
             };
             self.note(
                 entry,
                 Severity::Info,
                 vec![Object::Vm(vm)],
                 kind,
-                format!("{name} {words}"),
+                text!(PowerRequested, name, words),
                 None,
             );
         }
@@ -327,10 +312,9 @@ impl ClusterState {
         expects: Token,
         why: &Why,
     ) -> Applied {
-        let level = self.level;
         let known = self.vm(vm)?;
         if known.ownership.token != expects {
-            return Err(stale(known, format!("token {expects}")));
+            return Err(stale(known, text!(ExpectedToken, expects)));
         }
         if let Some(owner) = known.ownership.owner {
             return Err(Rejection::Owned { vm, owner });
@@ -375,8 +359,7 @@ impl ClusterState {
             known.generation = Some(token);
         }
         let detail = text!(
-            level,
-            "starting {vm} on {node} with fencing token {token}",
+            VmStarting,
             vm = self.vm_label(vm),
             node = self.node_label(node),
             token
@@ -467,7 +450,7 @@ impl ClusterState {
     pub(super) fn disks_made(&mut self, vm: VmId, token: Token) -> Applied {
         let known = self.vm_mut(vm)?;
         if known.ownership.token != token {
-            return Err(stale(known, format!("token {token}")));
+            return Err(stale(known, text!(TokenLabel, token)));
         }
         for disk in &mut known.disks {
             disk.made = true;
@@ -483,7 +466,6 @@ impl ClusterState {
         node: NodeId,
         token: Token,
     ) -> Applied {
-        let level = self.level;
         self.check_owner(vm, node, token)?;
         let node_name = self.node_label(node);
         let known = self.vm_mut(vm)?;
@@ -496,8 +478,8 @@ impl ClusterState {
         known.unheard = None;
         let cause = known.ownership.cause;
         let runs = match known.exported {
-            true => text!(level, "the disks of {vm} are exported on", vm = known.name),
-            false => format!("{} runs on", known.name),
+            true => text!(DisksExportedOn, vm = known.name),
+            false => text!(RunsOn, vm = known.name),
         };
         self.leave_old_disks(vm);
         self.record_running(entry, vm, node);
@@ -506,7 +488,13 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Vm(vm), Object::Node(node)],
             "vm.running",
-            format!("{runs} {node_name} under {token} ({})", cause_words(cause)),
+            text!(
+                VmActivated,
+                runs,
+                node_name,
+                token,
+                cause = cause_words(cause)
+            ),
             None,
         );
         Ok(Outcome::Nothing)
@@ -527,11 +515,8 @@ impl ClusterState {
             return Ok(Outcome::Nothing);
         }
         let detail = match reboots - known.reboots {
-            1 => format!("the guest of {} rebooted on {node_name}", known.name),
-            times => format!(
-                "the guest of {} rebooted {times} times on {node_name}",
-                known.name
-            ),
+            1 => text!(GuestRebooted, vm = known.name, node_name),
+            times => text!(GuestRebootedRepeatedly, vm = known.name, times, node_name),
         };
         known.reboots = reboots;
         self.note(
@@ -552,10 +537,9 @@ impl ClusterState {
         expects: Token,
         why: &Why,
     ) -> Applied {
-        let level = self.level;
         let known = self.vm(vm)?;
         let (Some(owner), true) = (known.ownership.owner, known.ownership.token == expects) else {
-            return Err(stale(known, format!("token {expects}")));
+            return Err(stale(known, text!(ExpectedToken, expects)));
         };
         if known.leaves {
             return Ok(Outcome::Nothing);
@@ -564,14 +548,13 @@ impl ClusterState {
             return Err(Rejection::NoFence { vm });
         }
         let detail = text!(
-            level,
-            "restarting {vm} on another node, because {node} cannot reach its storage",
+            RestartingForStorage,
             vm = known.name,
             node = self.node_label(owner)
         );
         // Whatever way it was on: it cannot bring its disks to rest there.
         if let Some(migration) = self.open_migration(vm).map(|migration| migration.id) {
-            let reason = text!(level, "the source cannot reach the VM's storage");
+            let reason = text!(SourceLostStorage);
             self.end_migration_aborted(entry, migration, reason);
         }
         self.vm_mut(vm)?.leaves = true;
@@ -597,7 +580,7 @@ impl ClusterState {
         if known.ownership.owner == Some(node) && known.ownership.token == token {
             Ok(())
         } else {
-            Err(stale(known, format!("{node} under {token}")))
+            Err(stale(known, text!(ExpectedOwner, node, token)))
         }
     }
 
@@ -609,15 +592,10 @@ impl ClusterState {
         expects: Token,
         reason: &ReleaseReason,
     ) -> Applied {
-        let level = self.level;
         self.check_owner(vm, node, expects)?;
         self.tokens_left(1)?;
         if let Some(migration) = self.open_migration(vm).map(|migration| migration.id) {
-            self.end_migration_aborted(
-                entry,
-                migration,
-                text!(level, "the VM stopped on the source"),
-            );
+            self.end_migration_aborted(entry, migration, text!(StoppedOnSource));
         }
         let crashes_max = usize::from(self.settings.crashes_max);
         let at_ms = entry.at_ms;
@@ -633,7 +611,7 @@ impl ClusterState {
                 (
                     Severity::Info,
                     "vm.stopped",
-                    format!("{name} stopped on {node_name}"),
+                    text!(VmStopped, name, node_name),
                 )
             }
             ReleaseReason::ShutdownTimedOut => {
@@ -644,9 +622,7 @@ impl ClusterState {
                 (
                     Severity::Warn,
                     "vm.stopped",
-                    format!(
-                        "{name} did not shut down within {timeout_s} s and was powered off on {node_name}"
-                    ),
+                    text!(ShutdownTimedOut, name, timeout_s, node_name),
                 )
             }
             ReleaseReason::StoppedUndrained => {
@@ -654,12 +630,7 @@ impl ClusterState {
                 (
                     Severity::Info,
                     "vm.stopped",
-                    text!(
-                        level,
-                        "{name} stopped on {node_name} without flushing its disks",
-                        name,
-                        node_name
-                    ),
+                    text!(StoppedWithoutFlush, name, node_name),
                 )
             }
             ReleaseReason::GuestShutDown if known.is_rebooting(at_ms) => {
@@ -668,12 +639,7 @@ impl ClusterState {
                 (
                     Severity::Info,
                     "vm.rebooted",
-                    text!(
-                        level,
-                        "{name} shut down on {node_name} for a reboot",
-                        name,
-                        node_name
-                    ),
+                    text!(ShutDownForReboot, name, node_name),
                 )
             }
             ReleaseReason::GuestShutDown => {
@@ -682,12 +648,7 @@ impl ClusterState {
                 (
                     Severity::Info,
                     "vm.shut-down",
-                    text!(
-                        level,
-                        "{name} was shut down by its guest on {node_name}",
-                        name,
-                        node_name
-                    ),
+                    text!(GuestShutDown, name, node_name),
                 )
             }
             ReleaseReason::GuestReset => {
@@ -695,12 +656,7 @@ impl ClusterState {
                 (
                     Severity::Info,
                     "vm.rebooted",
-                    text!(
-                        level,
-                        "{name} restarts for a reboot, because its boot files are no longer available on {node_name}",
-                        name,
-                        node_name
-                    ),
+                    text!(RestartsForReboot, name, node_name),
                 )
             }
             ReleaseReason::MonitorEnded(how) => {
@@ -711,13 +667,7 @@ impl ClusterState {
                 (
                     Severity::Error,
                     "vm.crashed",
-                    text!(
-                        level,
-                        "the monitor of {name} on {node_name} exited: {how}",
-                        name,
-                        node_name,
-                        how
-                    ),
+                    text!(MonitorExited, name, node_name, how),
                 )
             }
             ReleaseReason::PathLost => {
@@ -725,12 +675,7 @@ impl ClusterState {
                 (
                     Severity::Warn,
                     "vm.path-lost",
-                    text!(
-                        level,
-                        "{node_name} released {name}, because it cannot reach the VM's storage",
-                        node_name,
-                        name
-                    ),
+                    text!(ReleasedForStorage, node_name, name),
                 )
             }
             ReleaseReason::MemoryLost(how) => {
@@ -738,23 +683,13 @@ impl ClusterState {
                 (
                     Severity::Error,
                     "vm.memory-lost",
-                    text!(
-                        level,
-                        "{name} restarts, because not all of its memory arrived on {node_name}: {how}",
-                        name,
-                        node_name,
-                        how
-                    ),
+                    text!(RestartsAfterMemoryLoss, name, node_name, how),
                 )
             }
             ReleaseReason::NotItsDisks(how) => {
                 settle = true;
                 known.held = Some(super::clip(how.clone(), super::DETAIL_BYTES_MAX));
-                (
-                    Severity::Error,
-                    "vm.held",
-                    text!(level, "{name} was not started: {how}", name, how),
-                )
+                (Severity::Error, "vm.held", text!(VmNotStarted, name, how))
             }
             ReleaseReason::StartFailed(how) => {
                 settle = true;
@@ -762,7 +697,7 @@ impl ClusterState {
                 (
                     Severity::Error,
                     "vm.start-failed",
-                    format!("{name} could not start on {node_name}: {how}"),
+                    text!(StartFailed, name, node_name, how),
                 )
             }
         };
@@ -781,12 +716,7 @@ impl ClusterState {
                 .filter(|&&crash| at_ms.saturating_sub(crash) < CRASH_WINDOW_MS)
                 .count();
             if recent >= crashes_max {
-                let reason = text!(
-                    level,
-                    "it failed {recent} times within ten minutes; last failure: {detail}",
-                    recent,
-                    detail
-                );
+                let reason = text!(CrashLoop, recent, detail);
                 let reason = super::clip(reason, super::DETAIL_BYTES_MAX);
                 known.held = Some(reason.clone());
                 held = Some(reason);
@@ -817,12 +747,7 @@ impl ClusterState {
                 Severity::Error,
                 vec![Object::Vm(vm)],
                 "vm.held",
-                text!(
-                    level,
-                    "{name} is not restarted: {reason}; try: clusterctl vm start {name}",
-                    name,
-                    reason
-                ),
+                text!(HeldAfterCrashes, name, reason),
                 None,
             );
         }
@@ -847,7 +772,7 @@ impl ClusterState {
         // Another cluster cannot be given a new reservation.
         let open = self.open_migration(vm).filter(|it| it.is_export());
         if let Some(export) = open.map(|migration| migration.id) {
-            self.end_migration_aborted(entry, export, "the source needed a new fencing token");
+            self.end_migration_aborted(entry, export, text!(SourceRekeyed));
         }
         let settle = settle || self.vm(vm)?.ownership.settle;
         let token = self.change_owner(entry, vm, Some(node), OwnershipCause::Rekey, settle)?;
@@ -869,11 +794,10 @@ impl ClusterState {
             }
         }
         let detail = text!(
-            self.level,
-            "{vm} has the new fencing token {token} on {node}: {reason}",
+            Rekeyed,
             vm = self.vm_label(vm),
-            node = self.node_label(node),
             token,
+            node = self.node_label(node),
             reason
         );
         self.note(
@@ -890,13 +814,13 @@ impl ClusterState {
 
 fn cause_words(cause: OwnershipCause) -> &'static str {
     match cause {
-        OwnershipCause::Created => "created",
-        OwnershipCause::Start => "started",
-        OwnershipCause::Release => "released",
-        OwnershipCause::Cutover => "live migration",
-        OwnershipCause::Rekey => "re-keyed",
-        OwnershipCause::NodeLost => "its node was lost",
-        OwnershipCause::NodeRebooted => "its node rebooted",
+        OwnershipCause::Created => text!(Created),
+        OwnershipCause::Start => text!(CauseStart),
+        OwnershipCause::Release => text!(CauseRelease),
+        OwnershipCause::Cutover => text!(CauseCutover),
+        OwnershipCause::Rekey => text!(CauseRekey),
+        OwnershipCause::NodeLost => text!(CauseNodeLost),
+        OwnershipCause::NodeRebooted => text!(CauseNodeRebooted),
     }
 }
 

@@ -32,11 +32,7 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Volume(id)],
             "volume.attached",
-            text!(
-                self.level,
-                "{volume} was reattached with its disks",
-                volume = found.name
-            ),
+            text!(VolumeReattached, volume = found.name),
             None,
         );
         Ok(Outcome::Volume(id))
@@ -60,18 +56,13 @@ impl ClusterState {
             if let Some(known) = volumes.find(same) {
                 return Err(Rejection::BadSpec {
                     field: "url".into(),
-                    problem: text!(
-                        self.level,
-                        "volume `{name}` already uses this storage ({url})",
-                        name = known.name,
-                        url = known.url
-                    ),
+                    problem: text!(StorageTaken, name = known.name, url = known.url),
                 });
             }
         }
         if volume.url.len() > URL_BYTES_MAX || volume.uuid.len() > URL_BYTES_MAX {
             return Err(Rejection::TooLarge {
-                what: "volume address (bytes)".into(),
+                what: text!(LimitVolumeUrl).into(),
                 max: URL_BYTES_MAX as u64,
             });
         }
@@ -81,13 +72,13 @@ impl ClusterState {
             .is_some_and(|authority| authority.len() > TLS_CA_BYTES_MAX)
         {
             return Err(Rejection::TooLarge {
-                what: "volume's certificate authority (bytes)".into(),
+                what: text!(LimitVolumeCa).into(),
                 max: TLS_CA_BYTES_MAX as u64,
             });
         }
         if volume.settle_ms > SETTLE_MS_MAX {
             return Err(Rejection::TooLarge {
-                what: "volume's settle time (ms)".into(),
+                what: text!(LimitSettleTime).into(),
                 max: u64::from(SETTLE_MS_MAX),
             });
         }
@@ -100,13 +91,13 @@ impl ClusterState {
             Severity::Info,
             vec![Object::Volume(id)],
             "volume.added",
-            format!(
-                "{} at {}, fence class {}{}",
-                volume.name,
-                volume.url,
-                volume.fence.as_str(),
-                match volume.tls_ca {
-                    Some(_) => ", TLS required",
+            text!(
+                VolumeAdded,
+                volume = volume.name,
+                url = volume.url,
+                class = volume.fence.as_str(),
+                tls = match volume.tls_ca {
+                    Some(_) => text!(TlsRequired),
                     None => "",
                 }
             ),
@@ -133,7 +124,7 @@ impl ClusterState {
         let relay = match through {
             None => None,
             Some(through) if through == node => {
-                return Err(bad("through", text!(self.level, "must be another node")));
+                return Err(bad("through", text!(RelayIsSameNode)));
             }
             Some(through) => Some(self.node(through)?.clone()),
         };
@@ -145,19 +136,13 @@ impl ClusterState {
         };
         let (severity, kind, told) = if let Some(relay) = relay {
             if !volume.can_be_redirected() {
-                return Err(bad(
-                    "volume",
-                    text!(self.level, "has no server that another node could relay to"),
-                ));
+                return Err(bad("volume", text!(VolumeNotRelayable)));
             }
             if !is_ticket(ticket) {
-                return Err(bad("ticket", "is not 32 bytes in hexadecimal"));
+                return Err(bad("ticket", text!(InvalidRelayTicket)));
             }
             if relay.liveness != Liveness::Up || volume.redirected.contains_key(&relay.id) {
-                return Err(bad(
-                    "through",
-                    text!(self.level, "has no direct path to the volume"),
-                ));
+                return Err(bad("through", text!(RelayLacksPath)));
             }
             let way = Redirect {
                 through: relay.id,
@@ -165,10 +150,15 @@ impl ClusterState {
                 since_ms: entry.at_ms,
             };
             volume.redirected.insert(node, way);
-            let told = format!("{node_name} reaches {} through {}", volume.name, relay.name);
+            let told = text!(
+                Redirected,
+                node_name,
+                volume = volume.name,
+                relay = relay.name
+            );
             (Severity::Warn, "volume.redirected", told)
         } else if volume.redirected.remove(&node).is_some() {
-            let told = format!("{node_name} reaches {} directly again", volume.name);
+            let told = text!(RedirectEnded, node_name, volume = volume.name);
             (Severity::Info, "volume.direct", told)
         } else {
             return Ok(Outcome::Nothing);
@@ -188,7 +178,7 @@ impl ClusterState {
         let name = known.name.clone();
         let images = self.images.iter();
         let images = images.filter(|(_, image)| image.volume == volume);
-        let images = images.map(|(name, _)| format!("image {name}"));
+        let images = images.map(|(name, _)| text!(ImageLabel, name));
         let users: Vec<String> = self
             .vms
             .values()
@@ -212,10 +202,7 @@ impl ClusterState {
         let mut left = self.forget_files_on(volume).unwrap_or_default();
         if self.settings.backup_volume == name.as_str() {
             self.settings.backup_volume.clear();
-            left.push_str(text!(
-                self.level,
-                "; cluster backups are no longer written to it"
-            ));
+            left.push_str(text!(BackupVolumeRemoved));
         }
         self.note(
             entry,
@@ -298,7 +285,7 @@ mod tests {
             world.state.leftovers.is_empty(),
             "there is no file to delete"
         );
-        let told = &world.state.events.back().expect("an event").detail;
+        let told = crate::worded(&world.state.events.back().expect("an event").detail);
         assert!(told.contains("lun-7 keeps its content"), "{told}");
         created(
             &mut world,

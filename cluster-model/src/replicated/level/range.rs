@@ -26,6 +26,9 @@ pub(crate) const QEMU_CHANGES: u32 = 4;
 /// VMs can have hardware revision 5.
 pub(crate) const HARDWARE_REVISION_5: u32 = 4;
 
+/// Events, rejections and reasons are stored as a kind with its facts.
+pub(crate) const STORED_FACTS: u32 = 4;
+
 /// Snapshots of backups and clones are marked as temporary.
 pub const TEMPORARY_SNAPSHOTS: u32 = 3;
 

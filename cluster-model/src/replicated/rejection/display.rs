@@ -1,29 +1,15 @@
 //! Formats a rejection for users, replacing IDs with the names from the state.
 
-use super::{Rejection, frozen};
+use super::Rejection;
 use crate::ids::{NodeId, VmId};
-use crate::replicated::level::{LEVELS, REVISED_WORDING};
 use crate::replicated::state::{ClusterState, Volume};
 use crate::replicated::text::text;
 
 impl Rejection {
     /// The text with people's names where `Display`, which knows no state, has numbers.
     pub fn in_words(&self, state: &ClusterState) -> String {
-        self.in_words_at(LEVELS.newest, state)
-    }
-
-    /// The message with IDs, as `level` stores it.
-    pub(crate) fn message_at(&self, level: u32) -> String {
-        match level >= REVISED_WORDING {
-            true => self.to_string(),
-            false => frozen::message(self),
-        }
-    }
-
-    /// The message with names, as `level` stores it in the audit log.
-    pub(crate) fn in_words_at(&self, level: u32, state: &ClusterState) -> String {
         let (vm, nodes) = self.objects();
-        let mut text = self.message_at(level);
+        let mut text = self.to_string();
         for node in nodes.into_iter().flatten() {
             text = renamed(&text, &node.to_string(), &state.node_label(node));
         }
@@ -34,24 +20,15 @@ impl Rejection {
             && let Some(known) = state.volumes.get(volume)
         {
             if known.is_device() {
-                return no_such_device(level, state, *node, known);
+                return no_such_device(state, *node, known);
             }
             text = renamed(&text, &volume.to_string(), known.name.as_str());
         }
-        // A hint that ends in a bare command gets its object.
-        let named = |command: &str| text.ends_with(&format!("clusterctl {command}"));
-        if let Some(vm) = vm
-            && ["vm stop", "vm start", "vm show"].into_iter().any(named)
-        {
-            return format!("{text} {}", state.vm_label(vm));
-        }
-        match nodes {
-            [Some(node), _] if named("why node") => format!("{text}/{}", state.node_label(node)),
-            [Some(node), _] if named("node uncordon") || named("node show") => {
-                format!("{text} {}", state.node_label(node))
-            }
-            _ => text,
-        }
+        let vm = vm.map(|vm| state.vm_label(vm)).unwrap_or_default();
+        let node = nodes[0]
+            .map(|node| state.node_label(node))
+            .unwrap_or_default();
+        text!(Rejected, message = text, vm, node)
     }
 
     /// The machine and the nodes that it is about.
@@ -104,7 +81,7 @@ impl Rejection {
 }
 
 /// Why a machine with a pass-through disk cannot be on a node.
-fn no_such_device(level: u32, state: &ClusterState, node: NodeId, device: &Volume) -> String {
+fn no_such_device(state: &ClusterState, node: NodeId, device: &Volume) -> String {
     let of: Vec<String> = device
         .nodes
         .iter()
@@ -112,15 +89,14 @@ fn no_such_device(level: u32, state: &ClusterState, node: NodeId, device: &Volum
         .collect();
     let of = match of.is_empty() {
         true => String::new(),
-        false => format!(" of {}", of.join(", ")),
+        false => text!(OfNodes, nodes = of.join(", ")),
     };
     text!(
-        level,
-        "`{volume}` is the device {path}{of}, which {node} cannot reach; a pass-through disk can migrate only between nodes that both reach it",
+        DeviceUnreachable,
         volume = device.name,
         path = device.device_path().unwrap_or_default(),
-        node = state.node_label(node),
-        of
+        of,
+        node = state.node_label(node)
     )
 }
 

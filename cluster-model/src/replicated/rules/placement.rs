@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::iter::{once, once_with};
 
 use super::cpu::{CpuFeatures, CpuModel};
-use super::requirements::{Check, passage, requirements, snapshots_can_follow, takes_machines_at};
+use super::requirements::{Check, passage, requirements, snapshots_can_follow, takes_machines};
 use super::{affinity, qemu};
 use crate::ids::{Name, NodeId, VmId};
 use crate::replicated::level::{HARDWARE_REVISIONS, SCHEDULER};
@@ -33,8 +33,7 @@ pub fn preflight(
         Some(left) => Err(Rejection::NodeUnfit {
             node: source.id,
             reason: text!(
-                state.level,
-                "it is still receiving the memory of {vm} from {source}; wait until post-copy has finished",
+                StillReceivingMemory,
                 vm = vm.name,
                 source = state.node_label(left.with)
             ),
@@ -48,9 +47,9 @@ pub fn preflight(
         .chain(once(("memory", whole)))
         .chain(once(("snapshots", snapshots)))
         .chain(once_with(move || {
-            ("destination", takes_machines_at(state.level, destination))
+            ("destination", takes_machines(destination))
         }))
-        .chain(passage(state.level, vm, source, destination))
+        .chain(passage(vm, source, destination))
         .chain(constraints_now(
             state,
             vm,
@@ -165,8 +164,8 @@ pub(crate) fn check_room(
     }
     let (memory_mib, vcpus) = free();
     let needs = [
-        ("memory (MiB)", state.footprint_mib(vm), memory_mib),
-        ("virtual processors", u64::from(vm.spec.vcpus), vcpus),
+        (text!(MemoryMib), state.footprint_mib(vm), memory_mib),
+        (text!(VirtualProcessors), u64::from(vm.spec.vcpus), vcpus),
     ];
     let short = needs.into_iter().find(|(_, needs, free)| needs > free);
     short.map_or(Ok(()), |(what, needs, free)| {
@@ -218,7 +217,7 @@ fn constraints_now(
 /// # Errors
 /// The first constraint that forbids it.
 pub fn may_run(state: &ClusterState, vm: &Vm, node: &Node) -> Result<(), Rejection> {
-    takes_machines_at(state.level, node)?;
+    takes_machines(node)?;
     constraints_now(state, vm, node, true).try_for_each(|(_, result)| result)
 }
 

@@ -6,7 +6,6 @@
 #[cfg(test)]
 mod tests;
 
-use crate::replicated::level::{LEVELS, QEMU_CHANGES};
 use crate::replicated::limits::XAPIC_VCPUS_MAX;
 use crate::replicated::rules::cpu::CpuModel;
 use crate::replicated::rules::guest_cpu::{CpuHost, CpuRequest};
@@ -28,18 +27,13 @@ impl Qemu {
     /// # Errors
     /// Says why not.
     pub fn lets_go(self) -> Result<(), String> {
-        self.lets_go_at(LEVELS.newest)
-    }
-
-    fn lets_go_at(self, level: u32) -> Result<(), String> {
         if self.kvm || self.version >= EMULATED_MOVES_FROM {
             return Ok(());
         }
         Err(text!(
-            level,
-            "QEMU {version} can lose memory when it migrates an emulated CPU; live migration requires QEMU {EMULATED_MOVES_FROM} or KVM; stop the VM and start it on the destination",
+            QemuLosesMemory,
             version = self.version,
-            EMULATED_MOVES_FROM
+            emulated_moves_from = EMULATED_MOVES_FROM
         ))
     }
 
@@ -48,30 +42,20 @@ impl Qemu {
     /// # Errors
     /// Says why not.
     pub fn follows(self, source: Qemu) -> Result<(), String> {
-        self.follows_at(LEVELS.newest, source)
-    }
-
-    fn follows_at(self, level: u32, source: Qemu) -> Result<(), String> {
         let how = |qemu: Qemu| {
             if qemu.kvm {
-                text!(level, "with KVM")
+                text!(WithKvm)
             } else {
-                "emulated"
+                text!(Emulated)
             }
         };
         if self.kvm != source.kvm {
             let (was, would) = (how(source), how(self));
-            return Err(text!(
-                level,
-                "the VM runs {was} but would run {would} on the destination; stop it and start it there",
-                was,
-                would
-            ));
+            return Err(text!(AcceleratorsDiffer, was, would));
         }
         if self.version < source.version {
             return Err(text!(
-                level,
-                "the VM runs on QEMU {source}, but the destination has the older version {destination}; upgrade the destination, or stop the VM and start it there",
+                QemuOlder,
                 source = source.version,
                 destination = self.version
             ));
@@ -85,32 +69,17 @@ impl Qemu {
 /// # Errors
 /// What it lacks first, and how it gets that.
 pub fn offers<'n>(node: &'n Node, pc: &Pc) -> Result<&'n QemuFacts, String> {
-    offers_at(LEVELS.newest, node, pc)
-}
-
-fn offers_at<'n>(level: u32, node: &'n Node, pc: &Pc) -> Result<&'n QemuFacts, String> {
-    let lacks = |what: &str, how: &str| {
-        Err(text!(
-            level,
-            "it has no {what}; run `{how}`, then restart clusterd on that node",
-            what,
-            how
-        ))
-    };
-    let lacks_package = |what: &str, deb: &str, rpm: &str| match level >= QEMU_CHANGES {
-        true => Err(format!(
-            "it has no {what}; run `apt-get install {deb}` or `dnf install {rpm}`, then restart clusterd on that node"
-        )),
-        false => lacks(what, &format!("apt-get install {deb}")),
-    };
+    let lacks = |what: &str, how: &str| Err(text!(NodeLacks, what, how));
+    let lacks_package =
+        |what: &str, deb: &str, rpm: &str| Err(text!(NodeLacksPackage, what, deb, rpm));
     let Some(facts) = node.facts.qemu.as_deref() else {
         return lacks_package("QEMU", "qemu-system-x86", "qemu-kvm");
     };
     if pc.firmware_image.is_none() && !facts.firmwares.contains(&pc.firmware) {
         return match pc.firmware {
             Firmware::Bios => lacks_package("BIOS", "seabios", "seabios-bin"),
-            Firmware::Uefi => lacks_package("UEFI firmware", "ovmf", "edk2-ovmf"),
-            Firmware::UefiSecure => lacks_package("firmware with Secure Boot", "ovmf", "edk2-ovmf"),
+            Firmware::Uefi => lacks_package(text!(UefiFirmware), "ovmf", "edk2-ovmf"),
+            Firmware::UefiSecure => lacks_package(text!(SecureBootFirmware), "ovmf", "edk2-ovmf"),
         };
     }
     let sizes = facts.flash_kib(pc.firmware);
@@ -119,23 +88,20 @@ fn offers_at<'n>(level: u32, node: &'n Node, pc: &Pc) -> Result<&'n QemuFacts, S
         && !sizes.is_empty()
         && !sizes.contains(&kib)
     {
-        return Err(format!(
-            "it has no UEFI build with a {kib} KiB flash, which the VM's NVRAM needs: install one, or discard the NVRAM with `clusterctl vm set NAME --new-nvram`"
-        ));
+        return Err(text!(NoMatchingFlash, kib));
     }
     if pc.has_hpet() && facts.hardware.lacks_hpet {
-        return Err("its QEMU has no HPET, which hardware revision 1 needs: clusterctl vm set NAME --hardware-revision 2".into());
+        return Err(text!(NoHpet).into());
     }
     if pc.tpm && !facts.tpm {
-        return lacks_package(text!(level, "TPM emulator"), "swtpm", "swtpm");
+        return lacks_package(text!(TpmEmulator), "swtpm", "swtpm");
     }
     if pc.vsock && !facts.vsock {
-        return lacks("/dev/vhost-vsock", "modprobe vhost_vsock");
+        return lacks("/dev/vhost-vsock", text!(LoadVsock));
     }
     has(
-        level,
         facts,
-        "machine type",
+        text!(MachineType),
         &facts.machine_types,
         pc.machine_type.as_ref(),
     )?;
@@ -144,26 +110,17 @@ fn offers_at<'n>(level: u32, node: &'n Node, pc: &Pc) -> Result<&'n QemuFacts, S
         let lacks = request.unmet_on(host).join(", ");
         return match lacks.is_empty() {
             true => Ok(facts),
-            false => Err(format!(
-                "it cannot provide {lacks}, which the VM's CPU options need; see: clusterctl cpu --models"
-            )),
+            false => Err(text!(CpuOptionsUnmet, lacks)),
         };
     }
     if pc.has_cpu_options() {
-        return Err("it has not reported its CPU features yet".into());
+        return Err(text!(CpuFeaturesUnreported).into());
     }
-    has(
-        level,
-        facts,
-        text!(level, "CPU model"),
-        &facts.cpus,
-        pc.cpu.as_ref(),
-    )?;
+    has(facts, text!(CpuModel), &facts.cpus, pc.cpu.as_ref())?;
     Ok(facts)
 }
 
 fn has(
-    level: u32,
     facts: &QemuFacts,
     what: &str,
     all: &[String],
@@ -175,30 +132,25 @@ fn has(
         return Ok(());
     };
     let best = match all.len() {
-        0 => "none".to_owned(),
+        0 => text!(NoneAvailable).to_owned(),
         count => all[..count.min(NAMED_MAX)].join(", "),
     };
     let version = facts.qemu.version;
-    Err(text!(
-        level,
-        "its QEMU {version} does not support the {what} {missing} (best available: {best})",
-        version,
-        what,
-        missing,
-        best
-    ))
+    Err(text!(QemuLacks, version, what, missing, best))
 }
 
 /// Whether a node can start a machine, with the memory that it is to go on with.
-pub(crate) fn starts(level: u32, node: &Node, vm: &Vm) -> Result<(), String> {
+pub(crate) fn starts(node: &Node, vm: &Vm) -> Result<(), String> {
     let Some(pc) = vm.pc() else { return Ok(()) };
-    let facts = offers_at(level, node, pc)?;
+    let facts = offers(node, pc)?;
     if vm.spec.vcpus > XAPIC_VCPUS_MAX
         && !facts.qemu.kvm
         && facts.qemu.version < EMULATED_X2APIC_FROM
     {
-        return Err(format!(
-            "more than {XAPIC_VCPUS_MAX} vCPUs need KVM or QEMU {EMULATED_X2APIC_FROM}"
+        return Err(text!(
+            VcpusNeedX2apic,
+            xapic_vcpus_max = XAPIC_VCPUS_MAX,
+            emulated_x2apic_from = EMULATED_X2APIC_FROM
         ));
     }
     let Some(saved) = vm.resumed().and_then(|known| known.memory.as_ref()) else {
@@ -213,62 +165,41 @@ pub(crate) fn starts(level: u32, node: &Node, vm: &Vm) -> Result<(), String> {
                 .is_empty()
         || !saved.cpu.missing_on(&node.facts.cpu_features).is_empty()
     {
-        return Err(text!(
-            level,
-            "its QEMU or CPU cannot restore the snapshot's memory; revert with --disks-only"
-        )
-        .into());
+        return Err(text!(CannotRestoreMemory).into());
     }
     has(
-        level,
         facts,
-        text!(level, "CPU model"),
+        text!(CpuModel),
         &facts.cpus,
         saved.qemu_cpu.as_ref().filter(|_| !has_cpu),
     )
 }
 
 /// Whether a running machine can pass from one node's QEMU to another's.
-pub(crate) fn passes(level: u32, vm: &Vm, source: &Node, destination: &Node) -> Result<(), String> {
+pub(crate) fn passes(vm: &Vm, source: &Node, destination: &Node) -> Result<(), String> {
     let Some(pc) = vm.pc() else { return Ok(()) };
-    let there = offers_at(level, destination, pc)?;
+    let there = offers(destination, pc)?;
     if pc.vsock && source.id == destination.id {
-        return Err(
-            text!(
-                level,
-                "a vsock address can be used only once per host; migrate the VM with its disks to another node"
-            ).into(),
-        );
+        return Err(text!(VsockInUse).into());
     }
     // One that was taken from under its machines says nothing; the two monitors compare once more.
     let installed = source.facts.qemu.as_ref().map(|facts| facts.qemu);
     if let Some(running) = vm.replaced_qemu.or(installed) {
-        running.lets_go_at(level)?;
-        there.qemu.follows_at(level, running)?;
+        running.lets_go()?;
+        there.qemu.follows(running)?;
     }
     if provides_cpu(there, vm.qemu_cpu.as_ref(), &vm.qemu_cpu_extras) {
         return Ok(());
     }
     if let Some((host, model)) = CpuHost::of(there).zip(vm.qemu_cpu.as_ref()) {
         let lacks = host.lacks(model, &vm.qemu_cpu_extras).join(", ");
-        return Err(format!(
-            "its CPU lacks {lacks}, which the guest has used since it started; stop the VM and start it there"
-        ));
+        return Err(text!(GuestCpuUnmet, lacks));
     }
     let missing = vm.qemu_cpu_extras.missing_on(&there.hardware.cpu);
     if !missing.is_empty() {
-        return Err(format!(
-            "its CPU lacks {}, which the guest uses: update the microcode there, or stop the VM and start it there",
-            missing.join(", ")
-        ));
+        return Err(text!(CpuLacksFlags, flags = missing.join(", ")));
     }
-    has(
-        level,
-        there,
-        text!(level, "CPU model"),
-        &there.cpus,
-        vm.qemu_cpu.as_ref(),
-    )
+    has(there, text!(CpuModel), &there.cpus, vm.qemu_cpu.as_ref())
 }
 
 /// Whether a host can build the CPU that a start has recorded.
@@ -286,9 +217,7 @@ pub(crate) fn meets_baseline(settings: &Settings, node: &Node, vm: &Vm) -> Resul
     let lacks = unmet.unwrap_or_default().join(", ");
     match lacks.is_empty() {
         true => Ok(()),
-        false => Err(format!(
-            "it cannot provide {lacks}, which the CPU baseline needs; see: clusterctl cpu"
-        )),
+        false => Err(text!(CpuBaselineUnmet, lacks)),
     }
 }
 

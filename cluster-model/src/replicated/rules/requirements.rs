@@ -5,7 +5,7 @@
 use std::iter::{once, once_with};
 
 use crate::ids::{NodeId, VolumeId};
-use crate::replicated::level::{HARDWARE_REVISIONS, LEVELS};
+use crate::replicated::level::HARDWARE_REVISIONS;
 use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::rules::qemu;
@@ -17,10 +17,6 @@ use crate::replicated::text::text;
 /// # Errors
 /// [`Rejection::NodeUnfit`] with the reason.
 pub fn takes_machines(node: &Node) -> Result<(), Rejection> {
-    takes_machines_at(LEVELS.newest, node)
-}
-
-pub(super) fn takes_machines_at(level: u32, node: &Node) -> Result<(), Rejection> {
     let unfit = |reason: &str| {
         Err(Rejection::NodeUnfit {
             node: node.id,
@@ -28,19 +24,13 @@ pub(super) fn takes_machines_at(level: u32, node: &Node) -> Result<(), Rejection
         })
     };
     match (node.role, node.liveness, node.duty) {
-        (NodeRole::Witness, _, _) => unfit(text!(level, "it is a witness, which only votes")),
-        (_, Liveness::Joining, _) => unfit("it has not started yet"),
-        (_, Liveness::Lost, _) => unfit("it is lost; see: clusterctl why node"),
-        (_, Liveness::Quarantined, _) => unfit(text!(
-            level,
-            "it is quarantined after repeated losses; to release it: clusterctl node uncordon"
-        )),
-        (_, _, Duty::Draining) => unfit("it is being drained"),
-        (_, _, Duty::Leaving) => unfit("it is leaving the cluster"),
-        (_, _, Duty::Drained) => unfit(text!(
-            level,
-            "it is drained; to return it to service: clusterctl node uncordon"
-        )),
+        (NodeRole::Witness, _, _) => unfit(text!(UnfitWitness)),
+        (_, Liveness::Joining, _) => unfit(text!(UnfitJoining)),
+        (_, Liveness::Lost, _) => unfit(text!(UnfitLost)),
+        (_, Liveness::Quarantined, _) => unfit(text!(UnfitQuarantined)),
+        (_, _, Duty::Draining) => unfit(text!(UnfitDraining)),
+        (_, _, Duty::Leaving) => unfit(text!(UnfitLeaving)),
+        (_, _, Duty::Drained) => unfit(text!(UnfitDrained)),
         (_, Liveness::Up, Duty::Active) => Ok(()),
     }
 }
@@ -70,12 +60,7 @@ impl ClusterState {
 pub type Check = (&'static str, Result<(), Rejection>);
 
 /// Whether a running machine can pass from one node's hardware and software to another's.
-pub(super) fn passage(
-    level: u32,
-    vm: &Vm,
-    source: &Node,
-    destination: &Node,
-) -> impl Iterator<Item = Check> {
+pub(super) fn passage(vm: &Vm, source: &Node, destination: &Node) -> impl Iterator<Item = Check> {
     let (from, to) = (source.id, destination.id);
     let (ours, theirs) = (&source.facts, &destination.facts);
     let maker = move || {
@@ -116,7 +101,7 @@ pub(super) fn passage(
     };
     let guest = match vm.exported {
         true => Err(Rejection::Exported { vm: vm.id }),
-        false => qemu::passes(level, vm, source, destination).map_err(cannot_run(vm, destination)),
+        false => qemu::passes(vm, source, destination).map_err(cannot_run(vm, destination)),
     };
     once(("guest", guest))
         .chain(once_with(move || ("cpu maker", maker())))
@@ -140,7 +125,7 @@ pub fn on_networks(state: &ClusterState, nodes: &[NodeId]) -> Result<(), Rejecti
         let networks = &state.settings.migration_networks;
         Err(Rejection::NodeUnfit {
             node: *node,
-            reason: format!("it has no address on the migration networks ({networks})"),
+            reason: text!(OffMigrationNetworks, networks),
         })
     })
 }
@@ -150,7 +135,7 @@ pub fn on_networks(state: &ClusterState, nodes: &[NodeId]) -> Result<(), Rejecti
 /// # Errors
 /// [`Rejection::CpuDiffers`], [`Rejection::CpuLacks`] or [`Rejection::VersionsDiffer`].
 pub fn compatible(vm: &Vm, source: &Node, destination: &Node) -> Result<(), Rejection> {
-    passage(LEVELS.newest, vm, source, destination).try_for_each(|(_, result)| result)
+    passage(vm, source, destination).try_for_each(|(_, result)| result)
 }
 
 /// The checks of a node's hardware, software, storage and networks, evaluated lazily.
@@ -166,11 +151,11 @@ pub(crate) fn requirements(
             return Ok(());
         }
         let disks = vm.disks.iter().map(|disk| disk.size_bytes);
-        limits::check_spec_at(state.level, &vm.spec, disks).map_err(Rejection::from)
+        limits::check_spec(&vm.spec, disks).map_err(Rejection::from)
     };
     let needs_kvm = state.level >= HARDWARE_REVISIONS && vm.pc().is_none() && !vm.exported;
     let no_kvm = (needs_kvm && !node.facts.kvm).then(|| {
-        let why = "it has no /dev/kvm, which the built-in VMM needs".to_owned();
+        let why = text!(BuiltInNeedsKvm).to_owned();
         ("kvm", Err(cannot_run(vm, node)(why)))
     });
     let emulates = state.lacks_kvm(node).then(|| {
@@ -178,13 +163,12 @@ pub(crate) fn requirements(
             "kvm",
             Err(Rejection::NodeUnfit {
                 node: node.id,
-                reason: "it does not use KVM, but the cluster does; see: clusterctl node check"
-                    .into(),
+                reason: text!(UnfitWithoutKvm).into(),
             }),
         )
     });
     let hypervisor = move |_| {
-        let starts = qemu::starts(state.level, node, vm);
+        let starts = qemu::starts(node, vm);
         let starts = starts.and_then(|()| qemu::meets_baseline(&state.settings, node, vm));
         ("qemu", starts.map_err(cannot_run(vm, node)))
     };

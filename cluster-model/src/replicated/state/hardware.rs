@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::cpu_catalog::CpuCatalog;
+use crate::replicated::text::text;
 
 /// A version of the QEMU command line. Any change that a guest can observe needs a new revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -88,7 +89,7 @@ impl CpuExtras {
     /// Lists what a guest with these properties would miss on `host`.
     pub fn missing_on(&self, host: &CpuExtras) -> Vec<String> {
         let bits = (self.phys_bits > host.phys_bits)
-            .then(|| format!("{} physical address bits", self.phys_bits));
+            .then(|| text!(AddressBits, phys_bits = self.phys_bits));
         let flags = self.flags.difference(&host.flags).cloned();
         flags.chain(bits).collect()
     }

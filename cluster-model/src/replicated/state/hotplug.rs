@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::disks::Disk;
 use super::pc::Bus;
 use crate::ids::LogIndex;
+use crate::replicated::text::text;
 
 /// A disk or NIC of a QEMU guest, by its slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -21,8 +22,8 @@ pub enum Device {
 impl fmt::Display for Device {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Device::Disk(slot) => write!(f, "the disk in slot {slot}"),
-            Device::Nic(slot) => write!(f, "the NIC in slot {slot}"),
+            Device::Disk(slot) => f.write_str(&text!(DiskInSlot, slot)),
+            Device::Nic(slot) => f.write_str(&text!(NicInSlot, slot)),
         }
     }
 }

@@ -3,6 +3,7 @@
 use super::remotes::{Birth, Share, VolumeOwner};
 use super::{ClusterState, Vm};
 use crate::ids::{Name, VmId, VolumeId};
+use crate::replicated::text::text;
 
 /// The digits of a cluster's ID that its file names begin with on a borrowed volume.
 const PREFIX_DIGITS: usize = 8;
@@ -69,28 +70,19 @@ impl ClusterState {
         let remotes = &self.remotes;
         if let Some(import) = remotes.import_of(vm) {
             let cluster = remotes.label(&import.cluster);
-            return Some(format!(
-                "it is arriving from {cluster}; see: clusterctl migration show m-{}",
-                vm.0
-            ));
+            return Some(text!(LockedArriving, cluster, id = vm.0));
         }
         if remotes.unconfirmed.contains_key(&vm) {
             let asked = remotes.peers.iter().filter(|(_, peer)| peer.must_ask);
             let names: Vec<&str> = asked.map(|(name, _)| name.as_str()).collect();
-            return Some(format!(
-                "the cluster was recovered, and {} has yet to confirm that the VM has not moved there; see: clusterctl remote list",
-                names.join(", ")
-            ));
+            return Some(text!(LockedUnconfirmed, clusters = names.join(", ")));
         }
         if remotes.exports.is_empty() {
             return None;
         }
         let migration = self.open_migration(vm)?;
         let cluster = remotes.label(&migration.remote.as_ref()?.cluster);
-        Some(format!(
-            "it is moving to {cluster}; wait, or: clusterctl migration cancel {}",
-            migration.id
-        ))
+        Some(text!(LockedLeaving, cluster, migration = migration.id))
     }
 
     /// The names of the rules and of the backup schedules that apply to a VM.

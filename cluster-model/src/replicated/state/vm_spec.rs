@@ -19,6 +19,7 @@ use crate::ownership::fencing::Unfenced;
 use crate::replicated::event::Event;
 use crate::replicated::rules::cpu::{CpuFeatures, CpuModel};
 use crate::replicated::settings::{HotGuest, Transport};
+use crate::replicated::text::text;
 
 /// A network interface of a machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -254,7 +255,9 @@ impl VmChange {
         let fields = fields.as_object().into_iter().flatten();
         let changed = fields.filter(|(_, value)| !value.is_null());
         let words: Vec<String> = changed
-            .map(|(field, value)| format!("{field} {}", value.to_string().trim_matches('"')))
+            .map(|(field, value)| {
+                text!(FieldSet, field, value = value.to_string().trim_matches('"'))
+            })
             .collect();
         words.join(", ")
     }
@@ -350,6 +353,7 @@ pub struct Vm {
     /// When its monitor ended by itself, the last few times (`at_ms`), for holding a machine that cannot live.
     pub crashes: Vec<u64>,
     /// Why it is not started again although it should run.
+    /// Show it with [`crate::worded`].
     pub held: Option<String>,
     /// It is held since its host may still run it: see [`crate::ownership::fencing`].
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -7,6 +7,7 @@ use crate::replicated::state::remotes::Target;
 use crate::replicated::state::{
     ClusterState, Desired, Drain, MigrationCause, MigrationOptions, MigrationState, Vm,
 };
+use crate::replicated::text::worded;
 use crate::scheduling::moves::not_live;
 
 /// Queues the VMs that can leave, records failures, and ends the drain when the peer has acknowledged every move.
@@ -45,7 +46,7 @@ fn step(state: &ClusterState, drain: &Drain, target: &Target, vm: &Vm) -> Option
         MigrationState::Aborted { reason, .. }
             if known.vm == vm.id && known.cause == cause && known.id.0 > counted.0 =>
         {
-            Some(reason.clone())
+            Some(worded(reason))
         }
         _ => None,
     });

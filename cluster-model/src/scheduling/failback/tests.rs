@@ -86,7 +86,7 @@ fn said(world: &World, kind: &str) -> Vec<String> {
         .events
         .iter()
         .filter(|event| event.kind == kind)
-        .map(|event| event.detail.clone())
+        .map(|event| crate::worded(&event.detail))
         .collect()
 }
 

@@ -138,7 +138,8 @@ fn only_a_preemptible_vm_of_lower_priority_is_shut_down_and_it_returns() {
                 .state
                 .events
                 .iter()
-                .any(|event| event.kind == "vm.displaced" && event.detail.contains("tiny"))
+                .any(|event| event.kind == "vm.displaced"
+                    && crate::worded(&event.detail).contains("tiny"))
         );
         world.register(N2, crate::Incarnation(1), 1_000);
         world.settle();
@@ -181,7 +182,7 @@ fn a_later_vm_waits_until_an_earlier_one_is_ready_or_times_out() {
             .filter(|event| event.kind == "failover.done")
             .collect();
         assert!(
-            matches!(&done[..], [event] if event.detail.starts_with("failover of n1: 3 of 3 VMs restarted")),
+            matches!(&done[..], [event] if crate::worded(&event.detail).starts_with("failover of n1: 3 of 3 VMs restarted")),
             "{done:?}"
         );
     }

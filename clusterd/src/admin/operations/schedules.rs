@@ -1,7 +1,7 @@
 //! Defines and lists backup schedules.
 
 use cluster_model::operations::{OperationCommand, Schedule, ScheduleSpec};
-use cluster_model::{ClusterState, Name};
+use cluster_model::{ClusterState, Name, worded};
 use proto::admin::{
     self as wire, Done, ScheduleListReply, ScheduleListRequest, ScheduleResult, ScheduleSetRequest,
     ScheduleView,
@@ -49,7 +49,7 @@ fn view(
             ScheduleResult {
                 vm: vm.name.to_string(),
                 succeeded_at_ms: run.succeeded_at_ms,
-                error: run.error.unwrap_or_default(),
+                error: worded(&run.error.unwrap_or_default()),
                 overdue: overdue.contains(&vm.id),
             }
         });

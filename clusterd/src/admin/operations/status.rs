@@ -1,7 +1,9 @@
 //! Lists, watches and cancels operations. Migrations and drains appear among them.
 
 use cluster_model::operations::{Ending, Operation, OperationCommand, Repository, Task};
-use cluster_model::{Call, ClusterState, Drain, Migration, MigrationState, OperationId, Who};
+use cluster_model::{
+    Call, ClusterState, Drain, Migration, MigrationState, OperationId, Who, worded,
+};
 use proto::admin::{
     BackedUpDisk, ClientTransfer, MigrationCancelRequest, NodeUncordonRequest,
     OperationCancelRequest, OperationListReply, OperationListRequest, OperationView,
@@ -137,15 +139,15 @@ pub(super) fn view(state: &ClusterState, operation: &Operation) -> OperationView
         None if has_begun => "running",
         None => "queued",
         Some(Ending::Succeeded(summary)) => {
-            view.summary.clone_from(summary);
+            view.summary = worded(summary);
             "succeeded"
         }
         Some(Ending::Failed(failure)) => {
-            (view.error, view.error_code) = (failure.message.clone(), failure.code.clone());
+            (view.error, view.error_code) = (worded(&failure.message), failure.code.clone());
             "failed"
         }
         Some(Ending::Cancelled(reason)) => {
-            view.error.clone_from(reason);
+            view.error = worded(reason);
             "cancelled"
         }
     }
@@ -178,7 +180,7 @@ fn migration_view(state: &ClusterState, migration: &Migration) -> OperationView 
         },
         started_at_ms: migration.queued_at_ms,
         ended_at_ms: migration.ended_at_ms,
-        error: error.into(),
+        error: worded(error),
         error_code: error_code.into(),
         vm,
         ..OperationView::default()

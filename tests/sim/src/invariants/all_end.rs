@@ -82,7 +82,7 @@ pub fn check(world: &mut World) {
         if let Some(why) = &vm.held {
             return world.violate(
                 "every machine comes back",
-                format!("{} is held: {why}", vm.name),
+                format!("{} is held: {}", vm.name, cluster_model::worded(why)),
             );
         }
     }

@@ -9,6 +9,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{
     ClusterState, Desired, Disk, DiskSource, Image, Keeps, Leftover, OwnershipCause,
 };
+use crate::replicated::text::text;
 
 impl ClusterState {
     /// Returns `false` if the source has changed and the copy must be repeated.
@@ -20,7 +21,7 @@ impl ClusterState {
         content: Option<Sha256>,
     ) -> Result<bool, Rejection> {
         if !operation.files.iter().all(|file| file.complete) {
-            return refuse("a disk is incomplete");
+            return refuse(text!(DiskIncomplete));
         }
         match &operation.task {
             Task::Clone { target, .. } | Task::Restore { target, .. } => {
@@ -37,7 +38,7 @@ impl ClusterState {
                 let (Some(file), Some(through), Some(content)) =
                     (operation.files.first(), operation.runner, content)
                 else {
-                    return refuse("the image has no checksum");
+                    return refuse(text!(ImageLacksChecksum));
                 };
                 let image = Image {
                     kind: *kind,
@@ -62,7 +63,7 @@ impl ClusterState {
                 self.switch_to_copies(entry, operation, *vm, *to)?;
             }
             Task::Verify { .. } | Task::Prune { .. } | Task::Validate { .. } => {}
-            Task::Shutdown { .. } | Task::Apply { .. } => return refuse("it has no runner"),
+            Task::Shutdown { .. } | Task::Apply { .. } => return refuse(text!(NoRunner)),
         }
         self.update_operation(operation.id, |it| it.files.clear());
         Ok(true)

@@ -10,6 +10,7 @@ use crate::replicated::apply::Entry;
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::ClusterState;
+use crate::replicated::text::text;
 
 /// Tags keep the number small even in a large cluster.
 const SCHEDULES_MAX: usize = 100;
@@ -50,7 +51,7 @@ impl ClusterState {
                 "schedule.set"
             }
         };
-        let detail = format!("backup schedule {name}");
+        let detail = text!(ScheduleLabel, name);
         self.note(
             entry,
             Severity::Info,
@@ -66,7 +67,7 @@ impl ClusterState {
         let schedules = &self.operations.schedules;
         if schedules.len() >= SCHEDULES_MAX && !schedules.contains_key(name) {
             return Err(Rejection::TooLarge {
-                what: "backup schedules".into(),
+                what: text!(LimitSchedules).into(),
                 max: SCHEDULES_MAX as u64,
             });
         }
@@ -75,16 +76,16 @@ impl ClusterState {
             self.vm(*vm)?;
         }
         if spec.vms.is_empty() && spec.tags.is_empty() {
-            return refuse("a schedule needs VMs; use --vm or --tag");
+            return refuse(text!(ScheduleNeedsVms));
         }
         if spec.tags.len() > TAGS_MAX {
-            return refuse(format!("a schedule has at most {TAGS_MAX} tags"));
+            return refuse(text!(ScheduleTooManyTags, tags_max = TAGS_MAX));
         }
         if !INTERVAL_S.contains(&spec.every_s) {
-            return refuse("the interval must be between 10 seconds and 366 days");
+            return refuse(text!(InvalidInterval));
         }
         match spec.retention == Retention::default() {
-            true => refuse("a schedule must keep some backups; use --keep-daily, for example"),
+            true => refuse(text!(ScheduleKeepsNothing)),
             false => Ok(()),
         }
     }
@@ -99,7 +100,7 @@ impl ClusterState {
         let schedule = schedule.ok_or_else(|| unknown("schedule", name))?;
         let (volume, at_ms) = (schedule.spec.volume, entry.at_ms);
         if !schedule.is_due(vm, at_ms) || self.backup_writer(&self.vm(vm)?.name, volume).is_some() {
-            return refuse("the backup is not due");
+            return refuse(text!(BackupNotDue));
         }
         let task = Task::Backup {
             vm,
@@ -120,7 +121,7 @@ impl ClusterState {
             }),
             Err(rejection) => {
                 let error = clipped(&rejection.to_string());
-                let detail = format!("backup {} (schedule {name}): {error}", self.vm_label(vm));
+                let detail = text!(ScheduledBackupFailed, vm = self.vm_label(vm), name, error);
                 self.update_run(name, vm, |run| run.error = Some(error));
                 let objects = vec![Object::Vm(vm)];
                 self.note(

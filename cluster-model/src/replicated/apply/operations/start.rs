@@ -12,6 +12,7 @@ use crate::replicated::state::{
     ClusterState, Definition, Desired, DiskSource, Keeps, LEFTOVERS_MAX, PowerAction,
     SnapshotChange, Vm, Volume,
 };
+use crate::replicated::text::text;
 
 /// The longest client key, backup name or URL, in bytes.
 const TEXT_BYTES_MAX: usize = 1_024;
@@ -31,7 +32,7 @@ impl ClusterState {
         resume: bool,
     ) -> Result<OperationId, Rejection> {
         if client_key.is_some_and(|key| key.len() > TEXT_BYTES_MAX) {
-            return refuse("the client key is too long");
+            return refuse(text!(ClientKeyTooLong));
         }
         let actor = entry.maker();
         let is_same = |it: &&Operation| {
@@ -44,7 +45,7 @@ impl ClusterState {
         match earlier {
             Some(earlier) if resume => Ok(earlier),
             Some(earlier) => self.atomically(|state| {
-                let reason = "replaced by a new run of the same command".to_owned();
+                let reason = text!(OperationReplaced).to_owned();
                 state.end_operation(entry, earlier, Ending::Cancelled(reason));
                 state.start_operation(entry, task, client_key)
             }),
@@ -71,13 +72,13 @@ impl ClusterState {
     ) -> Result<OperationId, Rejection> {
         if self.open_operations().count() >= OPEN_MAX {
             return Err(Rejection::TooLarge {
-                what: "operations that are queued or running".into(),
+                what: text!(LimitOperations).into(),
                 max: OPEN_MAX as u64,
             });
         }
         if self.leftovers.len() >= LEFTOVERS_MAX {
             return Err(Rejection::TooLarge {
-                what: "files that wait to be deleted or taken".into(),
+                what: text!(LimitOperationFiles).into(),
                 max: LEFTOVERS_MAX as u64,
             });
         }
@@ -93,7 +94,7 @@ impl ClusterState {
                 self.check_target(entry.index, target)?;
                 let sizes = self.vm(*source)?.disks.iter().map(|disk| disk.size_bytes);
                 if !sizes.eq(target.disks.iter().map(|disk| disk.size_bytes)) {
-                    return refuse("the VM's disks have just changed; try again");
+                    return refuse(text!(DisksJustChanged));
                 }
                 operation.snapshot = Some(self.take_operation_snapshot(entry, *source, id)?);
             }
@@ -145,7 +146,7 @@ impl ClusterState {
             }
             Task::Shutdown { vm, timeout_s, .. } => {
                 if !(1..=SHUTDOWN_TIMEOUT_S_MAX).contains(timeout_s) {
-                    return refuse("the timeout must be between 1 second and 1 day");
+                    return refuse(text!(InvalidTimeout));
                 }
                 self.wish(entry, *vm, PowerAction::Shutdown)?;
                 operation.guest_started = self.vm(*vm)?.started;
@@ -167,7 +168,7 @@ impl ClusterState {
         }
         self.operations.records.insert(id, Arc::new(operation));
         if is_done {
-            self.end_operation(entry, id, Ending::Succeeded("created".into()));
+            self.end_operation(entry, id, Ending::Succeeded(text!(Created).into()));
         }
         Ok(id)
     }
@@ -259,7 +260,7 @@ impl ClusterState {
             let volume = volume.ok_or_else(|| unknown("volume", &disk.volume))?;
             volumes.push(self.file_volume(volume.id)?);
             if disk.source != DiskSource::Blank || !disk.path.is_empty() {
-                return refuse("the disks of a copy cannot name files or images");
+                return refuse(text!(CopyNamesFiles));
             }
         }
         let definition =
@@ -272,12 +273,12 @@ impl ClusterState {
         let (definition, volumes) = self.check_new_vm(index, target)?;
         let buses = definition.disks.iter().map(|disk| disk.bus);
         if !buses.eq(target.disks.iter().map(|disk| disk.bus)) {
-            return refuse("a copy needs all disks of the VM, with its NVRAM last");
+            return refuse(text!(CopyNeedsAllDisks));
         }
         let reaches_all = |node| volumes.iter().all(|volume| volume.reaches(node));
         match self.nodes.keys().copied().any(reaches_all) {
             true => Ok(()),
-            false => refuse("no node reaches the volumes of all disks; choose one with --volume"),
+            false => refuse(text!(NoNodeReachesCopy)),
         }
     }
 
@@ -285,19 +286,18 @@ impl ClusterState {
     pub(super) fn file_volume(&self, id: VolumeId) -> Result<&Volume, Rejection> {
         match self.volumes.get(&id) {
             None => Err(unknown("volume", id)),
-            Some(volume) if volume.is_device() => refuse(format!(
-                "{} is a block device and holds no files; choose another volume",
-                volume.name
-            )),
+            Some(volume) if volume.is_device() => {
+                refuse(text!(DeviceHoldsNoFiles, volume = volume.name))
+            }
             Some(volume) => Ok(volume),
         }
     }
 
     fn check_backup(&self, name: &str, from: Option<&Repository>) -> Result<(), Rejection> {
         match from {
-            _ if name.len() > TEXT_BYTES_MAX => refuse("the backup's name is too long"),
+            _ if name.len() > TEXT_BYTES_MAX => refuse(text!(BackupNameTooLong)),
             Some(Repository::Foreign { url, .. }) if url.len() > TEXT_BYTES_MAX => {
-                refuse("the URL is too long")
+                refuse(text!(UrlTooLong))
             }
             Some(Repository::Volume(volume)) => self.file_volume(*volume).map(drop),
             Some(Repository::Foreign { .. }) | None => Ok(()),
@@ -314,19 +314,17 @@ impl ClusterState {
     fn check_move(&self, vm: &Vm, to: VolumeId) -> Result<(), Rejection> {
         let (name, destination) = (&vm.name, self.file_volume(to)?);
         if vm.desired == Desired::Running {
-            return refuse(format!("{name} is not stopped"));
+            return refuse(text!(VmNotStopped, name));
         }
         if vm.unfenced.is_some() || vm.unheard.is_some() {
-            return refuse(format!(
-                "another host may have written the disks of {name}; start it once, then move them"
-            ));
+            return refuse(text!(MoveUnverifiedDisks, name));
         }
         self.check_sizes(vm)?;
         for disk in &vm.disks {
             self.file_volume(disk.volume)?;
         }
         match vm.disks.iter().all(|disk| disk.volume == to) {
-            true => refuse(format!("{name} has no disk outside {}", destination.name)),
+            true => refuse(text!(NoDiskToMove, name, destination = destination.name)),
             false => Ok(()),
         }
     }
@@ -355,7 +353,5 @@ impl ClusterState {
 }
 
 fn busy<T>(subject: &Name, other: OperationId) -> Result<T, Rejection> {
-    refuse(format!(
-        "{other} is still working on {subject}; wait for it (clusterctl operation wait {other}) or cancel it (clusterctl operation cancel {other})"
-    ))
+    refuse(text!(OperationBusy, other, subject))
 }

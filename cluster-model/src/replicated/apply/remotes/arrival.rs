@@ -18,6 +18,7 @@ use crate::replicated::state::remotes::Allowance;
 use crate::replicated::state::{
     ClusterState, Definition, Desired, Key, Node, NodeRole, PowerRequests, Vm,
 };
+use crate::replicated::text::text;
 
 /// The refusals of this many nodes are reported.
 const REFUSALS_MAX: usize = 4;
@@ -53,22 +54,21 @@ impl ClusterState {
     ) -> Result<Arrival, Rejection> {
         let peer = self.paired(cluster)?;
         if peer.receipt(offer.key).is_some() {
-            return refuse("this move has already ended");
+            return refuse(text!(MoveEnded));
         }
         if peer.allowance.volumes.is_empty() {
             let name = self.remotes.label(cluster);
-            return refuse(format!(
-                "it accepts no VMs from this cluster; to allow them, run there: clusterctl remote set {name} --volume VOLUME"
-            ));
+            return refuse(text!(RemoteAcceptsNoVms, name));
         }
         if offer.level > self.level {
-            return refuse(format!(
-                "it is at format level {}, below the source's {}; upgrade it first",
-                self.level, offer.level
+            return refuse(text!(
+                RemoteLevelTooLow,
+                level = self.level,
+                source_level = offer.level
             ));
         }
         if peer.must_ask {
-            return super::busy("it was recovered, and has yet to confirm its VMs with the source");
+            return super::busy(text!(RemoteUnconfirmed));
         }
         let importer = Importer {
             state: self,
@@ -82,7 +82,7 @@ impl ClusterState {
             (Some(node), _) => vec![self.node(node)?],
             (None, Some(name)) => match self.node_named(name) {
                 Some(node) => vec![node],
-                None => return refuse(format!("it has no node {name}")),
+                None => return refuse(text!(RemoteLacksNode, name)),
             },
             (None, None) => (self
                 .nodes
@@ -105,7 +105,7 @@ impl ClusterState {
                 Err(rejection) => {
                     let why = (rejection.in_words(self))
                         .replace(&vm.id.to_string(), vm.name.as_str())
-                        .replace(&self.node_label(NodeId::REMOTE), "the source");
+                        .replace(&self.node_label(NodeId::REMOTE), text!(TheSource));
                     if !refusals.contains(&why) && refusals.len() < REFUSALS_MAX {
                         refusals.push(why);
                     }
@@ -122,10 +122,10 @@ impl Importer<'_> {
         let (state, offer, id) = (self.state, self.offer, VmId(self.index.0));
         let name = offer.target.name.as_ref().unwrap_or(&offer.name);
         let Some(uuid) = offer.spec.uuid.filter(|_| self.is_well_formed()) else {
-            return refuse("the description of the VM is invalid");
+            return refuse(text!(InvalidOffer));
         };
         if let Some(other) = state.vms.with(Key::uuid(uuid)).find(|vm| vm.uuid() == uuid) {
-            let problem = format!("its VM {} has the same UUID, {uuid}", other.name);
+            let problem = text!(RemoteUuidTaken, other = other.name, uuid);
             // An aborted attempt remains until its decision arrives.
             return match state.remotes.import_of(other.id) {
                 Some(_) => super::busy(problem),
@@ -133,10 +133,10 @@ impl Importer<'_> {
             };
         }
         if state.vm_named(name).is_some() {
-            return refuse(format!("{} with --new-name", name_taken("VM", name)));
+            return refuse(text!(RemoteNameTaken, problem = name_taken("VM", name)));
         }
         if state.vms.len() >= VMS_MAX {
-            return refuse("it has the maximum number of VMs");
+            return refuse(text!(RemoteFull));
         }
         let floor = state.token_last.max(offer.last_token).max(offer.token);
         state.check_foreign_token(floor)?;
@@ -172,13 +172,9 @@ impl Importer<'_> {
         };
         self.check_vsock(&vm)?;
         let (rules, schedules) = state.policies_of(&vm);
-        let rules = rules.iter().map(|name| format!("rule {name}"));
-        let policies = rules.chain(
-            schedules
-                .iter()
-                .map(|name| format!("backup schedule {name}")),
-        );
-        mappings.extend(policies.map(|policy| format!("the destination's {policy} applies")));
+        let rules = rules.iter().map(|name| text!(RuleLabel, name));
+        let policies = rules.chain(schedules.iter().map(|name| text!(ScheduleLabel, name)));
+        mappings.extend(policies.map(|policy| text!(RemotePolicyApplies, policy)));
         Ok((vm, mappings, warnings))
     }
 
@@ -206,7 +202,7 @@ impl Importer<'_> {
             .values()
             .filter(|other| has_vsock(vm) && has_vsock(other));
         match others.find(|other| state.birth_of(other.id).vm == address) {
-            Some(other) => refuse(format!("its VM {} has the same vsock address", other.name)),
+            Some(other) => refuse(text!(RemoteVsockTaken, other = other.name)),
             None => Ok(()),
         }
     }
@@ -232,19 +228,17 @@ impl Importer<'_> {
         let present = self.state.received_from(cluster);
         let present: Vec<_> = present.map(|vm| size(&mut vm.specs(), &vm.disks)).collect();
         let quotas = [
-            ("MiB of memory", allowance.memory_mib),
-            ("vCPUs", allowance.vcpus),
+            (text!(QuotaMemory), allowance.memory_mib),
+            (text!(QuotaVcpus), allowance.vcpus),
             (
-                "MiB of storage",
+                text!(QuotaStorage),
                 allowance.storage_bytes.map(|bytes| bytes >> 20),
             ),
         ];
         for (at, (what, max)) in quotas.into_iter().enumerate() {
             let (used, needed): (u64, u64) = (present.iter().map(|it| it[at]).sum(), needed[at]);
             if let Some(max) = max.filter(|max| used.saturating_add(needed) > *max) {
-                return refuse(format!(
-                    "it allows this cluster's VMs {max} {what}; they have {used}, and this one needs {needed}"
-                ));
+                return refuse(text!(QuotaExceeded, max, what, used, needed));
             }
         }
         Ok(())
@@ -253,11 +247,11 @@ impl Importer<'_> {
     fn on_node(&self, vm: &Vm, node: &Node) -> Result<Arrival, Rejection> {
         let (state, source) = (self.state, &self.offer.node);
         if release_of(source) > release_of(node) {
-            return refuse(format!(
-                "{} runs Baton {}, which is older than the source's {}; upgrade it first",
-                node.name,
-                node.facts.version,
-                super::printable(&source.facts.version)
+            return refuse(text!(
+                RemoteNodeTooOld,
+                node = node.name,
+                version = node.facts.version,
+                source_version = super::printable(&source.facts.version)
             ));
         }
         let arrival = self.with_files(vm.clone(), node)?;

@@ -17,6 +17,7 @@ use crate::replicated::state::{
     ClusterState, Desired, Keeps, Key, Leftover, Liveness, Migration, MigrationCause,
     MigrationOptions, MigrationState, NodeRole, OwnershipCause, Vm,
 };
+use crate::replicated::text::text;
 
 /// Moves that are queued, active or unacknowledged. A committed one holds its VM's record.
 const EXPORTS_MAX: usize = 4_096;
@@ -31,43 +32,33 @@ impl ClusterState {
     pub fn may_export(&self, vm: &Vm, target: &Target) -> Result<NodeId, Rejection> {
         let name = &vm.name;
         if self.paired(&target.cluster)?.must_ask || self.remotes.unconfirmed.contains_key(&vm.id) {
-            return refuse(
-                "the cluster was recovered, and not every remote has answered yet; see: clusterctl remote list",
-            );
+            return refuse(text!(RemotesUnconfirmed));
         }
         if self.remotes.import_of(vm.id).is_some() {
-            return busy(format!("{name} is still arriving"));
+            return busy(text!(StillArriving, name));
         }
         if target.volumes.len().max(target.networks.len()) > MAPPINGS_MAX
             || !(target.networks.iter()).all(|(from, to)| is_plain(from) && is_plain(to))
         {
-            return refuse("a move can have 256 mappings of each kind, of 256 bytes each");
+            return refuse(text!(TooManyMappings));
         }
         if vm.exported {
             return Err(Rejection::Exported { vm: vm.id });
         }
         if vm.unfenced.is_some() || vm.unheard.is_some() {
-            return refuse(format!(
-                "another host may have written the disks of {name}; start it once first"
-            ));
+            return refuse(text!(ExportUnverifiedDisks, name));
         }
         let is_device = |volume| self.volumes.get(&volume).is_some_and(|it| it.is_device());
         if let Some(disk) = vm.disks.iter().find(|disk| is_device(disk.volume)) {
             let device = self.volume_label(disk.volume);
-            return refuse(format!(
-                "{name} uses the block device {device}, which cannot leave the cluster"
-            ));
+            return refuse(text!(DeviceCannotLeave, name, device));
         }
         if vm.disks.iter().any(|disk| disk.image.is_some()) {
-            return refuse(format!(
-                "a disk of {name} has not been created from its image yet; start it once first"
-            ));
+            return refuse(text!(DiskNotFilled, name));
         }
         let wanted = vm.wanted();
         if wanted.disks != vm.disks || wanted.spec.nics != vm.spec.nics {
-            return refuse(format!(
-                "{name} has pending changes of disks or NICs; wait until they are hot-plugged, or restart it"
-            ));
+            return refuse(text!(DeviceChangesPending, name));
         }
         self.check_sizes(vm)?;
         self.check_at_rest(vm)?;
@@ -80,7 +71,7 @@ impl ClusterState {
         });
         match vm.ownership.owner.or(readers.next().map(|node| node.id)) {
             Some(node) => Ok(node),
-            None => refuse(format!("no online node can reach all disks of {name}")),
+            None => refuse(text!(NoOnlineNodeReachesDisks, name)),
         }
     }
 
@@ -89,23 +80,23 @@ impl ClusterState {
         let is_running = vm.ownership.owner.is_some();
         let mut snapshots = vm.snapshots.iter().filter(|it| it.keeps == Keeps::Contents);
         let doing = if !is_running && vm.desired == Desired::Running {
-            return refuse(format!("{} is waiting to start; stop it first", vm.name));
+            return refuse(text!(WaitingToStart, vm = vm.name));
         } else if is_running && (vm.desired == Desired::Stopped || vm.leaves) {
-            "stopping"
+            text!(BusyStopping)
         } else if is_running && !vm.ownership.activated {
-            "starting"
+            text!(BusyStarting)
         } else if vm.remainder.is_some() {
-            "finishing a post-copy migration"
+            text!(BusyPostCopy)
         } else if vm.hotplug.attaching.is_some() || (is_running && vm.growth().is_some()) {
-            "changing its devices"
+            text!(BusyHotplug)
         } else if snapshots.any(|it| it.deleted || !it.taken || (is_running && !it.is_made())) {
-            "taking or deleting a snapshot"
+            text!(BusySnapshot)
         } else if self.open_operations().any(|it| it.task.vm() == Some(vm.id)) {
-            "in use by an operation"
+            text!(BusyOperation)
         } else {
             return Ok(());
         };
-        busy(format!("{} is {doing}; try again afterwards", vm.name))
+        busy(text!(VmBusy, vm = vm.name, doing))
     }
 
     pub(super) fn open_export(
@@ -126,7 +117,7 @@ impl ClusterState {
         let from = self.may_export(vm, target)?;
         if self.remotes.exports.len() >= EXPORTS_MAX {
             return Err(Rejection::TooLarge {
-                what: "unfinished moves to other clusters".into(),
+                what: text!(LimitRemoteMoves).into(),
                 max: EXPORTS_MAX as u64,
             });
         }
@@ -145,11 +136,11 @@ impl ClusterState {
             epoch: self.remotes.epoch,
             migration: MigrationId(entry.index.0),
         };
-        let detail = format!(
-            "{} {} → {}",
-            vm.name,
-            self.node_label(from),
-            self.remotes.label(&target.cluster)
+        let detail = text!(
+            MigrationQueued,
+            vm = vm.name,
+            from = self.node_label(from),
+            to = self.remotes.label(&target.cluster)
         );
         let migration = Migration {
             id: key.migration,
@@ -204,7 +195,7 @@ impl ClusterState {
         let migration = self.migration(id)?;
         let export = self.remotes.exports.get(&id);
         let Some(export) = export.filter(|_| migration.state == MigrationState::Queued) else {
-            return Err(wrong_state(self.level, migration, "it cannot start"));
+            return Err(wrong_state(migration, text!(CannotStart)));
         };
         self.migration_slot(migration.from, true)?;
         if let Err(rejection) = self.check_prepared(migration, export, prepared) {
@@ -232,9 +223,13 @@ impl ClusterState {
             }
         }
         let [vm, from, to] = self.migration_labels(self.migration(id)?);
-        let detail = format!(
-            "{vm} {from} ({}) → {to} ({})",
-            prepared.expects, prepared.reserved
+        let detail = text!(
+            ExportStarted,
+            vm,
+            from,
+            expects = prepared.expects,
+            to,
+            reserved = prepared.reserved
         );
         self.note_move(entry, id, Severity::Info, "migration.started", detail);
         Ok(Outcome::Token(prepared.reserved))
@@ -249,7 +244,7 @@ impl ClusterState {
         let vm = self.vm(migration.vm)?;
         self.may_export(vm, &export.target)?;
         if vm.ownership.token != prepared.expects {
-            return refuse("the VM's fencing token changed while the move was being prepared");
+            return refuse(text!(TokenChangedDuringMove));
         }
         self.check_foreign_token(prepared.reserved)?;
         let stays = |volume| !prepared.copied.contains(&volume);
@@ -265,7 +260,7 @@ impl ClusterState {
                 .all(|file| !stays(file.volume) || self.is_shared(file.volume));
         match is_valid {
             true => Ok(()),
-            false => refuse("the destination's answer is invalid"),
+            false => refuse(text!(InvalidAnswer)),
         }
     }
 
@@ -289,7 +284,7 @@ impl ClusterState {
         };
         let (vm, [name, from, to]) = (migration.vm, self.migration_labels(migration));
         if reserved != token || self.vm(vm)?.ownership.token != expects {
-            self.end_migration_aborted(entry, id, "the fencing tokens do not match");
+            self.end_migration_aborted(entry, id, text!(TokensDiffer));
             return Ok(Outcome::Nothing);
         }
         self.change_owner(entry, vm, None, OwnershipCause::Release, true)?;
@@ -310,8 +305,7 @@ impl ClusterState {
             migration.state = MigrationState::CutOver { at, expects, token };
             migration.ended_at_ms = entry.at_ms;
         }
-        let detail =
-            format!("{name} and all its leases moved from {from} ({expects}) to {to} ({token})");
+        let detail = text!(ExportCommitted, name, from, expects, to, token);
         self.note_move(entry, id, Severity::Info, "migration.cut-over", detail);
         Ok(Outcome::Token(token))
     }
@@ -367,22 +361,16 @@ impl ClusterState {
         }
         let uuid = vm.uuid();
         if let Some(other) = self.vms.with(Key::uuid(uuid)).find(|it| it.uuid() == uuid) {
-            return refuse(format!(
-                "the VM has already returned, as {}; use --discard",
-                other.name
-            ));
+            return refuse(text!(AlreadyReturned, other = other.name));
         }
         if vm
             .files()
             .any(|file| !self.volumes.contains_key(&file.volume))
         {
-            return refuse(format!("a volume of {} has been removed", vm.name));
+            return refuse(text!(VolumeWasRemoved, vm = vm.name));
         }
         self.tokens_left(1)?;
-        let (vm_id, detail) = (
-            vm.id,
-            format!("{} is back in this cluster: {reason}", vm.name),
-        );
+        let (vm_id, detail) = (vm.id, text!(TakenBack, vm = vm.name, reason));
         self.remotes.exports.remove(&id);
         self.remotes
             .origins

@@ -13,6 +13,7 @@ use crate::replicated::state::{
     ClusterState, Desired, Migration, MigrationCause, MigrationOptions, MigrationState,
     OwnershipCause,
 };
+use crate::replicated::text::text;
 
 /// The receipts kept for each peer. They answer repeated requests, and a peer that was restored from a backup.
 const RECEIPTS_MAX: usize = 1_024;
@@ -30,11 +31,11 @@ impl ClusterState {
             return Ok(Outcome::Migration(id));
         }
         if !is_ticket(ticket) {
-            return refuse("the migration's ticket is malformed");
+            return refuse(text!(MalformedTicket));
         }
         // Arriving snapshots are numbered from 1, and must precede those that this log numbers. Each attempt adds an entry.
         if entry.index.0 <= offer.snapshots.len() as u64 {
-            return busy("the cluster's log is too short to number the VM's snapshots");
+            return busy(text!(LogTooShort));
         }
         self.migration_slot(node, false)?;
         let arrival = self.plan_arrival(entry.index, cluster, offer, Some(node))?;
@@ -97,7 +98,14 @@ impl ClusterState {
         self.migrations.insert(id, migration);
         self.remotes.imports.insert(id, import);
         self.remotes.origins.insert(vm, origin);
-        let detail = format!("{name} {from} ({}) → {to} ({reserved})", offer.token);
+        let detail = text!(
+            ImportStarted,
+            name,
+            from,
+            expects = offer.token,
+            to,
+            reserved
+        );
         self.note_move(entry, id, Severity::Info, "migration.started", detail);
         Ok(Outcome::Migration(id))
     }
@@ -113,7 +121,7 @@ impl ClusterState {
             (None, Decision::Aborted(_)) => None,
             (None, _) => return Ok(Outcome::Nothing),
             (Some((_, import)), Decision::Committed(token)) if *token != import.reserved => {
-                return refuse("the decision names another fencing token");
+                return refuse(text!(DecisionTokenDiffers));
             }
             (Some((id, _)), Decision::Committed(token)) => {
                 self.adopt(entry, id, *token)?;
@@ -124,7 +132,7 @@ impl ClusterState {
                 return Ok(Outcome::Nothing);
             }
             (Some((id, _)), Decision::Unknown) => {
-                self.discard(entry, id, "the source has no record of the move");
+                self.discard(entry, id, text!(SourceLacksMove));
                 None
             }
             (Some((id, _)), Decision::Aborted(reason)) => {
@@ -181,12 +189,10 @@ impl ClusterState {
             migration.ended_at_ms = entry.at_ms;
         }
         let (severity, restart) = match was_running && !resumes {
-            true => (Severity::Warn, "; its memory was lost, so it restarts"),
+            true => (Severity::Warn, text!(RestartsWithoutMemory)),
             false => (Severity::Info, ""),
         };
-        let detail = format!(
-            "{name} and all its leases moved from {from} ({expects}) to {to} ({token}){restart}"
-        );
+        let detail = text!(ImportCommitted, name, from, expects, to, token, restart);
         self.note_move(entry, id, severity, "migration.cut-over", detail);
         Ok(Outcome::Nothing)
     }

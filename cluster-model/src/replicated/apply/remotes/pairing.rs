@@ -13,6 +13,7 @@ use crate::replicated::state::ClusterState;
 use crate::replicated::state::remotes::{
     Allowance, ClusterIdentity, ExportState, Invitation, Peer, Share,
 };
+use crate::replicated::text::text;
 
 /// Peers, and also pairing tokens. The leader polls every peer.
 const PEERS_MAX: usize = 256;
@@ -41,7 +42,7 @@ fn check_identity(identity: &ClusterIdentity) -> Result<(), Rejection> {
         && identity.nodes.iter().all(|node| is_plain(&node.address));
     match is_valid {
         true => Ok(()),
-        false => refuse("the other cluster's description of itself is invalid"),
+        false => refuse(text!(InvalidIdentity)),
     }
 }
 
@@ -59,10 +60,10 @@ impl ClusterState {
         let named = self.remotes.peers.get(name).map(|peer| &*peer.identity.id);
         let known = cluster.and_then(|cluster| self.remotes.peer(cluster));
         if cluster == Some(self.cluster_id()) {
-            return refuse("a cluster cannot be paired with itself; run this on the other cluster");
+            return refuse(text!(PairWithItself));
         }
         if let Some((other, _)) = known.filter(|(other, _)| *other != name) {
-            return refuse(format!("that cluster is already paired as {other}"));
+            return refuse(text!(AlreadyPaired, other));
         }
         if cluster.is_some() && named.is_some() && named != cluster {
             return Err(name_taken("remote", name));
@@ -85,7 +86,7 @@ impl ClusterState {
         } = allowance;
         if volumes.len().max(networks.len()).max(directories.len()) > ALLOWED_MAX {
             return Err(Rejection::TooLarge {
-                what: "volumes, networks or directories of a remote".into(),
+                what: text!(LimitAllowance).into(),
                 max: ALLOWED_MAX as u64,
             });
         }
@@ -101,7 +102,7 @@ impl ClusterState {
         }
         match (directories.iter()).all(|path| path.starts_with('/') && is_plain(path)) {
             true => Ok(()),
-            false => refuse("a directory must be an absolute path of at most 256 bytes"),
+            false => refuse(text!(InvalidDirectory)),
         }
     }
 
@@ -117,7 +118,7 @@ impl ClusterState {
         let is_valid = |invitation: &Invitation| invitation.expires_at_ms > entry.at_ms;
         if invitations.values().filter(|it| is_valid(it)).count() >= PEERS_MAX {
             return Err(Rejection::TooLarge {
-                what: "pairing tokens".into(),
+                what: text!(LimitPairingTokens).into(),
                 max: PEERS_MAX as u64,
             });
         }
@@ -129,11 +130,7 @@ impl ClusterState {
             used_by: None,
         };
         invitations.insert(name.clone(), invitation);
-        self.note_peer(
-            entry,
-            "remote.invited",
-            format!("issued a pairing token for {name}"),
-        )
+        self.note_peer(entry, "remote.invited", text!(PairingTokenIssued, name))
     }
 
     /// Checks a pairing token that the cluster with this ID presents.
@@ -147,16 +144,14 @@ impl ClusterState {
         cluster: &str,
         now_ms: u64,
     ) -> Result<&Invitation, Rejection> {
-        let again = "issue another one there: clusterctl remote add NAME";
+        let again = text!(HintNewPairingToken);
         let invitation = self.remotes.invitations.get(name);
         match invitation.filter(|it| it.secret_hash.matches(secret_hash)) {
-            None => refuse(format!("the pairing token is unknown or revoked; {again}")),
+            None => refuse(text!(PairingTokenUnknown, again)),
             Some(it) if it.used_by.as_ref().is_some_and(|user| user != cluster) => {
-                refuse(format!("the pairing token has been used; {again}"))
+                refuse(text!(PairingTokenUsed, again))
             }
-            Some(it) if it.expires_at_ms <= now_ms => {
-                refuse(format!("the pairing token has expired; {again}"))
-            }
+            Some(it) if it.expires_at_ms <= now_ms => refuse(text!(PairingTokenExpired, again)),
             Some(invitation) => Ok(invitation),
         }
     }
@@ -202,7 +197,7 @@ impl ClusterState {
             peer.allowance = allowance.clone();
         }
         self.update_peer(identity)?;
-        let detail = format!("paired with {name} ({})", identity.id);
+        let detail = text!(Paired, name, id = identity.id);
         self.note_peer(entry, "remote.paired", detail)
     }
 
@@ -215,11 +210,7 @@ impl ClusterState {
         self.check_allowance(allowance)?;
         let peer = self.remotes.peers.get_mut(name);
         peer.ok_or_else(|| unknown(name))?.allowance = allowance.clone();
-        self.note_peer(
-            entry,
-            "remote.changed",
-            format!("changed what {name} may use"),
-        )
+        self.note_peer(entry, "remote.changed", text!(AllowanceChanged, name))
     }
 
     pub(super) fn update_peer(&mut self, identity: &ClusterIdentity) -> Applied {
@@ -247,7 +238,7 @@ impl ClusterState {
                 .invitations
                 .remove(name)
                 .ok_or_else(|| unknown(name))?;
-            let detail = format!("revoked the pairing token for {name}");
+            let detail = text!(PairingTokenRevoked, name);
             return self.note_peer(entry, "remote.removed", detail);
         };
         let (remotes, cluster) = (&self.remotes, &peer.identity.id);
@@ -262,26 +253,23 @@ impl ClusterState {
         let moves: Vec<_> =
             (exports.map(|(id, _)| *id).chain(imports.map(|(id, _)| *id))).collect();
         if !force && let Some(first) = moves.first() {
-            return refuse(format!(
-                "{first} with {name} is unfinished; wait for it, or add --force and then use: clusterctl migration resolve"
-            ));
+            return refuse(text!(RemoteHasMoves, first, name));
         }
         if !force && peer.must_ask {
-            return refuse(format!(
-                "{name} has not confirmed which VMs moved there before the recovery; if it is permanently gone, add --force"
-            ));
+            return refuse(text!(RemoteHasNotConfirmed, name));
         }
         let mut shares = remotes.shares.iter().filter(|(_, share)| match share {
             Share::Lent(borrowers) => borrowers.contains(cluster),
             Share::Borrowed(owner) => owner.cluster == *cluster,
         });
         if !force && let Some((volume, _)) = shares.next() {
-            return refuse(format!(
-                "volume {} is shared with {name}; end the sharing first, or add --force to leave it shared",
-                self.volume_label(*volume)
+            return refuse(text!(
+                RemoteSharesVolume,
+                volume = self.volume_label(*volume),
+                name
             ));
         }
-        let why = format!("the pairing with {name} was removed");
+        let why = text!(PairingRemoved, name);
         for id in moves {
             self.end_migration_aborted(entry, id, &why);
             match self.remotes.exports.get(&id).map(|export| &export.state) {
@@ -303,7 +291,7 @@ impl ClusterState {
     pub(super) fn paired(&self, cluster: &str) -> Result<&Peer, Rejection> {
         match self.remotes.peer(cluster) {
             Some((_, peer)) => Ok(peer),
-            None => refuse("the clusters are not paired; see: clusterctl remote list"),
+            None => refuse(text!(NotPaired)),
         }
     }
 

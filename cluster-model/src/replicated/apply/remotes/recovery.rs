@@ -6,12 +6,19 @@ use super::super::{Applied, Entry};
 use crate::ids::VmId;
 use crate::replicated::command::remote::{Decision, Received};
 use crate::replicated::event::{Object, Severity};
+use crate::replicated::level::{REMOTES, STORED_FACTS};
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::remotes::MoveKey;
 use crate::replicated::state::{ClusterState, Key};
+use crate::replicated::text::{store_at, text};
 
-/// Why a VM is held until every peer has answered.
-const UNCONFIRMED: &str = "the cluster was recovered, and the VM may have moved to a remote cluster that has not answered yet; see: clusterctl remote list";
+/// Whether a VM is held only until every peer has answered. The level may have been raised since the recovery.
+fn awaits_confirmation(held: &str) -> bool {
+    [REMOTES, STORED_FACTS].into_iter().any(|level| {
+        let _storing = store_at(level);
+        held == text!(HeldUntilConfirmed)
+    })
+}
 
 impl ClusterState {
     /// The first step of a recovery, while the VMs still have their old tokens.
@@ -40,7 +47,8 @@ impl ClusterState {
     pub(in super::super) fn hold_unconfirmed(&mut self) {
         for id in self.remotes.unconfirmed.keys() {
             if let Some(vm) = self.vms.get_mut(id) {
-                vm.held.get_or_insert_with(|| UNCONFIRMED.to_owned());
+                vm.held
+                    .get_or_insert_with(|| text!(HeldUntilConfirmed).to_owned());
             }
         }
         // Such a file may belong to a VM that is in another cluster by now.
@@ -89,10 +97,10 @@ impl ClusterState {
         let own = vm.disks.iter().filter(|disk| !self.is_shared(disk.volume));
         let own: Vec<_> = own.cloned().collect();
         self.keep_disks(entry, &vm, &own);
-        let detail = format!(
-            "{} had moved to {} before the recovery",
-            vm.name,
-            self.remotes.label(cluster)
+        let detail = text!(
+            MovedBeforeRecovery,
+            vm = vm.name,
+            cluster = self.remotes.label(cluster)
         );
         self.note(
             entry,
@@ -111,7 +119,7 @@ impl ClusterState {
         }
         for id in std::mem::take(&mut self.remotes.unconfirmed).into_keys() {
             if let Some(vm) = self.vms.get_mut(&id) {
-                vm.held.take_if(|held| held == UNCONFIRMED);
+                vm.held.take_if(|held| awaits_confirmation(held));
             }
         }
     }

@@ -10,6 +10,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::remotes::{Share, VolumeOwner};
 use crate::replicated::state::{ClusterState, FenceClass, Volume};
+use crate::replicated::text::text;
 
 impl ClusterState {
     pub(super) fn lend(
@@ -29,25 +30,24 @@ impl ClusterState {
             Some(Share::Lent(borrowers)) => borrowers.clone(),
             Some(Share::Borrowed(owner)) => {
                 let owner = self.remotes.label(&owner.cluster);
-                return refuse(format!(
-                    "{name} belongs to {owner}; change its sharing there"
-                ));
+                return refuse(text!(VolumeOfOtherCluster, name, owner));
             }
         };
         let detail = if is_lent {
             self.paired(cluster)?;
             if volume.fence != FenceClass::GidToken {
-                return refuse(format!(
-                    "{name} has fence class {}; only an NFS volume of class gid-token can be shared",
-                    volume.fence.as_str()
+                return refuse(text!(
+                    VolumeNotShareable,
+                    name,
+                    class = volume.fence.as_str()
                 ));
             }
             borrowers.insert(cluster.to_owned());
-            format!("{name} is shared with {peer}")
+            text!(SharingStarted, name, peer)
         } else if borrowers.remove(cluster) {
-            format!("{name} is no longer shared with {peer}")
+            text!(SharingEnded, name, peer)
         } else {
-            return refuse(format!("{name} is not shared with {peer}"));
+            return refuse(text!(NotShared, name, peer));
         };
         match borrowers.is_empty() {
             true => self.remotes.shares.remove(&id),
@@ -88,10 +88,7 @@ impl ClusterState {
     /// Refuses images and backups on a borrowed volume, because their file names are not unique among clusters.
     pub(in super::super) fn check_not_borrowed(&self, volume: VolumeId) -> Result<(), Rejection> {
         match self.is_borrowed(volume) {
-            true => refuse(format!(
-                "{} belongs to another cluster and can hold only disks; choose another volume",
-                self.volume_label(volume)
-            )),
+            true => refuse(text!(VolumeBorrowed, volume = self.volume_label(volume))),
             false => Ok(()),
         }
     }
@@ -99,10 +96,7 @@ impl ClusterState {
     /// Refuses to forget that a volume is lent, because the borrowers' files would then look like orphans.
     pub(in super::super) fn check_not_lent(&self, volume: VolumeId) -> Result<(), Rejection> {
         match self.is_shared(volume) && !self.is_borrowed(volume) {
-            true => refuse(format!(
-                "{} is shared with another cluster; end that first: clusterctl volume unshare",
-                self.volume_label(volume)
-            )),
+            true => refuse(text!(VolumeLent, volume = self.volume_label(volume))),
             false => Ok(()),
         }
     }

@@ -70,28 +70,14 @@ impl ClusterState {
         vm: VmId,
         name: &Name,
     ) -> Applied {
-        let level = self.level;
         let known = self.vm(vm)?;
         let owner = known.ownership.owner.filter(|_| known.ownership.activated);
         let owner = self.node(owner.ok_or(Rejection::NotRunning { vm })?)?;
         let (Some(_), Some(facts)) = (known.pc(), &owner.facts.qemu) else {
-            return bad(
-                "snapshot",
-                text!(
-                    level,
-                    "only VMs with firmware support memory snapshots; omit --memory"
-                ),
-            );
+            return bad("snapshot", text!(MemorySnapshotNeedsFirmware));
         };
         if self.open_migration(vm).is_some() || known.snapshots.iter().any(|other| !other.taken) {
-            return bad(
-                "snapshot",
-                text!(
-                    level,
-                    "{vm} is migrating, or another snapshot is in progress; try again later",
-                    vm = known.name
-                ),
-            );
+            return bad("snapshot", text!(MemorySnapshotBusy, vm = known.name));
         }
         let saved = SavedMemory {
             hardware: known.hardware(),
@@ -131,12 +117,7 @@ impl ClusterState {
         let missed = saving.filter(|id| kept.contains(id) && saved != saving);
         if let Some(snapshot) = known.snapshots.iter_mut().find(|it| Some(it.id) == missed) {
             snapshot.memory = None;
-            let detail = text!(
-                self.level,
-                "snapshot {snapshot} of {vm} contains only the disks: the memory was not saved",
-                snapshot = snapshot.name,
-                vm = known.name
-            );
+            let detail = text!(MemoryNotSaved, snapshot = snapshot.name, vm = known.name);
             self.note(
                 entry,
                 Severity::Warn,
@@ -149,16 +130,11 @@ impl ClusterState {
     }
 
     pub(super) fn resume(&mut self, entry: &mut Entry<'_>, vm: VmId, id: SnapshotId) -> Applied {
-        let level = self.level;
         let (known, snapshot) = (self.vm(vm)?, self.wanted_snapshot(vm, id)?);
         let Some(saved) = &snapshot.memory else {
             return bad(
                 "snapshot",
-                text!(
-                    level,
-                    "{snapshot} does not include memory",
-                    snapshot = snapshot.name
-                ),
+                text!(SnapshotLacksMemory, snapshot = snapshot.name),
             );
         };
         if known.exported {
@@ -166,8 +142,7 @@ impl ClusterState {
         }
         if saved.hardware != known.hardware() {
             let problem = text!(
-                level,
-                "the hardware of {vm} has changed since {snapshot} saved its memory; revert with --disks-only, or restore this hardware: {hardware}",
+                SnapshotHardwareChanged,
                 vm = known.name,
                 snapshot = snapshot.name,
                 hardware = saved.hardware

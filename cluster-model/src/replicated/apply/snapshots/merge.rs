@@ -8,6 +8,7 @@ use crate::replicated::level::SNAPSHOT_MERGES;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, MergeChange, MergeStage, OwnershipCause, Vm};
+use crate::replicated::text::text;
 
 impl Vm {
     fn set_merge_stage(&mut self, ids: &[SnapshotId], stage: &MergeStage) {
@@ -96,7 +97,7 @@ impl ClusterState {
             drop(files);
             let new = self.change_owner(entry, vm, owner, OwnershipCause::Rekey, true)?;
             let name = self.vm_label(vm);
-            let detail = format!("{name} takes token {new} to merge a deleted snapshot");
+            let detail = text!(RekeyedForMerge, name, new);
             let objects = vec![Object::Vm(vm)];
             self.note(
                 entry,
@@ -122,7 +123,7 @@ impl ClusterState {
         let is_moving = self.active_migration(vm).is_some();
         let known = self.vm_mut(vm)?;
         if known.ownership.token != token {
-            return Err(stale(known, format!("token {token}")));
+            return Err(stale(known, text!(TokenLabel, token)));
         }
         let mut unsealed = known.unsealed();
         unsealed.retain(|id| sealed.contains(id));

@@ -11,6 +11,7 @@ use crate::replicated::command::remote::OfferedVolume;
 use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{Disk, Keeps, Leftover, Node, Snapshot, Vm, Volume, own_file};
+use crate::replicated::text::text;
 use crate::storage::snapshots::{SNAPSHOTS_MAX, snapshot_file};
 
 /// The local volume for each offered one, and whether its files are copied.
@@ -21,7 +22,7 @@ impl Importer<'_> {
     pub(super) fn with_files(&self, vm: Vm, node: &Node) -> Result<Arrival, Rejection> {
         let offer = self.offer;
         if offer.disks.len() >= DiskId::EACH as usize || !self.has_valid_snapshots() {
-            return refuse("the description of the VM's disks or snapshots is invalid");
+            return refuse(text!(InvalidOfferedDisks));
         }
         let mut arrival = Arrival {
             node: node.id,
@@ -34,8 +35,17 @@ impl Importer<'_> {
         let mut volumes = Volumes::new();
         for (id, offered) in &offer.volumes {
             let (volume, is_copied) = self.map_volume(offered, node)?;
-            let how = if is_copied { "copied" } else { "shared" };
-            let mapping = format!("volume {} → {} ({how})", offered.name, volume.name);
+            let how = if is_copied {
+                text!(VolumeCopied)
+            } else {
+                text!(VolumeShared)
+            };
+            let mapping = text!(
+                VolumeMapped,
+                offered = offered.name,
+                volume = volume.name,
+                how
+            );
             arrival.mappings.push(mapping);
             arrival.copied.extend(is_copied.then_some(*id));
             volumes.insert(*id, (volume.id, is_copied));
@@ -66,7 +76,7 @@ impl Importer<'_> {
             .files()
             .all(|file| paths.insert((file.volume, &file.path)))
         {
-            return refuse("the VM names one file twice");
+            return refuse(text!(OfferRepeatsFile));
         }
         Ok(arrival)
     }
@@ -118,10 +128,7 @@ impl Importer<'_> {
         if let Some(wanted) = target.volumes.get(name).or(target.default_volume.as_ref()) {
             return match allowed.find(|volume| volume.name == *wanted) {
                 Some(volume) => Ok((volume, !is_same(volume))),
-                None => refuse(format!(
-                    "it does not allow volume {wanted}, only {}",
-                    names()
-                )),
+                None => refuse(text!(VolumeNotAllowed, wanted, allowed = names())),
             };
         }
         let best = allowed
@@ -137,18 +144,11 @@ impl Importer<'_> {
         match best {
             Some(volume) if is_same(volume) => Ok((volume, false)),
             Some(volume) if target.with_storage => Ok((volume, true)),
-            _ if !target.with_storage && state.volumes.values().any(is_same) => refuse(format!(
-                "it has added the shared volume {name}, but does not allow it on {}; run there: clusterctl remote set NAME --volume VOLUMES",
-                node.name
-            )),
-            Some(_) => refuse(format!(
-                "volume {name} is not among the shared volumes that it allows; to copy the disks, add --with-storage"
-            )),
-            None => refuse(format!(
-                "{} reaches none of the allowed volumes ({})",
-                node.name,
-                names()
-            )),
+            _ if !target.with_storage && state.volumes.values().any(is_same) => {
+                refuse(text!(VolumeNotAllowedOnNode, name, node = node.name))
+            }
+            Some(_) => refuse(text!(VolumeNeedsCopy, name)),
+            None => refuse(text!(NoAllowedVolume, node = node.name, allowed = names())),
         }
     }
 
@@ -176,10 +176,7 @@ impl Importer<'_> {
             ..offered.clone()
         };
         if self.offer.is_live && snapshot.memory_file().is_some_and(|file| !file.made) {
-            return refuse(format!(
-                "snapshot {} includes memory, which cannot be copied while the VM runs; stop the VM, or delete the snapshot",
-                snapshot.name
-            ));
+            return refuse(text!(CannotCopyMemorySnapshot, snapshot = snapshot.name));
         }
         Ok(snapshot)
     }
@@ -194,7 +191,7 @@ impl Importer<'_> {
     ) -> Result<Disk, Rejection> {
         let state = self.state;
         let Some(&(volume, is_copied)) = volumes.get(&offered.volume) else {
-            return refuse("the VM names a volume that the offer does not describe");
+            return refuse(text!(OfferLacksVolume));
         };
         let mut file = Disk {
             id,
@@ -218,11 +215,11 @@ impl Importer<'_> {
                 .leftovers
                 .contains_key(&Leftover::key(volume, &file.path));
         if !file_name_is_plain(&file.path) {
-            return refuse("the VM names a file outside its volume");
+            return refuse(text!(OfferedFileOutsideVolume));
         }
         if is_taken {
             let volume = state.volume_label(volume);
-            return refuse(format!("{} on {volume} is already in use there", file.path));
+            return refuse(text!(RemoteFileInUse, path = file.path, volume));
         }
         Ok(file)
     }

@@ -5,6 +5,7 @@ use super::Importer;
 use crate::ids::Name;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{Boot, ImageKind, NicSpec, VmSpec};
+use crate::replicated::text::text;
 
 impl Importer<'_> {
     pub(super) fn map_spec(
@@ -34,7 +35,7 @@ impl Importer<'_> {
             Boot::Disk(pc) => {
                 let mut map = |name: &Name, kind| {
                     let found = self.find_image(name, kind)?;
-                    mappings.push(format!("image {name} → {found}"));
+                    mappings.push(text!(ImageMapped, name, found));
                     Some(found.clone())
                 };
                 if let Some(name) = &pc.firmware_image {
@@ -45,9 +46,7 @@ impl Importer<'_> {
                     match map(&name, ImageKind::Iso) {
                         Some(found) => pc.cdroms.push(found),
                         None if self.offer.is_live => return lacks_image(&name),
-                        None => warnings.push(format!(
-                            "CD {name} is ejected, because the destination has no such image"
-                        )),
+                        None => warnings.push(text!(CdEjected, name)),
                     }
                 }
             }
@@ -71,14 +70,11 @@ impl Importer<'_> {
         if !self.allowance.networks.contains(&to) {
             let allowed: Vec<&str> = self.allowance.networks.iter().map(String::as_str).collect();
             return refuse(match allowed.is_empty() {
-                true => format!("it allows this cluster no network, and the VM uses {to}"),
-                false => format!(
-                    "it does not allow network {to}, only {}; choose one with --map-network {from}=NAME",
-                    allowed.join(", ")
-                ),
+                true => text!(NoNetworkAllowed, to),
+                false => text!(NetworkNotAllowed, to, allowed = allowed.join(", "), from),
             });
         }
-        Ok(format!("network {from} → {to}"))
+        Ok(text!(NetworkMapped, from, to))
     }
 
     /// An image with the same contents, preferably of the same name.
@@ -96,16 +92,11 @@ impl Importer<'_> {
         };
         match self.allowance.directories.iter().any(is_below) {
             true => Ok(()),
-            false => refuse(format!(
-                "the VM names the host file {}, which is outside the directories that this cluster may use there",
-                printable(path)
-            )),
+            false => refuse(text!(HostFileNotAllowed, path = printable(path))),
         }
     }
 }
 
 fn lacks_image<T>(name: &Name) -> Result<T, Rejection> {
-    refuse(format!(
-        "it has no image with the contents of {name}; import it there, or remove it from the VM"
-    ))
+    refuse(text!(RemoteLacksImage, name))
 }

@@ -57,7 +57,10 @@ fn what_people_ask_for_is_recorded_done_or_refused_and_once() {
             keep_disks: false,
         },
     );
-    assert!(record.refused.contains("there is no vm"), "{record:?}");
+    assert!(
+        crate::worded(&record.refused).contains("there is no vm"),
+        "{record:?}"
+    );
     let node = NodeId(2);
     assert_eq!(ask("", Command::RemoveNode { node }).object, "node/n2");
     let long = "é".repeat(5_000);

@@ -1,0 +1,127 @@
+//! Messages about nodes, settings, trust and recovery.
+
+messages! {
+    // cluster/quorum.rs
+    OnlyVoter "is the only voter; add another node first: clusterctl node add"
+    NeededForQuorum(down)
+        "is needed for quorum while {down} is down, and without quorum all VMs freeze; bring {down} back, or remove it first"
+    And " and "
+    KeepOnlyVoterOn(name) "keep {name} powered on: it is the only voter, and without quorum all VMs freeze"
+    KeepVoterOn(name, down)
+        "keep {name} powered on while {down} is down: its vote is needed, and without quorum all VMs freeze"
+    KeepOtherVoterOn(drained)
+        "power it off only while {drained} stays on: with both off the cluster loses quorum and all VMs freeze"
+
+    // migration/networks.rs
+    InvalidCidr(word) "`{word}` is not a network; use CIDR notation, such as 10.0.1.0/24 or fd00:1::/64"
+    TooManyNetworks(count, networks_max) "{count} networks; use at most {networks_max}"
+
+    // apply.rs
+    TokensLow(left) "only {left} of 2^30 fencing tokens remain; plan to move the VMs to a new cluster"
+    AnotherCluster "another cluster"
+
+    // apply/alerts.rs
+    AlertResolved(alert) "resolved: {alert}"
+
+    // apply/cluster.rs
+    ClusterCreated(name, node_name) "cluster {name} with its first node {node_name}"
+    NodeRunsVms(vms, name) "still runs {vms}; drain it first: clusterctl drain {name}"
+    NodeServesMemory(vm) "still serves memory to {vm} after a post-copy migration; wait until that has finished"
+    NodeHasMigrations "has migrations in progress; wait for them: clusterctl migration list"
+    LastNode "is the last node of the cluster"
+    NodeLeaving(name) "removing {name} from the cluster, starting with its vote"
+    NodeLeft(node) "{node} left the cluster"
+    VoterPolicy "keep an odd number of healthy voters, at most five, and replace lost ones"
+    VotersChanged(after) "voters: {after}"
+    NodeRebooted(name) "{name} rebooted"
+    AfterReboot ", after a host reboot"
+    AfterRebootWithVms(vms) ", after a host reboot that stopped {vms}"
+    NounVm "VM"
+    RebootPolicy "a host reboot stops all of its VMs, so each is placed again with a new fencing token"
+    FormerIncarnation "former life"
+    CurrentIncarnation "present life"
+    NodeUp(name, cpus, memory_mib, reboot) "{name} is up: {cpus} CPUs, {memory_mib} MiB{reboot}"
+    LevelRaised(to) "the cluster is now at level {to}; nodes can no longer be downgraded below it"
+    LimitAbsence "announced absence (ms)"
+    NodeNotUp "it is not up"
+    NodeAbsent(name, duration_ms) "clusterd on {name} is stopping for up to {duration_ms} ms; its VMs keep running"
+    NodeLostWithVms(name, vms) "{name} is lost with {vms}"
+    NodeQuarantined(name, recent)
+        "{name} was lost {recent} times within an hour and is quarantined; to release it: clusterctl node uncordon {name}"
+    NodeWasLost(name) "{name} was lost"
+    FailoverDisabled
+        "its node was lost and failover is disabled for this VM; to start it on another node: clusterctl vm start"
+    HeldAfterLoss(name, reason) "{name} is not restarted: {reason}"
+
+    // apply/fencing.rs
+    HostIsOff(says) "its host is off: {says}"
+    HostStillResponds "is not lost: it still responds, so its host is not powered off"
+    CanFailOver(vms) "; {vms} can now fail over"
+    HostConfirmedOff(name, says, machines) "the host of {name} is off: {says}{machines}"
+
+    // apply/networks.rs
+    WithVlan(vlan) ", VLAN {vlan}"
+    NetworkSet(name, bridge, vlan) "network {name} is bridge {bridge}{vlan}"
+    NetworkRemoved(name) "network {name} removed"
+    NetworkInUse(vm, name)
+        "{vm} is connected to {name}, and this change would move it to another network; disconnect it first (clusterctl vm set)"
+
+    // apply/recover.rs
+    ClusterWasRecovered "the cluster was recovered"
+    SnapshotsDiscarded(snapshots) "; discarded {snapshots} that may be inconsistent"
+    Recovered(summary, vms, token, void)
+        "{summary}; resetting the ownership of {vms}, with fencing tokens above t{token}{void}"
+    RecoveryKeepsCopies(id, vm)
+        "the recovery keeps the copies that {id} made of the disks of {vm}, because they may be the newest ones; see: clusterctl volume files"
+
+    // apply/settings.rs
+    SettingChanged(setting, change) "{setting}: {change}"
+    RequestedByAdministrator "requested by an administrator"
+    DefaultValue "usual"
+    ValueChanged(before, value) "{before} → {value}"
+
+    // apply/trust.rs
+    AuthorityNeedsOneRoot "a new authority must have exactly one root"
+    AuthorityCreated(fingerprint) "certificate authority created with the root {fingerprint}"
+    LimitJoinTokens "join tokens (revoke some: clusterctl join-tokens list)"
+    JoinTokenCreated(id, node, role) "join token {id} created for {node} as {role}"
+    JoinTokenRevoked(id, node) "join token {id} for {node} revoked"
+    LimitAddress "address (bytes)"
+    LimitMembership "nodes, because their names and addresses are too long in total"
+    NodeJoined(name, address, role, id) "{name} joined at {address} as {role} with join token {id}"
+    LimitTokenTags "tags of a token"
+    LimitAccessTokens "access tokens (revoke some: clusterctl token list)"
+    AccessTokenCreated(id, user, role, scope) "access token {id} created for {user} with role {role}, for {scope}"
+    ScopeAll "everything"
+    ScopeTags(tags) "VMs tagged {tags}"
+    AccessTokenRevoked(id, user) "access token {id} of {user} revoked"
+    NoTrustedRoot
+        "one root must already be trusted, or the nodes would reject the change; add the new root alongside the old one first"
+    RootCertificateChanged "the certificate of an existing root cannot change"
+    RotationNeedsGeneration "without a new generation, the only allowed change is to add a second root"
+    SecondRootTrusted "a second root is trusted"
+    IssuingCaRotated(generation) "issuing CA generation {generation} now signs certificates"
+    WrongGeneration "the new issuing CA must have the next generation number; see: clusterctl cluster ca show"
+    RootRetired(fingerprint) "the root {fingerprint} is no longer trusted"
+    LimitCertificate "certificate (bytes)"
+    LimitTrustedClusters "trusted clusters (remove some: clusterctl cluster trust list)"
+    ClusterTrusted(name, fingerprint) "cluster {name} is now trusted, with the root {fingerprint}"
+    ClusterDistrusted(name) "cluster {name} is no longer trusted"
+    NumberOf(what) "the number of {what}"
+    InvalidRoots "it must have one root or two different roots"
+    LimitSealedKey "sealed key (bytes)"
+
+    // settings.rs
+    InvalidSetting(setting, value, must) "{setting} = {value} is invalid: must be {must}"
+    FreezeRange "at least three heartbeats (so that one lost packet freezes no VM) and at most 600000"
+    LostRange(lost_min, margin_ms_min)
+        "{lost_min} (freeze_ms plus 20 %, and at least {margin_ms_min} ms more) to 900000"
+    MigrationLimitRange "1 to 64, or 0 for a limit based on the link speed"
+    SettleRange(settle_ms_min, settle_ms_max)
+        "{settle_ms_min} to {settle_ms_max}, because a lost owner's writes can arrive up to a second late"
+    BackupIntervalRange "0 (never) to 8760"
+    VolumeNameOrEmpty "a volume name, or empty"
+    NetworksOrEmpty(wrong) "a comma-separated list of networks, or empty ({wrong})"
+    Range(least, most) "{least} to {most}"
+    AtLeastOne "at least 1"
+}

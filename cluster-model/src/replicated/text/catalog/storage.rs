@@ -1,0 +1,122 @@
+//! Messages about volumes, disks, images and snapshots.
+
+messages! {
+    // apply/certification.rs
+    LimitSettleTime "volume's settle time (ms)"
+    VolumeCertified(volume, class, former_class, settle_ms, settled_ms)
+        "{volume} has fence class {class} (was {former_class}) and a settle time of {settle_ms} ms (was {settled_ms} ms)"
+
+    // apply/disk_resize.rs
+    NoSuchDisk(name, number) "{name} has no disk {number}"
+    ResizeNvram(number, name) "disk {number} of {name} is its NVRAM, which cannot be resized"
+    ResizeReadOnly(number, name) "disk {number} of {name} is read-only; stop the VM to resize it"
+    ResizeSmaller(number, name, has) "disk {number} of {name} already has {has} bytes; disks can only grow"
+    ResizeDevice(number, name) "disk {number} of {name} is a block device, which Baton cannot resize"
+    ResizeWithSnapshots(name, snapshot)
+        "cannot resize a disk while {name} has snapshots; delete them first, including {snapshot}"
+    ResizeWhileMigrating(name) "{name} is migrating; try again when the migration has finished"
+    DiskResized(number, name, has, size_bytes) "disk {number} of {name}, from {has} to {size_bytes} bytes"
+    VmIsMigrating "the VM is migrating"
+
+    // apply/disk_sizes.rs
+    HintReachVolume "try again when a node reaches the volume: clusterctl volume list"
+    HintStartOrFinalize "start the VM once, or run: clusterctl cluster upgrade finalize"
+    SizeUnchecked(path, volume, next_step)
+        "the size of {path} on {volume} has not been checked since the cluster was recovered; {next_step}"
+    GrewAfterRecovery(path, vm, size_bytes, real)
+        "{path} of {vm} grew after the recovered state was written, from {size_bytes} to {real} bytes"
+
+    // apply/exports.rs
+    ExportWhileRunning "the VM is set to run; stop it first"
+    ExportWithoutDisks "the VM has no disks"
+    ExportRequested(name) "export of the disks of {name} requested"
+
+    // apply/files.rs
+    InvalidFileName(path) "`{path}` is not a valid disk file name"
+    FileIsDisk(path, name, vm) "{path} on {name} is a disk of {vm}"
+    FileIsImage(path, name, image) "{path} on {name} is the image {image}; use: clusterctl image delete"
+    FileBeingWritten(path, name, operation)
+        "{path} on {name} is being written by operation {operation}; to stop it: clusterctl operation cancel {operation}"
+    FileMayBeForeign(name, path) "{name} is shared, so {path} may belong to another cluster"
+    FileMayBeGone(path, name) "{path} on {name} is being deleted and may no longer exist"
+    LimitUnusedFiles "files that belong to no VM"
+    FileKept "is kept and can be attached to a VM"
+    FileToBeDeleted "will be deleted"
+    FileLeft(path, name, words) "{path} on {name} {words}"
+    FileDeleted(path, volume, owner) "{path} on {volume} (belonged to {owner})"
+    FilesLeftOnVolume(files) "; unused files left on the volume: {files}"
+    FileBeingDeleted(path, volume) "{path} on {volume} is being deleted"
+    FileSizeDiffers(path, volume, actual, requested) "{path} on {volume} has {actual} bytes, not {requested}"
+    FileNotKept(path, volume) "{path} is not a kept file on {volume}; see: clusterctl volume files {volume}"
+
+    // apply/images.rs
+    LimitImages "images in the cluster"
+    ImageOnDevice(volume) "{volume} is a block device and cannot hold files"
+    InvalidImageSize(size_bytes, min, max, sector_bytes)
+        "{size_bytes} bytes; use {min} to {max}, a multiple of {sector_bytes}"
+    FirmwareTooLarge(size_bytes, firmware_bytes_max) "{size_bytes} bytes; firmware is limited to {firmware_bytes_max}"
+    ImageOnVolume(name, volume) "image {name} on {volume}"
+    ImageNeededByDisk(vm, name)
+        "the disks of {vm} have not been created from {name} yet; start or delete that VM first"
+    ImageInUse(vm, name) "{vm} uses {name} as a CD or as firmware; eject it first: clusterctl vm set {vm} --eject"
+    UnknownDiskImage(name)
+        "there is no image `{name}` (see: clusterctl image list); for a file on the nodes, use its absolute path"
+    ImageBeingImported(name) "image {name} is still being imported"
+    ImageLargerThanDisk(name, size_bytes, disk_bytes)
+        "image {name} has {size_bytes} bytes, more than the disk's {disk_bytes}"
+
+    // apply/snapshots.rs
+    LimitSnapshotChain "snapshots of a machine, with deleted ones that older ones need"
+    LimitTrackers "change trackers of a VM"
+    LimitTemporarySnapshots "backups and clones of a VM in progress"
+    LimitSnapshots "snapshots of a VM"
+    LimitUnmergedSnapshots "snapshots of a VM, including deleted ones that wait for their merge"
+    LimitFilesToDelete "files that wait to be deleted"
+    SnapshotNameTaken(vm, name) "{vm} already has a snapshot named {name}; choose another name"
+    SnapshotWithoutDisks(vm) "{vm} has no disks, or a disk that has not been created yet; start it once first"
+    SnapshotOfDevice(vm, device)
+        "{vm} uses the block device {device}, which does not support snapshots; take one on the storage system instead"
+    SnapshotWhileMoving(vm) "the disks of {vm} are being migrated; try again when the migration has finished"
+    SnapshotWhileReverting(vm) "{vm} has a pending revert to an earlier snapshot; start it first"
+    SnapshotWhileResizing(vm) "{vm} has a pending disk resize; if it is stopped, start it first"
+    SnapshotTaken(name, vm) "snapshot {name} of {vm}"
+    SnapshotNeededByRevert(vm, name) "{vm} has a pending revert to {name}; start it first"
+    SnapshotDeleted(name, vm_name) "snapshot {name} of {vm_name}"
+    RevertToTracker(name) "{name} only tracks changed blocks and cannot be reverted to"
+    RevertsAtNextStart "will revert to it at the next start"
+    RevertUnneeded "has not changed since it was taken"
+    RevertRequested(name, vm, when) "snapshot {name}: {vm} {when}"
+    RevertCancelled(vm) "the pending revert of {vm} was cancelled"
+    TokenLabel(token) "token {token}"
+    SnapshotFilesDeferred "the VM is migrating; its snapshot files are created afterwards"
+    Reverted(vm, name) "the disks of {vm} were reverted to {name}"
+    HeldAfterPartialRevert(vm)
+        "a snapshot revert was pending when the cluster was recovered, so the disks may be partly reverted; restore the VM from a backup, or start it anyway (clusterctl vm start {vm})"
+
+    // apply/snapshots/memory.rs
+    MemorySnapshotNeedsFirmware "only VMs with firmware support memory snapshots; omit --memory"
+    MemorySnapshotBusy(vm) "{vm} is migrating, or another snapshot is in progress; try again later"
+    MemoryNotSaved(snapshot, vm) "snapshot {snapshot} of {vm} contains only the disks: the memory was not saved"
+    SnapshotLacksMemory(snapshot) "{snapshot} does not include memory"
+    SnapshotHardwareChanged(vm, snapshot, hardware)
+        "the hardware of {vm} has changed since {snapshot} saved its memory; revert with --disks-only, or restore this hardware: {hardware}"
+
+    // apply/snapshots/merge.rs
+    RekeyedForMerge(name, new) "{name} takes token {new} to merge a deleted snapshot"
+
+    // apply/volumes.rs
+    VolumeReattached(volume) "{volume} was reattached with its disks"
+    StorageTaken(name, url) "volume `{name}` already uses this storage ({url})"
+    LimitVolumeUrl "volume address (bytes)"
+    LimitVolumeCa "volume's certificate authority (bytes)"
+    VolumeAdded(volume, url, class, tls) "{volume} at {url}, fence class {class}{tls}"
+    TlsRequired ", TLS required"
+    RelayIsSameNode "must be another node"
+    VolumeNotRelayable "has no server that another node could relay to"
+    InvalidRelayTicket "is not 32 bytes in hexadecimal"
+    RelayLacksPath "has no direct path to the volume"
+    Redirected(node_name, volume, relay) "{node_name} reaches {volume} through {relay}"
+    RedirectEnded(node_name, volume) "{node_name} reaches {volume} directly again"
+    ImageLabel(name) "image {name}"
+    BackupVolumeRemoved "; cluster backups are no longer written to it"
+}
