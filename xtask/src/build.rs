@@ -91,7 +91,7 @@ pub fn kvm() -> anyhow::Result<()> {
 /// What all builds have in common. Whatever is built, the features of what it depends on are those of the whole
 /// workspace *with its tests*, so that nothing is built a second time with fewer of them: cargo takes the tests' own
 /// dependencies into account as soon as an example, of which there are none, is among what is asked for.
-const SAME_FEATURES: [&str; 2] = ["--workspace", "--examples"];
+pub const SAME_FEATURES: [&str; 2] = ["--workspace", "--examples"];
 
 /// How a program is built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

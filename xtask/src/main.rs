@@ -1,6 +1,7 @@
 //! Baton's own chores. `cargo xtask demo` and `cargo xtask test` are the two that everybody needs.
 
 mod acceptance;
+mod api;
 mod bench;
 mod build;
 mod circles;
@@ -60,6 +61,8 @@ enum Chore {
     /// Check what ARCHITECTURE.md says of the sources: which crate depends on which, where prost types are named and
     /// where connections are made, how tests say that they were skipped, and which suites may be tried again.
     Layers,
+    /// Check that the libraries keep the Rust API of the recorded releases, and list added fields and variants.
+    Api(api::ApiArgs),
     /// Build, check and test the web console, the REST API, monitoring and the Ansible collection.
     Web {
         /// The task.
@@ -158,6 +161,7 @@ fn main() -> anyhow::Result<ExitCode> {
             .and_then(|()| edges::run())
             .and_then(|()| circles::run())
             .and_then(|()| retries::allowed().map(drop)),
+        Chore::Api(args) => api::run(&args),
         Chore::Web { task } => web::run(&task),
         Chore::Bench(args) => bench::run(&args),
         Chore::Sim { args } => bench::sim(&args),

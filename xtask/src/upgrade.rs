@@ -32,22 +32,24 @@ pub fn run(args: &ReleaseArgs) -> anyhow::Result<()> {
 /// Records the compatibility fixtures of the release.
 pub fn record(args: &ReleaseArgs) -> anyhow::Result<()> {
     let release = args.release()?;
-    let fixture = build::root().join(RELEASES).join(&release);
-    ensure!(
-        fixture.is_dir(),
-        "{RELEASES}/{release} has no scripts; see {RELEASES}/README.md"
-    );
-    let descriptors = fixture.join("api.binpb");
+    let descriptors = fixture(&release)?.join("api.binpb");
     ensure!(
         !descriptors.exists(),
         "{release} is already recorded; to record it again, delete {}",
         descriptors.display()
     );
+    let contracts = source(&release)?.join("proto/proto");
+    let mut files = Vec::new();
+    for entry in fs::read_dir(&contracts)? {
+        files.push(entry?.file_name());
+    }
+    files.retain(|name| name.to_string_lossy().ends_with(".proto"));
+    files.sort();
     let compiled = Command::new("protoc")
         .arg("-o")
         .arg(descriptors)
-        .args(["admin.proto", "broker.proto", "monitor.proto", "peer.proto"])
-        .current_dir(source(&release)?.join("proto/proto"))
+        .args(files)
+        .current_dir(contracts)
         .status()
         .context("cannot run protoc; install protobuf-compiler")?;
     ensure!(compiled.success(), "protoc failed");
@@ -62,9 +64,8 @@ pub fn record(args: &ReleaseArgs) -> anyhow::Result<()> {
 
 impl ReleaseArgs {
     fn release(&self) -> anyhow::Result<String> {
-        let index = fs::read_to_string(build::root().join(RELEASES).join("index.txt"))?;
-        let release = self.release.as_deref().or(index.lines().next_back());
-        Ok(release.context("no release is listed")?.to_owned())
+        let release = self.release.clone().or(releases()?.pop());
+        release.context("no release is listed")
     }
 
     fn programs(&self) -> anyhow::Result<PathBuf> {
@@ -78,7 +79,27 @@ impl ReleaseArgs {
     }
 }
 
-fn source(release: &str) -> anyhow::Result<PathBuf> {
+/// The recorded releases, oldest first.
+pub fn releases() -> anyhow::Result<Vec<String>> {
+    let index = fs::read_to_string(build::root().join(RELEASES).join("index.txt"))?;
+    let names = index
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'));
+    Ok(names.map(str::to_owned).collect())
+}
+
+/// The directory with a release's fixtures.
+pub fn fixture(release: &str) -> anyhow::Result<PathBuf> {
+    let fixture = build::root().join(RELEASES).join(release);
+    ensure!(
+        fixture.is_dir(),
+        "{RELEASES}/{release} does not exist; see {RELEASES}/README.md"
+    );
+    Ok(fixture)
+}
+
+/// Checks out the release's source code, and returns its directory.
+pub fn source(release: &str) -> anyhow::Result<PathBuf> {
     let folder = build::target_dir().join(format!("release-{release}"));
     if !folder.exists() {
         git::checkout(release, &folder.display().to_string())
