@@ -331,7 +331,12 @@ impl Context {
 
 /// Parses the command line, does it, and says how it went: see [`exit`].
 pub fn main() -> ExitCode {
-    let matches = match Args::command().try_get_matches() {
+    main_with_version(env!("CARGO_PKG_VERSION"))
+}
+
+/// Runs like [`main`], with `version` as the text that follows the program's name in `--version`.
+pub fn main_with_version(version: &'static str) -> ExitCode {
+    let matches = match Args::command().version(version).try_get_matches() {
         Ok(matches) => matches,
         Err(error) => return usage_error(&error),
     };
@@ -355,7 +360,7 @@ pub fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let outcome = runtime.block_on(run(args, output));
+    let outcome = runtime.block_on(run(args, output, version));
     for warning in client::take_warnings() {
         match output {
             Format::Json => {
@@ -444,7 +449,7 @@ fn given(args: &Args) -> Result<Given, CliError> {
     })
 }
 
-async fn run(args: Args, output: Format) -> Result<ExitCode, CliError> {
+async fn run(args: Args, output: Format, version: &str) -> Result<ExitCode, CliError> {
     let context = Context {
         // A malformed token must not prevent `explain E-TOKEN`.
         given: match args.command {
@@ -498,7 +503,7 @@ async fn run(args: Args, output: Format) -> Result<ExitCode, CliError> {
         }
         Command::Man { folder } => man(&folder).map(|()| ExitCode::SUCCESS),
         Command::Version => {
-            output::text(format!("clusterctl {}", env!("CARGO_PKG_VERSION")))?;
+            output::text(format!("clusterctl {version}"))?;
             Ok(ExitCode::SUCCESS)
         }
     }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 use cluster_model::counted;
 use clusterd::config::{Action, Cli, Config, DEFAULT_FILE};
 use clusterd::host::watchdog::holder;
@@ -21,7 +21,7 @@ const EXIT_CONFIG: u8 = 78;
 
 fn main() -> ExitCode {
     proto::core_dump::rule_out();
-    let cli = Cli::parse().with_default_file(Path::new(DEFAULT_FILE));
+    let cli = parse_arguments().with_default_file(Path::new(DEFAULT_FILE));
     // The holder needs no threads, and must start even if the configuration file has become invalid.
     let Some(Action::HoldWatchdog { device, .. }) = &cli.action else {
         return configured(cli);
@@ -33,6 +33,11 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn parse_arguments() -> Cli {
+    let command = Cli::command().version(build_version::version!());
+    Cli::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit())
 }
 
 /// Loads the configuration and runs the daemon or a subcommand.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use storage_broker::daemon;
 use storage_broker::export::{self, STRANGER_UID};
 use storage_disk::dialer::Dialer;
@@ -23,7 +23,7 @@ const LOG_FORMAT: &str = "BATON_LOG_FORMAT";
 
 /// Manage the volumes, disks and storage fencing of a Baton node.
 #[derive(Debug, Parser)]
-#[command(name = "storage-broker", version)]
+#[command(name = "storage-broker")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -114,7 +114,7 @@ async fn main() -> ExitCode {
     } else {
         log.fmt_fields(escape::LogFields).init();
     }
-    match run(Cli::parse().command).await {
+    match run(parse_arguments().command).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Each error names its cause itself.
@@ -122,6 +122,11 @@ async fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn parse_arguments() -> Cli {
+    let command = Cli::command().version(build_version::version!());
+    Cli::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit())
 }
 
 async fn run(command: Command) -> anyhow::Result<()> {

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches, Parser};
 use tokio::signal::unix::{SignalKind, signal};
 use vmm::builtin;
 use vmm::builtin::accelerator::Accelerator;
@@ -31,7 +31,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Run one VM for `clusterd`, with the built-in VMM or QEMU.
 #[derive(Debug, Parser)]
-#[command(version, arg_required_else_help = true)]
+#[command(arg_required_else_help = true)]
 struct Cli {
     /// Print the CPU features that this host can offer to guests, and exit.
     #[arg(long, exclusive = true)]
@@ -79,7 +79,7 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     confine::close_inherited();
-    let cli = Cli::parse();
+    let cli = parse_arguments();
     if let [program, accelerator, cpu @ ..] = &cli.qemu_probe[..] {
         let cpu = cpu
             .first()
@@ -141,6 +141,11 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn parse_arguments() -> Cli {
+    let command = Cli::command().version(build_version::version!());
+    Cli::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit())
 }
 
 fn pass_tap(config: &str, control: &str, nic: &str) -> anyhow::Result<()> {

@@ -200,3 +200,19 @@ fn breaking_changes_are_detected_and_hidden_aliases_are_not() -> anyhow::Result<
     );
     Ok(())
 }
+
+#[test]
+fn every_program_prints_its_number_commit_and_levels() -> anyhow::Result<()> {
+    let (number, levels) = (env!("CARGO_PKG_VERSION"), cluster_model::LEVELS);
+    for name in ["clusterctl", "clusterd", "storage-broker", "vmm"] {
+        let mut program = Command::new(Programs::current()?.0.join(name));
+        let printed = String::from_utf8(program.arg("--version").output()?.stdout)?;
+        let start = format!("{name} {number} (commit ");
+        let end = format!(", levels {}-{})\n", levels.oldest, levels.newest);
+        ensure!(
+            printed.starts_with(&start) && printed.ends_with(&end),
+            "{printed}"
+        );
+    }
+    Ok(())
+}
