@@ -72,6 +72,17 @@ pub(super) fn judge_probe(failures: Result<Vec<String>, String>) -> Finding {
         Ok(failures) if failures.is_empty() => {
             Finding::ok(NAME, "QEMU starts with the hardware of every guest profile")
         }
+        Ok(failures)
+            if failures
+                .iter()
+                .all(|failure| failure.replace('-', "").contains("HyperV")) =>
+        {
+            Finding::warning(
+                NAME,
+                failures.join("; "),
+                "for Windows guests, use a kernel whose KVM supports Hyper-V enlightenments (CONFIG_KVM_HYPERV)",
+            )
+        }
         Ok(failures) => Finding::failed(
             NAME,
             failures.join("; "),
