@@ -30,6 +30,8 @@ class Guest(Shell):
     def __init__(self, host: Host) -> None:
         super().__init__("the guest", host.wait_for("the guest's shell", lambda: connect(ADDRESS)))
         self._host = host
+        # After a pause, Baton sets the time through the guest agent, which would hide a kvmclock that went back.
+        self.run("for pid in $(pidof qemu-ga); do kill -KILL $pid; done")
         self.run(f"worker pause {IDLE_PAUSE_MS}; [ -f /run/random ] || head -c 1000000 /dev/urandom >/run/random")
         self._checksum = self.run("md5sum /run/random")
         self.last = self._sample()

@@ -179,6 +179,8 @@ def validate(vm: Vm) -> None:
 STEPS: dict[str, Callable[[Vm], None]] = {
     "bios": bios,
     "cpu": cpu,
+    "panic": panic,
+    "validate": validate,
     "tcp": partial(transport, "tcp"),
     "freeze": freeze,
     "compression": partial(transport, "compression"),
@@ -190,7 +192,5 @@ STEPS: dict[str, Callable[[Vm], None]] = {
     "reset": reset,
     "drain": drain,
     "failover": failover,
-    "panic": panic,
-    "validate": validate,
     "uefi": uefi,
 }
