@@ -106,6 +106,11 @@ impl RequestGate {
         }
     }
 
+    /// Whether no request is waiting for storage, and no drain is under way.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.requests.try_write().is_ok()
+    }
+
     fn keep_shut(&self, shut: Option<OwnedRwLockWriteGuard<()>>) {
         *self.shut.lock().unwrap_or_else(PoisonError::into_inner) = shut;
     }

@@ -71,3 +71,13 @@ async fn the_failure_of_an_acknowledged_write_fails_the_next_flush() {
     queue.spawn((0..BLOCK, room), async { Err(DiskError::Closed) });
     assert_eq!(queue.settled(0..u64::MAX).await, Err(DiskError::Closed));
 }
+
+#[tokio::test]
+async fn the_gate_is_not_idle_while_a_request_waits_for_storage() {
+    let gate = RequestGate::default();
+    gate.allow();
+    let request = gate.admitted_owned().await;
+    assert!(!gate.is_idle());
+    drop(request);
+    assert!(gate.is_idle());
+}

@@ -7,6 +7,7 @@ use cluster_model::replicated::state::Device;
 use migration_core::HostError;
 use monitor_core::hypervisor::{Disk, WatchedDisk};
 use serde_json::json;
+use storage_disk::disk::DiskState;
 use tokio_util::sync::CancellationToken;
 
 use super::exports;
@@ -55,6 +56,12 @@ impl Disks {
 
     fn lock(&self) -> MutexGuard<'_, Vec<Drive>> {
         self.drives.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the guest cannot be waiting for storage. A disk whose request hangs may still report that it is ready.
+    pub(super) fn are_idle(&self) -> bool {
+        let is_ready = |drive: &Drive| drive.disk.watch().borrow().state == DiskState::Ready;
+        self.gate.is_idle() && self.lock().iter().all(is_ready)
     }
 
     /// Maps all disks.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use migration_core::HostError;
-use monitor_core::hypervisor::{Disk, DiskState, HypervisorReport};
+use monitor_core::hypervisor::HypervisorReport;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
@@ -106,11 +106,8 @@ impl GuestServices {
     async fn agent_can_answer(&self) -> bool {
         let is_migrating = *self.guest.sends.borrow()
             || self.guest.passage.borrow().status.starts_with("postcopy");
-        let disks_ready = self
-            .disks
-            .each(|drive| drive.disk.watch().borrow().state == DiskState::Ready);
         !is_migrating
-            && !disks_ready.contains(&false)
+            && self.disks.are_idle()
             && !self.wanted_frozen.load(Ordering::SeqCst)
             && self.has_agent().await
     }
