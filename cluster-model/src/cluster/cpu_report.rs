@@ -67,6 +67,9 @@ pub enum CpuChoiceError {
     /// A flag adds a feature that only a model can supply.
     #[error("the CPU feature {0} cannot be added to {1}; choose a model that has it")]
     NeedsModel(String, String),
+    /// A flag removes a feature that QEMU needs for other parts of its group.
+    #[error("the CPU feature {0} cannot be removed by itself; remove {1} instead")]
+    Inseparable(String, &'static str),
     /// A node lacks a part of a baseline.
     #[error(
         "{0} cannot provide {1}; choose a model that `clusterctl cpu --models` lists, or remove features with -FEATURE"
@@ -281,6 +284,16 @@ pub fn check_cpu_flags(
     model: Option<&str>,
     flags: &CpuFlags,
 ) -> Result<(), CpuChoiceError> {
+    for feature in flags.signed(false) {
+        let group = match feature {
+            "vmx-ept" | "vmx-vpid" | "vmx-vmfunc" | "vmx-secondary-ctls" => "vmx",
+            "avx10-128" | "avx10-256" | "avx10-512" => "avx10",
+            _ => continue,
+        };
+        if flags.0.get(group) != Some(&false) {
+            return Err(CpuChoiceError::Inseparable(feature.to_owned(), group));
+        }
+    }
     let catalogs = || members(state).map(|(_, host)| host.catalog);
     let is_unknown =
         |feature: &&String| catalogs().all(|catalog| catalog.index_of(feature).is_none());

@@ -51,8 +51,17 @@ pub(crate) fn at_start<'f>(
     owners: impl Iterator<Item = &'f Node>,
 ) -> Option<GuestCpu<'f>> {
     let host = CpuHost::of_node(node)?;
+    let request = CpuRequest::of_vm(settings, vm, host)?;
     let owners = owners.filter(|other| other.facts.cpu_vendor == node.facts.cpu_vendor);
-    CpuRequest::of_vm(settings, vm, host)?.resolve(host, owners.filter_map(CpuHost::of_node))
+    let owners: Vec<&QemuFacts> = owners
+        .filter_map(|other| other.facts.qemu.as_deref())
+        .collect();
+    // A node that has been down since the upgrade to level 4 has no catalog, and only a plain model is known to fit it.
+    let is_unknown = |facts: &&QemuFacts| facts.qemu.kvm && facts.hardware.cpu_catalog.is_none();
+    if request.baseline.is_some() && !request.is_customized() && owners.iter().any(is_unknown) {
+        return None;
+    }
+    request.resolve(host, owners.into_iter().filter_map(CpuHost::of))
 }
 
 impl<'f> CpuHost<'f> {
@@ -124,11 +133,14 @@ impl<'f> CpuRequest<'f> {
 
     /// Revision 1 has only plain models. An emulated CPU is the same on all hosts, so it is left as it is by default.
     pub(crate) fn is_exact_on(self, host: CpuHost<'_>) -> bool {
-        let has_baseline = self
-            .baseline
-            .is_some_and(|baseline| *baseline != CpuBaseline::default());
-        self.pc.hardware_revision >= HardwareRevision::V2
-            && (host.kvm || has_baseline || self.pc.has_cpu_options())
+        self.pc.hardware_revision >= HardwareRevision::V2 && (host.kvm || self.is_customized())
+    }
+
+    fn is_customized(self) -> bool {
+        self.pc.has_cpu_options()
+            || self
+                .baseline
+                .is_some_and(|baseline| *baseline != CpuBaseline::default())
     }
 
     /// The requested model or features that `host` cannot provide.

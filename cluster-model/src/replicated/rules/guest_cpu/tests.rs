@@ -251,6 +251,13 @@ fn running_vms_migrate_to_the_newest_server_of_their_line() {
 }
 
 #[test]
+fn a_node_without_a_catalog_still_limits_the_default_cpu() {
+    let mut world = World::with_qemus(&[Some(Cpus::load().facts("zen4")), Some(qemu(10))]);
+    let vm = start(&mut world, 1, spec(|_| ()));
+    assert_eq!(world.vm(vm).qemu_cpu.as_deref(), Some("EPYC-v3"));
+}
+
+#[test]
 fn vendors_do_not_restrict_each_other() {
     let cpus = Cpus::load();
     let mut world = cpus.world(&["sapphire-rapids", "zen1"]);
@@ -355,9 +362,15 @@ fn a_host_below_the_baseline_takes_no_vms_and_raises_an_alert() {
     };
     assert!(check("haswell-v4,phys-bits=39"));
     assert!(
-        !["Skylake-Server", "Z80", "auto,-avx3", "phys-bits=48"]
-            .into_iter()
-            .any(check)
+        ![
+            "Skylake-Server",
+            "Z80",
+            "auto,-avx3",
+            "-vmx-ept",
+            "phys-bits=48"
+        ]
+        .into_iter()
+        .any(check)
     );
     assert!(
         check_cpu_flags(
