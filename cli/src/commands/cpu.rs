@@ -111,7 +111,12 @@ fn describe(group: &CpuGroupView, args: &Args) -> String {
     {
         line("Preview", "no VM gains or loses a feature".to_owned());
     }
-    if args.models {
+    if args.models && group.models.is_empty() {
+        line(
+            "Models",
+            "none fits every host unless you remove features from it".to_owned(),
+        );
+    } else if args.models {
         line("Models", group.models.join(" "));
     }
     for host in group.hosts.iter().filter(|host| !host.lacks.is_empty()) {

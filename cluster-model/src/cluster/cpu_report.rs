@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::NodeId;
+use crate::replicated::level::CPU_BASELINES;
 use crate::replicated::rules::cpu_features::{MODEL_BOUND, x86_64_level};
 use crate::replicated::rules::guest_cpu::{CpuHost, CpuRequest, GuestCpu};
 use crate::replicated::rules::qemu;
@@ -70,6 +71,12 @@ pub enum CpuChoiceError {
     /// A flag removes a feature that QEMU needs for other parts of its group.
     #[error("the CPU feature {0} cannot be removed by itself; remove {1} instead")]
     Inseparable(String, &'static str),
+    /// A flag removes a part of the x86-64 architecture.
+    #[error("the CPU feature {0} cannot be removed, because every 64-bit guest needs it")]
+    Essential(String),
+    /// A baseline would apply to no node, so it can be neither used nor checked.
+    #[error("cpu_baseline_{0} would apply to no node; to see the nodes' vendor: clusterctl cpu")]
+    NoHosts(&'static str),
     /// A node lacks a part of a baseline.
     #[error(
         "{0} cannot provide {1}; choose a model that `clusterctl cpu --models` lists, or remove features with -FEATURE"
@@ -288,6 +295,8 @@ pub fn check_cpu_flags(
         let group = match feature {
             "vmx-ept" | "vmx-vpid" | "vmx-vmfunc" | "vmx-secondary-ctls" => "vmx",
             "avx10-128" | "avx10-256" | "avx10-512" => "avx10",
+            "lm" | "cmov" | "cx8" | "fpu" | "fxsr" | "mmx" | "msr" | "pae" | "sse" | "sse2"
+            | "syscall" => return Err(CpuChoiceError::Essential(feature.to_owned())),
             _ => continue,
         };
         if flags.0.get(group) != Some(&false) {
@@ -334,6 +343,23 @@ pub fn check_cpu_flags(
 /// # Errors
 /// For the first node that cannot.
 pub fn check_baselines(state: &ClusterState, settings: &Settings) -> Result<(), CpuChoiceError> {
+    let before = &state.settings;
+    for (amd, old, new) in [
+        (
+            false,
+            &before.cpu_baseline_intel,
+            &settings.cpu_baseline_intel,
+        ),
+        (true, &before.cpu_baseline_amd, &settings.cpu_baseline_amd),
+    ] {
+        let is_set = new != old && *new != CpuBaseline::default();
+        if is_set
+            && state.level >= CPU_BASELINES
+            && !members(state).any(|(_, host)| host.catalog.amd == amd)
+        {
+            return Err(CpuChoiceError::NoHosts(if amd { "amd" } else { "intel" }));
+        }
+    }
     for (node, host) in members(state) {
         let baseline = host.baseline_in(settings);
         if baseline == host.baseline_in(&state.settings) {

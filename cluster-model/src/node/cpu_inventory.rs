@@ -108,7 +108,8 @@ impl CpuInventory {
         };
         // A feature that is in no model and on no list may have requirements that we do not know.
         let is_established = |name: &str| {
-            in_models.contains(name)
+            !self.kvm
+                || in_models.contains(name)
                 || is_immunity(name)
                 || is_listed(controls, name)
                 || is_listed(ACCELERATIONS, name)

@@ -1,5 +1,7 @@
 //! Reports the guests' CPU, previews changes of hosts, and checks CPU flags.
 
+use std::collections::BTreeMap;
+
 use cluster_model::cluster::cpu_report::{self, CpuGroup, cpu_groups};
 use cluster_model::{QemuFacts, VmSpec};
 use proto::admin::{CpuGroupView, CpuHostView, CpuReportReply, CpuReportRequest};
@@ -43,8 +45,12 @@ impl AdminService {
             )))?;
             Ok((format!("new host {number}"), facts))
         });
-        let added = added.collect::<Result<_, Status>>()?;
+        let added = added.collect::<Result<Vec<_>, Status>>()?;
         let state = self.cluster_state()?;
+        let may_emulate = !state.scheduling.uses_kvm || state.settings.allow_emulation;
+        let (added, refused): (BTreeMap<_, _>, _) = added
+            .into_iter()
+            .partition(|(_, facts)| facts.qemu.kvm || may_emulate);
         let removed = request.without_nodes.iter().map(|node| {
             let known = state.node_named(&name(node)?);
             Ok(known.ok_or_else(|| not_found(&state, "node", node))?.id)
@@ -56,7 +62,10 @@ impl AdminService {
         let without_kvm = state.nodes.values().filter(|node| state.lacks_kvm(node));
         Ok(CpuReportReply {
             groups: groups.into_iter().map(view).collect(),
-            nodes_without_kvm: without_kvm.map(|node| node.name.to_string()).collect(),
+            nodes_without_kvm: without_kvm
+                .map(|node| node.name.to_string())
+                .chain(refused.into_keys())
+                .collect(),
         })
     }
 }

@@ -64,7 +64,12 @@ pub async fn register(me: Identity, log: Log, lease: Lease) {
                 .nodes
                 .get(&me.node)
                 .filter(|node| node.liveness != cluster_model::Liveness::Joining);
-            let qemu = found.as_ref().or(known.map(|node| &node.facts.qemu));
+            // A reboot may have disabled KVM or changed the CPU, and leaves no VM that needs the lease.
+            let unchanged = known.filter(|node| {
+                let used_kvm = node.facts.qemu.as_ref().is_some_and(|facts| facts.qemu.kvm);
+                node.incarnation == me.incarnation || !used_kvm
+            });
+            let qemu = found.as_ref().or(unchanged.map(|node| &node.facts.qemu));
             all.qemu = qemu.cloned().flatten();
             let registered_mib = known.map_or(0, |node| node.facts.memory_mib);
             if registered_mib != all.memory_mib {

@@ -170,6 +170,8 @@ fn hardware(vm: &VmView) -> Vec<String> {
         let mut details = vec![format!("revision {}", pc.hardware_revision.unwrap_or(1))];
         details.extend(pc.flash_kib.map(|kib| format!("{kib} KiB flash")));
         details.extend((vm.phys_bits != 0).then(|| format!("{} address bits", vm.phys_bits)));
+        let is_host = spec.cpu_model() == proto::admin::CpuModel::Host;
+        details.extend(is_host.then(|| "host CPU".to_owned()));
         details.extend(pc.nested().then(|| "nested virtualization".to_owned()));
         details.extend(
             pc.cpu_flags

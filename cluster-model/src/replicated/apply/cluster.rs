@@ -239,7 +239,7 @@ impl ClusterState {
             self.abort_migrations_of(entry, node, &text!(NodeRebooted, name));
         }
         if self.level >= crate::replicated::level::QEMU_CHANGES {
-            self.track_qemu(node, facts)?;
+            self.track_qemu(entry, node, facts)?;
         }
         let quarantine = before == Liveness::Quarantined;
         let known = self.node_mut(node)?;
@@ -299,7 +299,12 @@ impl ClusterState {
     }
 
     /// Records what must outlast a node's previous facts: the QEMU of its running VMs, and the use of KVM.
-    fn track_qemu(&mut self, node: NodeId, facts: &NodeFacts) -> Result<(), Rejection> {
+    fn track_qemu(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        facts: &NodeFacts,
+    ) -> Result<(), Rejection> {
         let known = self.node(node)?;
         let [before, now] =
             [&known.facts, facts].map(|facts| facts.qemu.as_ref().map(|it| it.qemu));
@@ -312,6 +317,22 @@ impl ClusterState {
                 .filter(|vm| vm.pc().is_some() && vm.replaced_qemu.is_none());
             for vm in running.map(|vm| vm.id).collect::<Vec<_>>() {
                 self.vm_mut(vm)?.replaced_qemu = before;
+            }
+            if let Some((before, now)) = before.zip(now) {
+                let severity = if before.kvm && !now.kvm {
+                    Severity::Warn
+                } else {
+                    Severity::Info
+                };
+                let detail = text!(QemuChanged, node = self.node_label(node), before, now);
+                self.note(
+                    entry,
+                    severity,
+                    vec![Object::Node(node)],
+                    "node.qemu-changed",
+                    detail,
+                    None,
+                );
             }
         }
         Ok(())

@@ -47,7 +47,10 @@ pub fn preflight(
         .chain(once(("memory", whole)))
         .chain(once(("snapshots", snapshots)))
         .chain(once_with(move || {
-            ("destination", takes_machines(destination))
+            (
+                "destination",
+                takes_machines(destination).and(state.check_kvm(destination)),
+            )
         }))
         .chain(passage(vm, source, destination))
         .chain(constraints_now(

@@ -107,6 +107,16 @@ pub fn offers<'n>(node: &'n Node, pc: &Pc) -> Result<&'n QemuFacts, String> {
     )?;
     let request = CpuRequest { pc, baseline: None };
     if let Some(host) = CpuHost::of(facts).filter(|host| request.is_exact_on(*host)) {
+        if let Some(model) = pc
+            .cpu
+            .as_ref()
+            .filter(|model| host.catalog.model(model).is_none())
+        {
+            return Err(text!(CpuModelUnknown, model));
+        }
+        if pc.nested && !host.catalog.supports(host.catalog.nesting_feature()) {
+            return Err(text!(NestingUnavailable).into());
+        }
         let lacks = request.unmet_on(host).join(", ");
         return match lacks.is_empty() {
             true => Ok(facts),

@@ -50,6 +50,16 @@ impl ClusterState {
             && node.liveness != Liveness::Joining
     }
 
+    pub(super) fn check_kvm(&self, node: &Node) -> Result<(), Rejection> {
+        match self.lacks_kvm(node) {
+            true => Err(Rejection::NodeUnfit {
+                node: node.id,
+                reason: text!(UnfitWithoutKvm).into(),
+            }),
+            false => Ok(()),
+        }
+    }
+
     /// Whether a node counts as capacity.
     pub(crate) fn accepts_vms(&self, node: &Node) -> bool {
         takes_machines(node).is_ok() && !self.lacks_kvm(node)
@@ -158,15 +168,7 @@ pub(crate) fn requirements(
         let why = text!(BuiltInNeedsKvm).to_owned();
         ("kvm", Err(cannot_run(vm, node)(why)))
     });
-    let emulates = state.lacks_kvm(node).then(|| {
-        (
-            "kvm",
-            Err(Rejection::NodeUnfit {
-                node: node.id,
-                reason: text!(UnfitWithoutKvm).into(),
-            }),
-        )
-    });
+    let emulates = state.check_kvm(node).err().map(|why| ("kvm", Err(why)));
     let hypervisor = move |_| {
         let starts = qemu::starts(node, vm);
         let starts = starts.and_then(|()| qemu::meets_baseline(&state.settings, node, vm));

@@ -10,8 +10,19 @@ async fn a_guest_keeps_its_baseline_and_flags_until_it_restarts() -> anyhow::Res
         return Ok(());
     }
     let cluster = cluster(crate::setup()).await?;
-    let baseline =
-        |text: &str| format!("cluster set cpu_baseline_intel={text} cpu_baseline_amd={text}");
+    let is_amd = cluster.does("cpu").await?.contains("cpu_baseline_amd");
+    let (vendor, other) = if is_amd {
+        ("amd", "intel")
+    } else {
+        ("intel", "amd")
+    };
+    let baseline = |text: &str| format!("cluster set cpu_baseline_{vendor}={text}");
+    cluster
+        .refuses(
+            &format!("cluster set cpu_baseline_{other}=qemu64"),
+            "no node",
+        )
+        .await?;
     cluster.does(&baseline("qemu64,+popcnt,+aes")).await?;
     boot(
         &cluster,
@@ -41,11 +52,32 @@ async fn a_guest_keeps_its_baseline_and_flags_until_it_restarts() -> anyhow::Res
         (&baseline("Z80"), "cannot provide Z80"),
         ("cpu --with /dev/null", "new host 1 is invalid"),
     ] {
-        let refused = cluster
-            .ctl(&command.split(' ').collect::<Vec<_>>())
-            .await?
-            .err;
-        ensure!(refused.contains(words), "{command}: {refused}");
+        cluster.refuses(command, words).await?;
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_that_reboots_without_kvm_does_not_get_its_vm_back() -> anyhow::Result<()> {
+    if !tests::all_or_skip("reboots_without_kvm") || !tests::kvm_or_skip("reboots_without_kvm") {
+        return Ok(());
+    }
+    let accelerator = |name: &str| [("BATON_QEMU_ACCEL".to_owned(), name.to_owned())];
+    let mut setup = super::hosts::patient();
+    setup.nodes = 2;
+    setup.environment.extend(accelerator("kvm"));
+    let mut cluster = tests::cluster::TestCluster::start(setup).await?;
+    // The scheduler prefers the emptier node.
+    tests::counter::start(&cluster, "other", "n1").await?;
+    tests::counter::start(&cluster, VM, "n2").await?;
+    cluster.local.kill_node(1);
+    cluster.local.plan.environment.extend(accelerator("tcg"));
+    cluster.local.start_node(1)?;
+    let has_moved = async || Ok((cluster.vm(VM).await?.node == "n1").then_some(()));
+    cluster.wait("the failover", has_moved).await?;
+    let has_alert = async || Ok(cluster.does("status").await?.find("n2 does not use KVM"));
+    cluster.wait("the alert", has_alert).await?;
+    cluster
+        .refuses("migrate other --to n2", "does not use KVM")
+        .await
 }

@@ -367,6 +367,7 @@ fn a_host_below_the_baseline_takes_no_vms_and_raises_an_alert() {
             "Z80",
             "auto,-avx3",
             "-vmx-ept",
+            "-lm",
             "phys-bits=48"
         ]
         .into_iter()
@@ -420,6 +421,7 @@ fn a_node_that_loses_kvm_is_no_capacity_until_it_is_repaired() {
     assert_eq!((nodes(&world), alerts(&world)), (1, vec!["kvm-missing"]));
     replace(&mut world, 1, &emulating);
     assert_eq!(nodes(&world), 0);
+    assert_eq!(world.state.events.back().unwrap().kind, "node.qemu-changed");
     replace(&mut world, 2, &qemu(10));
     assert_eq!(may_run(&world, vm, 2), Ok(()));
     world.settings(|it| it.allow_emulation = true);

@@ -77,7 +77,8 @@ messages! {
     // apply/settings.rs
     SettingChanged(setting, change) "{setting}: {change}"
     RequestedByAdministrator "requested by an administrator"
-    DefaultValue "usual"
+    DefaultValue "default"
+    QemuChanged(node, before, now) "the QEMU of {node} changed from {before} to {now}"
     ValueChanged(before, value) "{before} → {value}"
 
     // apply/trust.rs

@@ -85,6 +85,8 @@ messages! {
     TpmEmulator "TPM emulator"
     LoadVsock "modprobe vhost_vsock"
     MachineType "machine type"
+    CpuModelUnknown(model) "its QEMU offers no CPU model {model}; use common, host or a model that `clusterctl cpu --models` lists"
+    NestingUnavailable "it lacks nested virtualization; load kvm_intel or kvm_amd with nested=1, then restart clusterd on that node"
     CpuOptionsUnmet(lacks) "it cannot provide {lacks}, which the VM's CPU options need; see: clusterctl cpu --models"
     CpuFeaturesUnreported "it has not reported its CPU features yet"
     CpuModel "CPU model"
