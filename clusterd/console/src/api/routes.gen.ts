@@ -17,6 +17,7 @@ export const ROUTES = {
   BackupRead: ["GET","/v1/cluster-backups/{name}/data","admin",false],
   BackupVerify: ["POST","/v1/cluster-backups/{name}/verify","admin",false],
   Capacity: ["GET","/v1/cluster/capacity","viewer",true],
+  CpuReport: ["POST","/v1/cluster/cpu-report","viewer",false],
   PlanExport: ["GET","/v1/cluster/plan","viewer",false],
   UpgradeStatus: ["GET","/v1/cluster/upgrade","viewer",true],
   UpgradeFinalize: ["POST","/v1/cluster/upgrade/finalize","admin",false],

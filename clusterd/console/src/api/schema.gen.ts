@@ -239,6 +239,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/cluster/cpu-report": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Returns the CPU that VMs get by default, and previews how other hosts would change it. Changes nothing. */
+        post: operations["CpuReport"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/cluster/plan": {
         parameters: {
             query?: never;
@@ -1877,7 +1894,7 @@ export interface components {
             tracker: string;
             /** @description For an upload: the disks. */
             uploads: components["schemas"]["UploadedDisk"][];
-            /** @description For a backup: the VM's ID, which a rename does not change, and the snapshot to read. */
+            /** @description For a backup: the VM's ID, which a rename does not change, and the snapshot to read. For a validation: the ID of the test VM, once it exists. */
             vm_id: string;
         };
         /** @description The data that cloud-init reads at first boot (NoCloud), up to 32 KiB. Anyone who can view the VM can read it. */
@@ -1993,13 +2010,68 @@ export interface components {
             /** @description The nodes that have a Raft vote. */
             voters: string[];
         };
+        /** @description Hosts between which VMs can migrate, and the default CPU of those VMs. */
+        CpuGroupView: {
+            /** @description Features added to the model. */
+            added: string[];
+            /** @description The vendor's baseline setting. */
+            baseline: string;
+            /** @description Features that VMs gain at their next start after the previewed change. */
+            gained: string[];
+            /** @description The hosts. */
+            hosts: components["schemas"]["CpuHostView"][];
+            /** @description Whether the hosts use KVM. */
+            kvm: boolean;
+            /** @description The x86-64 level, 1 to 4. */
+            level: number;
+            /** @description Features that VMs lose at their next start after the previewed change. */
+            lost: string[];
+            /** @description The QEMU model. Empty if no host meets the baseline. */
+            model: string;
+            /** @description The models that all hosts can provide, best first. */
+            models: string[];
+            /** @description The width of physical addresses. 0: QEMU's default. */
+            phys_bits: number;
+            /** @description The baseline setting that pins this CPU. */
+            pin: string;
+            /** @description Features removed from the model. */
+            removed: string[];
+            /** @description `amd` or `intel`. */
+            vendor: string;
+        };
+        /** @description The CPU of one host. */
+        CpuHostView: {
+            /** @description The number of running VMs whose CPU the host cannot provide. */
+            blocked_vm_count: number;
+            /** @description The first 100 of those VMs. */
+            blocked_vms: string[];
+            /** @description The parts of the baseline that the host lacks. */
+            lacks: string[];
+            /** @description The x86-64 level, 1 to 4. */
+            level: number;
+            /** @description The closest QEMU model. */
+            model: string;
+            /** @description The node's name, or `new host N`. */
+            name: string;
+            /** @description Whether the host supports nested virtualization. */
+            nested: boolean;
+        };
         /**
          * @description The CPU features that a guest sees.
          * @enum {string}
          */
         CpuModel: "common" | "host";
+        /** @description Reply to Admin.CpuReport. */
+        CpuReportReply: {
+            /** @description One group for each CPU vendor and accelerator. Nodes appear from format level 4. */
+            groups: components["schemas"]["CpuGroupView"][];
+            /** @description Nodes that accept no VMs, because the cluster uses KVM and they do not. */
+            nodes_without_kvm: string[];
+        };
         /** @description The virtual hardware of a VM that runs on QEMU. */
         DiskBoot: {
+            /** @description Apply `on_crash` when a running guest agent stops answering for this long: 30 to 3600, or 0 for never. Default: never. `VmSet` keeps the current value if this is unset. Needs format level 4. */
+            agent_timeout_s: number | null;
             /** @description Tries to boot from CD before the disks. */
             cdrom_first: boolean;
             /** @description The names of the ISO images in its two CD drives. */
@@ -2008,6 +2080,8 @@ export interface components {
             cloud_init: components["schemas"]["CloudInit"] | null;
             /** @description A QEMU CPU model, such as `EPYC-Rome-v2`. Default: chosen according to `cpu_model`. */
             cpu: string | null;
+            /** @description CPU features to add or remove, such as `+pcid,-avx512f`. Default: none. `VmSet` keeps the current ones if this is unset, and removes them if this is empty. Needs format level 4. */
+            cpu_flags: string | null;
             /** @description The firmware type. */
             firmware: components["schemas"]["Firmware"];
             /** @description The name of an image with custom firmware. Default: the node's firmware. */
@@ -2016,12 +2090,14 @@ export interface components {
             flash_kib: number | null;
             /** @description How long a snapshot waits for the guest agent to freeze file systems: 1 to 300. Default: 90. */
             freeze_timeout_s: number | null;
-            /** @description The virtual hardware revision, 1 to 4. Default: the VM's current one, or for a new VM the newest that the cluster's format level allows. Below level 3, it is always 1 and is not reported. */
+            /** @description The virtual hardware revision, 1 to 5. Default: the VM's current one, or for a new VM the newest that the cluster's format level allows. Below level 3, it is always 1 and is not reported. */
             hardware_revision: number | null;
             /** @description Sets the real-time clock to the host's local time instead of UTC. */
             local_time: boolean;
             /** @description QEMU's versioned machine type, such as `pc-q35-10.0`. Default: the VM's current one, or for a new VM the newest that all its nodes support. */
             machine_type: string | null;
+            /** @description Whether the guest can run VMs of its own. Default: false; `VmSet` keeps the current value. Needs format level 4. */
+            nested: boolean | null;
             /** @description The guest operating system. It selects Windows-specific hardware, and the profile for `os_defaults`. */
             os: components["schemas"]["Os"];
             /** @description How long a stop waits for the guest before powering it off: 1 to 3600. Default: 300. */
@@ -2035,6 +2111,8 @@ export interface components {
         };
         /** @description The virtual hardware of a VM that runs on QEMU. */
         DiskBootInput: {
+            /** @description Apply `on_crash` when a running guest agent stops answering for this long: 30 to 3600, or 0 for never. Default: never. `VmSet` keeps the current value if this is unset. Needs format level 4. */
+            agent_timeout_s?: number | null;
             /** @description Tries to boot from CD before the disks. */
             cdrom_first?: boolean;
             /** @description The names of the ISO images in its two CD drives. */
@@ -2043,6 +2121,8 @@ export interface components {
             cloud_init?: components["schemas"]["CloudInitInput"] | null;
             /** @description A QEMU CPU model, such as `EPYC-Rome-v2`. Default: chosen according to `cpu_model`. */
             cpu?: string | null;
+            /** @description CPU features to add or remove, such as `+pcid,-avx512f`. Default: none. `VmSet` keeps the current ones if this is unset, and removes them if this is empty. Needs format level 4. */
+            cpu_flags?: string | null;
             /** @description The firmware type. */
             firmware?: components["schemas"]["Firmware"];
             /** @description The name of an image with custom firmware. Default: the node's firmware. */
@@ -2051,12 +2131,14 @@ export interface components {
             flash_kib?: number | null;
             /** @description How long a snapshot waits for the guest agent to freeze file systems: 1 to 300. Default: 90. */
             freeze_timeout_s?: number | null;
-            /** @description The virtual hardware revision, 1 to 4. Default: the VM's current one, or for a new VM the newest that the cluster's format level allows. Below level 3, it is always 1 and is not reported. */
+            /** @description The virtual hardware revision, 1 to 5. Default: the VM's current one, or for a new VM the newest that the cluster's format level allows. Below level 3, it is always 1 and is not reported. */
             hardware_revision?: number | null;
             /** @description Sets the real-time clock to the host's local time instead of UTC. */
             local_time?: boolean;
             /** @description QEMU's versioned machine type, such as `pc-q35-10.0`. Default: the VM's current one, or for a new VM the newest that all its nodes support. */
             machine_type?: string | null;
+            /** @description Whether the guest can run VMs of its own. Default: false; `VmSet` keeps the current value. Needs format level 4. */
+            nested?: boolean | null;
             /** @description The guest operating system. It selects Windows-specific hardware, and the profile for `os_defaults`. */
             os?: components["schemas"]["Os"];
             /** @description How long a stop waits for the guest before powering it off: 1 to 3600. Default: 300. */
@@ -2745,7 +2827,7 @@ export interface components {
             error_code: string;
             /** @description `op-12`, `m-13` for a migration, or `drain-NODE`. */
             id: string;
-            /** @description clone, backup, restore, verify, prune, image-import, move-storage, shutdown, apply, migration or drain. */
+            /** @description clone, backup, restore, verify, prune, image-import, move-storage, shutdown, apply, validate, migration or drain. */
             kind: string;
             /** @description The node that works on it. */
             node: string;
@@ -3085,6 +3167,8 @@ export interface components {
             admission_nodes: number | null;
             /** @description What happens when a change would leave too little capacity for failover: off, warn or enforce. */
             admission_policy: string | null;
+            /** @description Whether nodes without KVM take VMs in a cluster that uses KVM. */
+            allow_emulation: boolean | null;
             /** @description The interval between cluster backups. 0: only on request. */
             backup_every_h: number | null;
             /** @description A volume that also receives the cluster backups. Empty: none. */
@@ -3101,6 +3185,10 @@ export interface components {
             balance_interval_s: number | null;
             /** @description How aggressively the balancer moves VMs: low, medium or high. */
             balance_level: string | null;
+            /** @description The same for AMD hosts. */
+            cpu_baseline_amd: string | null;
+            /** @description The CPU of VMs on Intel hosts: `auto` or a QEMU model, followed by flags, as in `Icelake-Server-v6,-la57`. */
+            cpu_baseline_intel: string | null;
             /** @description The maximum number of vCPUs per logical CPU. */
             cpu_overcommit: number | null;
             /** @description The number of crashes within ten minutes after which a VM is held. */
@@ -3150,6 +3238,8 @@ export interface components {
             admission_nodes?: number | null;
             /** @description What happens when a change would leave too little capacity for failover: off, warn or enforce. */
             admission_policy?: string | null;
+            /** @description Whether nodes without KVM take VMs in a cluster that uses KVM. */
+            allow_emulation?: boolean | null;
             /** @description The interval between cluster backups. 0: only on request. */
             backup_every_h?: number | null;
             /** @description A volume that also receives the cluster backups. Empty: none. */
@@ -3166,6 +3256,10 @@ export interface components {
             balance_interval_s?: number | null;
             /** @description How aggressively the balancer moves VMs: low, medium or high. */
             balance_level?: string | null;
+            /** @description The same for AMD hosts. */
+            cpu_baseline_amd?: string | null;
+            /** @description The CPU of VMs on Intel hosts: `auto` or a QEMU model, followed by flags, as in `Icelake-Server-v6,-la57`. */
+            cpu_baseline_intel?: string | null;
             /** @description The maximum number of vCPUs per logical CPU. */
             cpu_overcommit?: number | null;
             /** @description The number of crashes within ten minutes after which a VM is held. */
@@ -3575,6 +3669,8 @@ export interface components {
             qemu_cpu: string;
             /** @description The mitigation flags added to that model. */
             qemu_cpu_flags: string[];
+            /** @description The features that were removed from that model. */
+            qemu_cpu_removed: string[];
             /** @description The snapshot whose memory it resumes from at the next start. */
             resumes_from: string;
             /** @description The last error of an operation that the VM's node keeps retrying, such as a start, resize or snapshot. Otherwise empty. */
@@ -3599,6 +3695,8 @@ export interface components {
             /** @description Its current fencing token. */
             token: number;
             vcpus: number;
+            /** @description Conditions that degrade the VM, each with its remedy. Those about other nodes are omitted from a list of all VMs. */
+            warnings: string[];
             /** @description Whether the last power action or CD change is still pending. */
             wish_waits: boolean;
         };
@@ -4204,6 +4302,37 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["CapacityReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    CpuReport: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Up to 16 hosts to preview, each as the output of `vmm --qemu-facts qemu-system-x86_64 kvm`. */
+                    with_hosts?: string[];
+                    /** @description Nodes to leave out. */
+                    without_nodes?: string[];
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["CpuReportReply"];
                 };
             };
             503: components["responses"]["Error"];
@@ -7466,6 +7595,8 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
+                    /** @description Return the measured fence class and settle time without recording them. Nodes that lack format level 4 ignore this. */
+                    dry_run?: boolean;
                     /** @description Run many takeovers under load, to detect rare failures. Takes about a minute. */
                     thorough?: boolean;
                 };
