@@ -69,7 +69,10 @@ async fn a_host_that_reboots_without_kvm_does_not_get_its_vm_back() -> anyhow::R
     let mut cluster = tests::cluster::TestCluster::start(setup).await?;
     // The scheduler prefers the emptier node.
     tests::counter::start(&cluster, "other", "n1").await?;
-    tests::counter::start(&cluster, VM, "n2").await?;
+    cluster
+        .does("vm create pc --firmware bios --memory 64 --disk vol-a:1MiB:counter --no-start")
+        .await?;
+    cluster.does("vm start pc --on n2").await?;
     cluster.local.kill_node(1);
     cluster.local.plan.environment.extend(accelerator("tcg"));
     cluster.local.start_node(1)?;

@@ -36,7 +36,7 @@ async fn a_revision_survives_clone_restore_and_apply() -> anyhow::Result<()> {
         .refuses("vm set pc --cpu 33", "--hardware-revision 5")
         .await?;
     cluster
-        .refuses("vm set pc --hardware-revision 9", "use 1 to 4")
+        .refuses("vm set pc --hardware-revision 9", "use 1 to 5")
         .await?;
 
     let folder = tempfile::tempdir()?;
