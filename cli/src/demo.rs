@@ -100,7 +100,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         ..Plan::default()
     };
     let links = Relay::start(&plan.relay_pairs(3)).await?;
-    match proto::guests::kvm() {
+    match host_util::guests::kvm() {
         _ if image.is_some() => {
             say("Baton: three nodes on this host, one NFS server, and your image on QEMU.")
         }

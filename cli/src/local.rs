@@ -347,16 +347,16 @@ impl LocalCluster {
         if let Some(bridge) = &plan.bridge {
             command.args(["--bridge", &format!("{bridge}={bridge}-{}", node.name)]);
         }
-        if proto::guests::kvm().is_err() {
-            command.env(proto::guests::USER_MODE, "1");
+        if host_util::guests::kvm().is_err() {
+            command.env(host_util::guests::USER_MODE, "1");
         }
         command.envs(&plan.environment);
         if plan.clocks {
             let path = node.folder.join("clock");
             if !path.exists() {
-                proto::clock::write_shifts(&path, 0, 0)?;
+                host_util::clock::write_shifts(&path, 0, 0)?;
             }
-            command.env(proto::clock::VARIABLE, path);
+            command.env(host_util::clock::VARIABLE, path);
         }
         if plan.failpoints {
             let path = node.folder.join("failpoints");
@@ -364,7 +364,10 @@ impl LocalCluster {
             if !path.exists() {
                 std::fs::write(&path, "")?;
             }
-            command.env(proto::failpoint::VARIABLE, format!("@{}", path.display()));
+            command.env(
+                host_util::failpoint::VARIABLE,
+                format!("@{}", path.display()),
+            );
         }
         node.pid = spawn(&mut command, &node.folder.join("clusterd.log"))?;
         Ok(())

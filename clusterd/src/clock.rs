@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use proto::clock;
+use host_util::clock;
 
 /// A node's clocks. Clones are the same clocks; a test may shift their boot time.
 #[derive(Clone, Debug, Default)]

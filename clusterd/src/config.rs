@@ -160,7 +160,7 @@ impl Config {
                 .watchdog
                 .as_deref()
                 .is_some_and(|path| !watchdog::is_software(path)),
-            kvm: proto::guests::in_user_mode() || proto::guests::kvm().is_ok(),
+            kvm: host_util::guests::in_user_mode() || host_util::guests::kvm().is_ok(),
             levels: LEVELS,
             // The monitor's program says it.
             cpu_features: CpuFeatures::default(),

@@ -20,7 +20,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const EXIT_CONFIG: u8 = 78;
 
 fn main() -> ExitCode {
-    proto::core_dump::rule_out();
+    host_util::core_dump::rule_out();
     let cli = parse_arguments().with_default_file(Path::new(DEFAULT_FILE));
     // The holder needs no threads, and must start even if the configuration file has become invalid.
     let Some(Action::HoldWatchdog { device, .. }) = &cli.action else {

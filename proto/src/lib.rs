@@ -33,12 +33,9 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 pub const WARNING_KEY: &str = "baton-warning";
 
 pub mod address;
-pub mod clock;
 pub mod cloud_init;
+mod compat;
 pub mod confirm;
-pub mod core_dump;
-pub mod failpoint;
-pub mod guests;
 mod hardware;
 pub mod instant;
 pub mod machine_file;
@@ -46,12 +43,13 @@ pub mod os_profile;
 pub mod pages;
 pub mod pipe;
 pub mod plans;
-pub mod testing;
 pub mod tls;
 pub mod token;
 pub mod typeahead;
 pub mod unix;
 pub mod words;
+
+pub use compat::*;
 
 #[cfg(test)]
 mod tests {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use proto::clock::boottime_ns;
+use host_util::clock::boottime_ns;
 use storage_disk::disk::WriteGuard;
 use tonic::Status;
 

@@ -319,7 +319,7 @@ async fn with_snapshot(scene: &mut Scene, disk_bytes: u64) -> wire::SnapshotFile
 async fn a_revert_writes_nothing_after_its_deadline() {
     let mut scene = adopted().await;
     let snapshot = with_snapshot(&mut scene, MIB).await;
-    let now_ns = proto::clock::boottime_ns();
+    let now_ns = host_util::clock::boottime_ns();
     for (deadline_ns, code, first_byte) in [
         (now_ns, Some(Code::Unavailable), 1),
         (now_ns + 60_000_000_000, None, 0),

@@ -68,7 +68,7 @@ fn devices<const N: usize>(test: &str) -> Option<([Loop; N], tempfile::NamedTemp
     match made {
         Ok(made) => Some((made.try_into().ok()?, file)),
         Err(why) => {
-            proto::skip!(test, "no loop device: {why}");
+            host_util::skip!(test, "no loop device: {why}");
             None
         }
     }

@@ -114,7 +114,7 @@ pub fn machine() -> String {
         .find_map(|line| line.strip_prefix("model name")?.split_once(':'))
         .map_or("?", |(_, model)| model.trim());
     let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let guests = match proto::guests::kvm() {
+    let guests = match host_util::guests::kvm() {
         Ok(_) => "",
         Err(_) => ", no KVM: guests in user mode",
     };

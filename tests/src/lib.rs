@@ -29,10 +29,10 @@ pub mod writer;
 /// Whether machines can boot Linux here, which needs KVM; prints the reason as a skip if not. The self-checking guest runs
 /// without it too.
 pub fn kvm_or_skip(test: &str) -> bool {
-    match proto::guests::kvm() {
+    match host_util::guests::kvm() {
         Ok(_) => true,
         Err(error) => {
-            proto::skip!(test, "/dev/kvm cannot be opened ({error})");
+            host_util::skip!(test, "/dev/kvm cannot be opened ({error})");
             false
         }
     }
@@ -45,7 +45,7 @@ pub fn all_or_skip(test: &str) -> bool {
     if asked && root {
         return true;
     }
-    proto::skip!(
+    host_util::skip!(
         test,
         "needs root and installed packages; run as root: cargo xtask test --all"
     );

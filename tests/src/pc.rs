@@ -60,12 +60,12 @@ pub fn old_qemu() -> anyhow::Result<PathBuf> {
 /// Whether there is a QEMU and the worker for it; prints the reason as a skip if not.
 pub fn worker_or_skip(test: &str) -> bool {
     if !counter::has_qemu() {
-        proto::skip!(test, "no QEMU; .ci/packages installs it");
+        host_util::skip!(test, "no QEMU; .ci/packages installs it");
         return false;
     }
     let image = worker_image();
     if let Err(error) = &image {
-        proto::skip!(test, "{error:#}");
+        host_util::skip!(test, "{error:#}");
     }
     image.is_ok()
 }

@@ -104,7 +104,7 @@ async fn a_node_that_is_gone_again_after_a_planned_restart_never_runs_a_second_c
         })
         .await?;
     let ahead = monitors(&folders[at]).await;
-    let now_ns = proto::clock::boottime_ns();
+    let now_ns = host_util::clock::boottime_ns();
     let ahead = ahead.iter().map(|status| status.lease_deadline_ns);
     let longest_ns = ahead.max().unwrap_or(0).saturating_sub(now_ns);
     ensure!(

@@ -57,7 +57,7 @@ impl SmallServer {
         if tokio::task::spawn_blocking(read_line).await?? == 0 {
             server.child.wait()?;
             let said = std::fs::read_to_string(server._folder.path().join("log"))?;
-            proto::skip!("bad_volumes (small volumes)", "{}", said.trim());
+            host_util::skip!("bad_volumes (small volumes)", "{}", said.trim());
             return Ok(None);
         }
         Ok(Some(server))

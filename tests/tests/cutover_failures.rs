@@ -14,7 +14,7 @@ const ONLY: &str = "BATON_ROWS";
 async fn part(takes: impl Fn(&Row) -> bool) -> anyhow::Result<()> {
     let mine: Vec<&Row> = rows().filter(|row| takes(row)).collect();
     ensure!(!mine.is_empty(), "no row of the table");
-    let all = proto::testing::by_tier(false, true);
+    let all = host_util::testing::by_tier(false, true);
     let only = std::env::var(ONLY).ok();
     let chosen = |row: &Row| match &only {
         Some(words) => words.split(',').any(|word| row.title().contains(word)),
@@ -76,7 +76,7 @@ async fn every_row_holds_on_qemu_too_with_multichannel() -> anyhow::Result<()> {
 
 async fn every_row_on_qemu(transport: &str) -> anyhow::Result<()> {
     if !tests::counter::has_qemu() {
-        proto::skip!(
+        host_util::skip!(
             "every_row_on_qemu",
             "no QEMU: apt-get install qemu-system-x86"
         );

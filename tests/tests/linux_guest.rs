@@ -66,7 +66,7 @@ async fn scenario(cluster: &TestCluster, guest: &LinuxGuest) -> anyhow::Result<(
     terminal.wait_for(PROMPT).await?;
     println!("a shell after {:.1} s", begun.elapsed().as_secs_f64());
     // Where kernel mode is emulated it takes more than a minute.
-    if proto::testing::by_tier(false, true) {
+    if host_util::testing::by_tier(false, true) {
         gives_memory_back(cluster, &mut terminal).await?;
     }
     terminal.run("kept=41").await?;

@@ -174,7 +174,7 @@ async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     let mut by_ipv6 = EchoPeer::connect(lab::echo_by_ipv6()?).await?;
     let mut gaps = Vec::new();
     let [landing, long] = MIGRATIONS;
-    let migrations = proto::testing::by_tier(landing, long);
+    let migrations = host_util::testing::by_tier(landing, long);
     for round in 0..migrations {
         let to = lab::next_node(cluster, VM, round).await?;
         let begun = Instant::now();
@@ -288,7 +288,7 @@ async fn round_trips(pair: &Pair) -> anyhow::Result<()> {
         if options.is_empty() {
             pair.share().await?;
         }
-        let moves = 2 * proto::testing::by_tier(ROUND_TRIPS[0], ROUND_TRIPS[1]);
+        let moves = 2 * host_util::testing::by_tier(ROUND_TRIPS[0], ROUND_TRIPS[1]);
         for trip in 0..moves {
             let (from, began) = (trip % 2, Instant::now());
             let end = pair.send(from, VM, options).await?;

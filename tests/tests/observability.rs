@@ -464,7 +464,7 @@ async fn nothing_is_sent_where_no_collector_is_configured_and_logs_are_json() ->
             );
         }
         Err(error) => {
-            proto::skip!(
+            host_util::skip!(
                 "observability",
                 "{USUAL_COLLECTOR} cannot be used here ({error})"
             );

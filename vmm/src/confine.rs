@@ -182,7 +182,7 @@ fn needs_names(spec: &ValidatedSpec) -> bool {
 
 /// A core dump holds the guest's memory and the keys of its channels.
 fn bound_resources() {
-    proto::core_dump::rule_out();
+    host_util::core_dump::rule_out();
     let bounded = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(_, hard)| {
         let most = hard.min(DESCRIPTORS_MAX);
         setrlimit(Resource::RLIMIT_NOFILE, most, most)

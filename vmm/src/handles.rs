@@ -83,8 +83,8 @@ impl Handles {
     /// # Errors
     /// See [`BuildError`].
     pub fn open(spec: &ValidatedSpec, control: &Path) -> Result<Handles, BuildError> {
-        proto::failpoint::prepare();
-        proto::clock::prepare();
+        host_util::failpoint::prepare();
+        host_util::clock::prepare();
         let file = spec.file();
         let local_disks = spec.disks().iter().chain(arriving_snapshots(spec));
         let local_disks = local_disks.map(LocalDisk::open_file);

@@ -21,12 +21,12 @@ const UID: u32 = 1_879_049_000;
 const ATTACKER: &str = "BATON_TEST_ATTACKER";
 
 fn skip_unless(test: &str, root: bool) -> bool {
-    if let Err(error) = proto::guests::kvm() {
-        proto::skip!(test, "/dev/kvm cannot be opened: {error}");
+    if let Err(error) = host_util::guests::kvm() {
+        host_util::skip!(test, "/dev/kvm cannot be opened: {error}");
         return true;
     }
     if root && !nix::unistd::geteuid().is_root() {
-        proto::skip!(test, "takes root: sudo cargo xtask test --all");
+        host_util::skip!(test, "takes root: sudo cargo xtask test --all");
         return true;
     }
     false
@@ -200,7 +200,7 @@ fn call(number: libc::c_long, arguments: [libc::c_long; 4]) -> i32 {
 #[ignore = "run by the test above, in a process of its own"]
 fn the_attacker() {
     let Some(folder) = std::env::var_os(ATTACKER).map(PathBuf::from) else {
-        proto::skip!(
+        host_util::skip!(
             "the_attacker",
             "run by another test, in a process of its own"
         );

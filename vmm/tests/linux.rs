@@ -53,7 +53,7 @@ fn guest(test: &str, kind: &str) -> Option<PathBuf> {
     };
     let found = named.or_else(cached);
     if found.is_none() {
-        proto::skip!(
+        host_util::skip!(
             test,
             "there is no Linux guest; run `cargo xtask guest linux` (or linux-smp)"
         );
@@ -210,7 +210,7 @@ async fn moves(test: &str, kind: &str, processors: u32) {
     let mut asked = 0;
     let mut blocks = 0;
     let [landing, long] = MIGRATIONS;
-    for id in 1..=proto::testing::by_tier(landing, long) {
+    for id in 1..=host_util::testing::by_tier(landing, long) {
         let token = 5 + id as u32;
         let name = format!("d{id}");
         let mut destination =

@@ -194,9 +194,9 @@ async fn a_freeze_comes_by_the_hosts_own_clock_wherever_it_stands_and_steps() {
     const AHEAD: Duration = Duration::from_secs(300);
     let directory = tempfile::tempdir().unwrap();
     let shifts = directory.path().join("clock");
-    proto::clock::write_shifts(&shifts, AHEAD.as_nanos() as i64, 0).unwrap();
+    host_util::clock::write_shifts(&shifts, AHEAD.as_nanos() as i64, 0).unwrap();
     let file = machine_file(directory.path(), 32, 10, 0);
-    let environment = [(proto::clock::VARIABLE, shifts.to_str().unwrap())];
+    let environment = [(host_util::clock::VARIABLE, shifts.to_str().unwrap())];
     let mut monitor = Process::start_with(directory.path(), "a", &file, &environment).await;
     // A timer on the kernel's clock alone would be five minutes late.
     monitor
@@ -206,7 +206,7 @@ async fn a_freeze_comes_by_the_hosts_own_clock_wherever_it_stands_and_steps() {
     monitor.wait_phase(Phase::Frozen).await;
     // And the clock may step under a timer that is set.
     monitor.run(5, AHEAD + LEASE).await.unwrap();
-    proto::clock::write_shifts(&shifts, (AHEAD + LEASE).as_nanos() as i64, 0).unwrap();
+    host_util::clock::write_shifts(&shifts, (AHEAD + LEASE).as_nanos() as i64, 0).unwrap();
     monitor.wait_phase(Phase::Frozen).await;
 }
 

@@ -24,7 +24,7 @@ fn in_namespace(name: &'static str, test: impl FnOnce() + Send + 'static) {
             test();
             return;
         };
-        proto::skip!(name, "{missing}");
+        host_util::skip!(name, "{missing}");
     });
     ran.join().unwrap();
 }

@@ -66,7 +66,7 @@ pub fn run(command: &mut Command) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Has guests run as programs of their monitors: `proto::guests`.
+/// Has guests run as programs of their monitors: `host_util::guests`.
 pub const USER_MODE: &str = "BATON_USER_MODE";
 
 /// Whether KVM is there for this user, or what to do about it.

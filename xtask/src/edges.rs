@@ -244,7 +244,7 @@ fn skips() -> anyhow::Result<Vec<String>> {
         .filter(|(_, text)| text.contains(printed));
     Ok(by_hand
         .map(|(path, _)| {
-            format!("{path} says by itself that a test is skipped: use `proto::skip!`")
+            format!("{path} says by itself that a test is skipped: use `host_util::skip!`")
         })
         .collect())
 }
@@ -353,7 +353,7 @@ mod tests {
         assert!(names_generated("let x: proto::monitor::Phase;"));
         assert!(names_generated("use proto::broker as b;"));
         assert!(!names_generated(
-            "use proto::clock; use proto::{tls::{self}, token};"
+            "use host_util::clock; use proto::{tls::{self}, token};"
         ));
         assert!(!names_generated("use cluster_proto::admin;"));
         assert!(!names_generated("use proto::monitored;"));

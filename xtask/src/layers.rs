@@ -1,6 +1,10 @@
-//! Checks the crates' arrows against the table in ARCHITECTURE.md.
+//! Checks the dependencies between crates against ARCHITECTURE.md, and the order of modules within each crate.
+
+mod imports;
+mod modules;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context, bail};
@@ -82,12 +86,15 @@ pub fn run() -> anyhow::Result<()> {
             .filter(|on| ours.contains(on))
             .collect();
         wrong.extend(compare(name, &does, may));
+        let manifest = Path::new(package["manifest_path"].as_str().unwrap_or_default());
+        let sources = manifest.with_file_name("src");
+        let relative = sources.strip_prefix(build::root())?;
+        if sources.join("lib.rs").exists() && !relative.starts_with("tests") {
+            wrong.extend(modules::check(relative)?);
+        }
     }
     if wrong.is_empty() {
-        println!(
-            "layers: {} crates keep to ARCHITECTURE.md's table",
-            packages.len()
-        );
+        println!("layers: {} crates have no upward imports", packages.len());
         Ok(())
     } else {
         bail!("{}", wrong.join("\n"))

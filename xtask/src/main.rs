@@ -4,7 +4,6 @@ mod acceptance;
 mod api;
 mod bench;
 mod build;
-mod circles;
 mod edges;
 mod emulated;
 mod git;
@@ -159,7 +158,6 @@ fn main() -> anyhow::Result<ExitCode> {
         Chore::Guest(args) => guest::run(&args),
         Chore::Layers => layers::run()
             .and_then(|()| edges::run())
-            .and_then(|()| circles::run())
             .and_then(|()| retries::allowed().map(drop)),
         Chore::Api(args) => api::run(&args),
         Chore::Web { task } => web::run(&task),

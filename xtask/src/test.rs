@@ -9,9 +9,9 @@ use std::process::Stdio;
 use anyhow::{Context, bail};
 use clap::Args;
 
-use crate::{build, circles, edges, emulated, guest, layers, retries};
+use crate::{build, edges, emulated, guest, layers, retries};
 
-/// What a test prints when it needs something that is not there (`proto::skip!`), with whatever behind it.
+/// What a test prints when it needs something that is not there (`host_util::skip!`), with whatever behind it.
 const SKIPPED: &str = "SKIPPED";
 /// What a test measured, for whoever runs it: shown although it passed.
 pub const FIGURE: &str = "figure: ";
@@ -92,7 +92,6 @@ fn run_with(args: &TestArgs, variables: &[(&str, &Path)]) -> anyhow::Result<()> 
     }
     layers::run()?;
     edges::run()?;
-    circles::run()?;
     let retried = retries::allowed()?;
     let programs = build::programs_and_tests()?;
     let nextest = build::cargo()

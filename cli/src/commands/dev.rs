@@ -195,7 +195,7 @@ fn screen(nodes: u8, cluster: &LocalCluster, ask: Result<String, CliError>) -> S
         "{how}\n  the web console is at {}; to sign in: clusterctl{with} ui",
         console(cluster)
     );
-    let guests = match proto::guests::kvm() {
+    let guests = match host_util::guests::kvm() {
         Ok(_) => "",
         Err(_) => {
             "\n  /dev/kvm cannot be opened: test guests run in user mode, which is only for evaluation"

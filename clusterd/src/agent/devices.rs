@@ -2,7 +2,7 @@
 
 use cluster_model::replicated::state::Device;
 use cluster_model::{MigrationId, Token, Vm, VmId};
-use proto::failpoint;
+use host_util::failpoint;
 use proto::machine_file::MachineDevices;
 
 use super::executor::{Executor, StepError, along};

@@ -12,7 +12,7 @@ use cluster_model::replicated::level::POST_COPY;
 use cluster_model::{
     ClusterState, Command, MigrationId, ReleaseReason, Snapshot, SnapshotId, Token, Vm, VmId,
 };
-use proto::failpoint::{self, Tripped};
+use host_util::failpoint::{self, Tripped};
 use tokio::task::JoinHandle;
 
 use super::readiness_timer::ReadinessTimer;

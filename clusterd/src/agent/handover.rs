@@ -10,7 +10,7 @@ use cluster_model::remote::{RemoteEnd, printable};
 use cluster_model::{
     HotGuest, Migration, MigrationId, MigrationOptions, MigrationState, NodeId, Transport, Vm,
 };
-use proto::failpoint;
+use host_util::failpoint;
 use proto::monitor as wire;
 use proto::peer as peer_wire;
 use proto::peer::peer_client::PeerClient;

@@ -3,7 +3,7 @@
 use cluster_model::remote::protocol::{self, Outgoing};
 use cluster_model::remote::{RemoteCommand, Request, Response};
 use cluster_model::{MigrationId, Token};
-use proto::failpoint;
+use host_util::failpoint;
 
 use super::executor::{Executor, StepError};
 use crate::remote::client::exchange;

@@ -105,7 +105,7 @@ impl HostFacts {
         committed_mib: Option<u64>,
     ) -> Vec<Finding> {
         let needs_kvm = role != Some(NodeRole::Witness);
-        let user_mode = proto::guests::in_user_mode();
+        let user_mode = host_util::guests::in_user_mode();
         let emulates = self.qemu.as_ref().is_ok_and(|facts| !facts.qemu.kvm);
         let kvm = match &self.kvm {
             Err(why) if needs_kvm && emulates && !user_mode => super::emulation_only(why),

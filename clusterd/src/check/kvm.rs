@@ -12,7 +12,8 @@ const GET_API_VERSION: nix::libc::Ioctl = 0xAE00;
 /// # Errors
 /// In words, with the device's name.
 pub(super) fn api_version() -> Result<i32, String> {
-    let device = proto::guests::kvm().map_err(|error| format!("cannot open /dev/kvm: {error}"))?;
+    let device =
+        host_util::guests::kvm().map_err(|error| format!("cannot open /dev/kvm: {error}"))?;
     // SAFETY: the descriptor is open for the length of the call, and this request takes no argument and neither
     // reads nor writes memory of ours; another device behind that name would answer an unknown request with ENOTTY.
     let version = unsafe { nix::libc::ioctl(device.as_raw_fd(), GET_API_VERSION, 0) };

@@ -188,7 +188,7 @@ mod tests {
         if !std::path::Path::new("/proc/thread-self/children").exists()
             || text("/proc/self/schedstat").is_empty()
         {
-            proto::skip!(
+            host_util::skip!(
                 "pressure",
                 "this kernel reports no scheduler statistics or child processes"
             );

@@ -24,7 +24,7 @@ impl Accel {
         let in_software = || Path::new("/sys/module/kvm_pvm").exists();
         match self {
             Accel::Kvm => "kvm",
-            Accel::Auto if proto::guests::kvm().is_ok() && !in_software() => "kvm",
+            Accel::Auto if host_util::guests::kvm().is_ok() && !in_software() => "kvm",
             Accel::Auto | Accel::Tcg => "tcg",
         }
     }

@@ -250,7 +250,7 @@ impl Watchdog {
                 ..Synced::default()
             };
             if synced.is_all_out().await {
-                self.set(WatchdogState::Disarmed, proto::clock::boottime_ns())
+                self.set(WatchdogState::Disarmed, host_util::clock::boottime_ns())
                     .await;
             }
         }
@@ -438,7 +438,7 @@ pub async fn keep(me: NodeId, log: Log, host: Host, lease: Lease) {
     }
     let mut was = None;
     loop {
-        let checked_at_ns = proto::clock::boottime_ns();
+        let checked_at_ns = host_util::clock::boottime_ns();
         let wanted = look.now().await;
         if wanted == WatchdogState::Left && was != Some(WatchdogState::Left) {
             tracing::error!(

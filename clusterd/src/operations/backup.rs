@@ -2,7 +2,7 @@
 
 use cluster_model::operations::{BackedUpDisk, Report, Repository, Retention, Task};
 use cluster_model::{Name, SnapshotId, VolumeId, counted};
-use proto::failpoint;
+use host_util::failpoint;
 use tokio::sync::mpsc;
 use vm_backup::{DiskBackup, DiskPlan, Layer, Manifest};
 

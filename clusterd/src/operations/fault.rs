@@ -35,8 +35,8 @@ impl Fault {
     }
 }
 
-impl From<proto::failpoint::Tripped> for Fault {
-    fn from(tripped: proto::failpoint::Tripped) -> Fault {
+impl From<host_util::failpoint::Tripped> for Fault {
+    fn from(tripped: host_util::failpoint::Tripped) -> Fault {
         Fault::Transient(tripped.to_string())
     }
 }

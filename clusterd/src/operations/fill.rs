@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use cluster_model::operations::Report;
-use proto::failpoint;
+use host_util::failpoint;
 use tokio::sync::mpsc;
 
 use super::attempt::{files_of, uid_of};

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use cluster_model::{ClusterState, Liveness, Node, NodeId, NodeRole, SnapshotId, Vm, VmId};
+use host_util::failpoint;
 use proto::broker::ReadDiskReply;
-use proto::failpoint;
 use vm_backup::Extent;
 
 use super::Fault;

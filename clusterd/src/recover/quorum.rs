@@ -148,7 +148,7 @@ pub(crate) fn entry(reason: &str, command: Command) -> Envelope {
     Envelope {
         request: RequestId(format!("recover/{}", uuid::Uuid::new_v4())),
         actor: "local".into(),
-        at_ms: proto::clock::realtime_ns() / 1_000_000,
+        at_ms: host_util::clock::realtime_ns() / 1_000_000,
         asked: Some(Asked {
             from: "local".into(),
             reason: reason.into(),

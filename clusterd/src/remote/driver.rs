@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use cluster_model::MigrationId;
 use cluster_model::remote::Request;
 use cluster_model::remote::protocol::{self, Outgoing};
-use proto::failpoint;
+use host_util::failpoint;
 use tokio::task::JoinSet;
 
 use super::client::exchange;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cluster_model::remote::{MoveKey, RemoteEnd, Request};
 use cluster_model::{ClusterState, Disk, DiskId, Migration, MigrationId, NodeId, Token};
-use proto::failpoint;
+use host_util::failpoint;
 use proto::peer::{FilePiece, ReadFileReply, ReadFileRequest};
 use tokio::sync::mpsc;
 use tonic::{Code, Status};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cluster_model::remote::{self, ClusterIdentity, RemoteCommand, protocol};
 use cluster_model::{Command, DiskId, MigrationState, Name, RequestId, Sha256, worded};
-use proto::failpoint;
+use host_util::failpoint;
 use proto::peer::remote_server::{Remote, RemoteServer};
 use proto::peer::{
     MoveKey, PairReply, PairRequest, PrepareIncomingReply, PrepareIncomingRequest, ReadFileReply,

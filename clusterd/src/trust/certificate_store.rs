@@ -540,7 +540,7 @@ impl CertificateStore {
             Arc::new(move |found| meant.is_none_or(|meant| meant == found.node)),
         );
         // An expired certificate would end the handshake; without one a new one can still be asked for.
-        let good = current.papers.ends_at_ms > proto::clock::realtime_ns() / 1_000_000;
+        let good = current.papers.ends_at_ms > host_util::clock::realtime_ns() / 1_000_000;
         let config = tls::client(expect, good.then_some(&current.credentials))?;
         Ok(if good {
             config.into()

@@ -76,5 +76,5 @@ impl Authority {
 }
 
 fn now_ms() -> u64 {
-    proto::clock::realtime_ns() / 1_000_000
+    host_util::clock::realtime_ns() / 1_000_000
 }

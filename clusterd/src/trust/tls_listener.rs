@@ -252,7 +252,7 @@ impl TlsListener {
             return Ok(Credential::Nothing);
         };
         let gone = || io::Error::other("this node's certificates were removed");
-        let now = UnixTime::since_unix_epoch(Duration::from_nanos(proto::clock::realtime_ns()));
+        let now = UnixTime::since_unix_epoch(Duration::from_nanos(host_util::clock::realtime_ns()));
         if let Ok(node) = self.keeper.remotes().node(leaf, above, Usage::Client, now) {
             return Ok(Credential::Remote(node));
         }

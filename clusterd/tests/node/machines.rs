@@ -25,7 +25,7 @@ fn programs() -> Result<(PathBuf, PathBuf), String> {
             ));
         }
     }
-    if proto::guests::kvm().is_err() && !proto::guests::in_user_mode() {
+    if host_util::guests::kvm().is_err() && !host_util::guests::in_user_mode() {
         return Err("/dev/kvm cannot be opened; without it: BATON_USER_MODE=1".into());
     }
     Ok((vmm, broker))
@@ -241,7 +241,7 @@ macro_rules! scene {
         match Scene::set($nodes).await {
             Ok(scene) => scene,
             Err(why) => {
-                proto::skip!($test, "{why}");
+                host_util::skip!($test, "{why}");
                 return;
             }
         }
@@ -371,7 +371,7 @@ async fn a_check_of_a_confined_monitor_agrees_with_the_kernel_and_its_groups_go_
         monitor.measures
     );
     if !nix::unistd::geteuid().is_root() {
-        proto::skip!("the rest", "only root confines monitors in every way");
+        host_util::skip!("the rest", "only root confines monitors in every way");
         return;
     }
     assert!(said("uid") && said("processes"), "{monitor:#?}");

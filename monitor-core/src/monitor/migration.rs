@@ -16,13 +16,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::ids::MigrationId;
+use host_util::failpoint;
 use migration_core::tls::{ExpectedSource, Fingerprint, SetupError};
 use migration_core::{
     BandwidthCap, CopyStatus, Credentials, DiskSink, DiskStreams, PostCopyStatus, ReceiveOptions,
     ReceiveStage, ReceiveStatus, SendError, SendOptions, SendStage, SendStatus, Ticket, receive,
     receive_stream, send, send_stream, take_disks,
 };
-use proto::failpoint;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;

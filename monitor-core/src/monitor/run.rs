@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::failpoint::{self, Tripped};
+use host_util::failpoint::{self, Tripped};
 
 use super::{Monitor, wants_rekey};
 use crate::clock;

@@ -28,7 +28,7 @@ pub fn without(test: &str) -> bool {
     };
     let absent = programs.into_iter().find(|program| !installed(program));
     if let Some(program) = absent {
-        proto::skip!(
+        host_util::skip!(
             test,
             "`{program}` is not installed (qemu-utils, libnbd-bin)"
         );

@@ -38,7 +38,7 @@ fn no_write_of_the_old_owner_lands_after_a_takeover_has_settled() {
         async |ganesha| {
             let ganesha = &*ganesha;
             let [landing, long] = ROUNDS;
-            let rounds = proto::testing::by_tier(landing, long);
+            let rounds = host_util::testing::by_tier(landing, long);
             let disks = (0..DISKS).map(|number| takeovers(ganesha, number, rounds));
             let late: u32 = join_all(disks).await.into_iter().sum();
             assert_eq!(late, 0, "late landings in {} takeovers", DISKS * rounds);

@@ -188,7 +188,7 @@ fn certification_gives_the_strongest_class_and_leaves_nothing_behind() {
         "certification_gives_the_strongest_class_and_leaves_nothing_behind",
         async |ganesha| {
             let (owner, holder) = (connect(ganesha).await, connect(ganesha).await);
-            let rounds = proto::testing::by_tier(FLOOD_ROUNDS, FLOOD_ROUNDS_THOROUGH);
+            let rounds = host_util::testing::by_tier(FLOOD_ROUNDS, FLOOD_ROUNDS_THOROUGH);
             let certificate = certify(&owner, &holder, BROKER_UID, rounds).await.unwrap();
             let report = &certificate.report;
             assert_eq!(certificate.class, FenceClass::GidToken, "{report}");

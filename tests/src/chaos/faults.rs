@@ -216,7 +216,7 @@ impl Faults {
                 shift.0 += boot_ms * 1_000_000;
                 shift.1 = wall_s * 1_000_000_000;
                 let path = world.cluster.local.nodes[*node].folder.join("clock");
-                proto::clock::write_shifts(&path, shift.0, shift.1)?;
+                host_util::clock::write_shifts(&path, shift.0, shift.1)?;
                 let name = &world.cluster.local.nodes[*node].name;
                 world.ledger.stepped(name, shift.0);
                 return Ok(());

@@ -14,7 +14,7 @@ const DAY_MS: u64 = 24 * 3_600 * 1_000;
 /// issuing key's ninety days by itself; `clusterctl` asks on the nodes' sockets, since its own clock stays where it is.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_renew_themselves_for_as_long_as_the_cluster_stands() -> anyhow::Result<()> {
-    let days = proto::testing::by_tier(100, 400);
+    let days = host_util::testing::by_tier(100, 400);
     let mut cluster = TestCluster::start(Setup {
         clocks: true,
         ..setup()
@@ -22,11 +22,11 @@ async fn certificates_renew_themselves_for_as_long_as_the_cluster_stands() -> an
     .await?;
     let (leader, others) = followers(&cluster).await?;
     let away = cluster.local.index_of(&others[0])?;
-    let begun_ms = proto::clock::realtime_ns() / 1_000_000;
+    let begun_ms = host_util::clock::realtime_ns() / 1_000_000;
     for day in (STEP_DAYS..=days).step_by(STEP_DAYS as usize) {
         for node in &cluster.local.nodes {
             let shift_ns = i64::try_from(day * DAY_MS * 1_000_000)?;
-            proto::clock::write_shifts(&node.folder.join("clock"), 0, shift_ns)?;
+            host_util::clock::write_shifts(&node.folder.join("clock"), 0, shift_ns)?;
         }
         if day * 3 / days == 1 && cluster.local.nodes[away].pid != 0 {
             cluster.local.kill_node(away);
@@ -83,7 +83,7 @@ async fn a_wrong_clock_costs_a_node_nothing_for_good() -> anyhow::Result<()> {
         let clock = clock.folder.join("clock");
         let hour = 3_600;
         for (round, seconds) in (0..).zip([hour, -hour, 20 * hour, 400 * 24 * hour, 0]) {
-            proto::clock::write_shifts(&clock, 0, seconds * 1_000_000_000)?;
+            host_util::clock::write_shifts(&clock, 0, seconds * 1_000_000_000)?;
             let poke = format!("balance_interval_s={}", 2_000 + round);
             cluster
                 .ctl_at(node, &["cluster", "set", &poke])

@@ -119,7 +119,7 @@ async fn a_backup_deletes_abandoned_temporary_snapshots_and_no_others() -> anyho
         ("abandoned", true, 3),
         ("in-use", true, 0),
     ] {
-        proto::clock::write_shifts(&clock, 0, -days_ago * 86_400_000_000_000)?;
+        host_util::clock::write_shifts(&clock, 0, -days_ago * 86_400_000_000_000)?;
         let request = VmSnapshotRequest {
             change: Some(clusterctl::client::change(None, "")),
             name: "db".into(),

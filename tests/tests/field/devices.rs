@@ -38,7 +38,7 @@ async fn a_device_moves_with_its_machine_between_nodes_that_reach_it_and_outlive
     let device = match Loop::over(file.path()) {
         Ok(device) => device,
         Err(why) => {
-            proto::skip!("a_device_moves_with_its_machine", "{why:#}");
+            host_util::skip!("a_device_moves_with_its_machine", "{why:#}");
             return Ok(());
         }
     };

@@ -84,7 +84,7 @@ async fn a_machine_on_storage_that_keeps_nobody_out_runs_elsewhere_once_its_host
 -> anyhow::Result<()> {
     let pgrep = std::process::Command::new("pgrep").arg("-V").output();
     if pgrep.is_err() {
-        proto::skip!("a_machine_runs_elsewhere_once_its_host_is_off", "no pgrep");
+        host_util::skip!("a_machine_runs_elsewhere_once_its_host_is_off", "no pgrep");
         return Ok(());
     }
     let folder = tempfile::tempdir()?;
@@ -163,7 +163,7 @@ async fn a_host_is_switched_off_by_redfish_and_read_back_as_off() -> anyhow::Res
         .arg("-V")
         .output();
     if agent.is_err() {
-        proto::skip!(
+        host_util::skip!(
             "a_host_is_switched_off_by_redfish",
             "no fence_redfish: apt-get install fence-agents"
         );

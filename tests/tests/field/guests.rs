@@ -155,7 +155,7 @@ async fn moves_between_hosts_whose_clocks_differ_shift_no_guests_time() -> anyho
     let ahead = cluster.local.nodes[cluster.local.index_of("n2")?]
         .folder
         .join("clock");
-    proto::clock::write_shifts(&ahead, 0, 30_000_000_000)?;
+    host_util::clock::write_shifts(&ahead, 0, 30_000_000_000)?;
     for to in ["n2", "n1", "n2", "n1"] {
         cluster.migrate("ticks", to).await?;
     }

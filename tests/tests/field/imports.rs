@@ -42,7 +42,7 @@ tar -cf prying.ova --format=pax shop.ovf a.vmdk c.gz"#;
 async fn an_ova_becomes_a_machine_with_its_disks_and_a_bad_one_leaves_nothing() -> anyhow::Result<()>
 {
     if run("qemu-img", &["--version"]).is_err() {
-        proto::skip!(
+        host_util::skip!(
             "an_ova_becomes_a_machine",
             "there is no qemu-img; apt-get install qemu-utils"
         );

@@ -342,7 +342,7 @@ async fn a_node_with_an_ipv6_address_is_reached_there() -> anyhow::Result<()> {
     let port = match std::net::TcpListener::bind("[::1]:0") {
         Ok(free) => free.local_addr()?.port(),
         Err(error) => {
-            proto::skip!("field", "this host has no ::1 ({error})");
+            host_util::skip!("field", "this host has no ::1 ({error})");
             return Ok(());
         }
     };

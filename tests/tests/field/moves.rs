@@ -71,7 +71,7 @@ async fn a_machine_that_writes_faster_than_it_moves_can_be_cancelled_at_any_time
     cluster.create(&hot()).await?;
     cluster.wait_progress("hot").await?;
     let moments: &[u64] =
-        proto::testing::by_tier(&[0, 1_500], &[0, 100, 500, 1_500, 3_000, 10_000]);
+        host_util::testing::by_tier(&[0, 1_500], &[0, 100, 500, 1_500, 3_000, 10_000]);
     for after_ms in moments {
         let (id, _) = begin(&cluster, "hot").await?;
         // What is tried is the moment itself.
@@ -121,7 +121,7 @@ async fn a_machine_that_is_stopped_deleted_or_drained_while_it_moves_ends_as_it_
     let machine = hot();
     cluster.create(&machine).await?;
     cluster.wait_progress("hot").await?;
-    let moments: &[u64] = proto::testing::by_tier(&[700], &[0, 200, 600, 1_200, 2_500]);
+    let moments: &[u64] = host_util::testing::by_tier(&[700], &[0, 200, 600, 1_200, 2_500]);
     for after_ms in moments {
         for what in ["stop", "force", "drain", "delete"] {
             let (id, _) = begin(&cluster, "hot").await?;
@@ -182,7 +182,7 @@ async fn many_machines_leave_a_node_none_of_them_waits_for_ever_and_no_lease_com
         ..setup()
     })
     .await?;
-    let count = proto::testing::by_tier(4, 20);
+    let count = host_util::testing::by_tier(4, 20);
     let names: Vec<String> = (0..count).map(|number| format!("vm-{number}")).collect();
     for name in &names {
         let machine = Machine {

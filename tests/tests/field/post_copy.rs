@@ -23,7 +23,7 @@ fn hot() -> Machine {
 fn can_wait_for_pages(test: &str) -> bool {
     let can = vmm::builtin::userfault::UserFaults::open().is_ok();
     if !can {
-        proto::skip!(test, "this user may not wait for pages (userfaultfd)");
+        host_util::skip!(test, "this user may not wait for pages (userfaultfd)");
     }
     can
 }

@@ -118,7 +118,7 @@ async fn back_up(
         .output()
         .is_err()
     {
-        proto::skip!("what a backup holds", "there is no qemu-img");
+        host_util::skip!("what a backup holds", "there is no qemu-img");
         return Ok(told);
     }
     run("qemu-img", &[Path::new("check"), Path::new("-q"), &image])?;

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use host_util::guests::in_user_mode;
+use host_util::testing::by_tier;
 use nix::sys::signal::Signal;
 use proto::admin::{MigrationState, VmListRequest};
-use proto::guests::in_user_mode;
-use proto::testing::by_tier;
 use tests::cluster::{Machine, Setup, TestCluster};
 
 use super::{Gigabit, Small, alert, alerts, files, setup, signal_nfs, status, whole};

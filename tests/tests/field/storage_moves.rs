@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use host_util::testing::by_tier;
 use nix::sys::signal::{Signal, kill};
 use proto::admin::MigrationState;
-use proto::testing::by_tier;
 use tests::chaos::checker::check_blocks;
 use tests::cluster::{Machine, Setup, TestCluster};
 

@@ -73,7 +73,7 @@ async fn a_host_without_a_lease_is_reset_unless_its_machines_of_shared_directori
             Ok(written()?.ends_with(b"V").then_some(()))
         })
         .await?;
-    if proto::testing::by_tier(true, false) {
+    if host_util::testing::by_tier(true, false) {
         return Ok(());
     }
     cluster.local.kill_node(host);

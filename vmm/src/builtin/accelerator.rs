@@ -71,7 +71,7 @@ impl Accelerator {
     /// # Errors
     /// When /dev/kvm is not there or this user may not open it.
     pub fn open() -> Result<Accelerator, KvmError> {
-        if proto::guests::in_user_mode() {
+        if host_util::guests::in_user_mode() {
             return Ok(Accelerator::UserMode);
         }
         Ok(Accelerator::Kvm(vm::open()?))

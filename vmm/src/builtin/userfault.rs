@@ -222,7 +222,7 @@ mod tests {
         let Ok(faults) = UserFaults::open() else {
             let test =
                 "who_touches_a_missing_page_waits_until_it_is_there_and_others_stay_as_they_are";
-            proto::skip!(test, "this user may not wait for pages (userfaultfd)");
+            host_util::skip!(test, "this user may not wait for pages (userfaultfd)");
             return;
         };
         let memory = allocate(4, Backing::Own).unwrap();

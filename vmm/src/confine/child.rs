@@ -209,7 +209,7 @@ impl Launch {
         let mut devices = vec!["/dev/null", "/dev/urandom"];
         devices.extend(self.kvm.then_some("/dev/kvm"));
         devices.extend(self.user_faults.then_some(USER_FAULTS));
-        proto::core_dump::rule_out();
+        host_util::core_dump::rule_out();
         let mut measures = match nix::unistd::geteuid().is_root() {
             true => vec![
                 match std::process::id() {

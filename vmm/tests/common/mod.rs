@@ -43,9 +43,9 @@ const GUEST: &[u8] = &[
 
 /// Whether the test can run; says so when it cannot.
 pub fn kvm(test: &str) -> bool {
-    let there = proto::guests::kvm().is_ok();
+    let there = host_util::guests::kvm().is_ok();
     if !there {
-        proto::skip!(test, "/dev/kvm cannot be opened");
+        host_util::skip!(test, "/dev/kvm cannot be opened");
     }
     there
 }

@@ -97,8 +97,8 @@ impl Process {
         }
         let log_path = directory.join(format!("{name}.log"));
         let log = std::fs::File::create(&log_path).expect("a log");
-        if proto::guests::kvm().is_err() {
-            command.env(proto::guests::USER_MODE, "1");
+        if host_util::guests::kvm().is_err() {
+            command.env(host_util::guests::USER_MODE, "1");
         }
         let child = command
             .envs(environment.iter().copied())

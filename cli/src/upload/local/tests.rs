@@ -60,7 +60,7 @@ impl Scene {
             .status
             .success()
         {
-            proto::skip!(test, "it needs qemu-utils, xz-utils, zstd, bzip2 and zip");
+            host_util::skip!(test, "it needs qemu-utils, xz-utils, zstd, bzip2 and zip");
             return None;
         }
         Some(scene)

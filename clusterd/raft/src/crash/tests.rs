@@ -21,7 +21,7 @@ fn variable(name: &str, default: u64) -> u64 {
 fn a_store_holds_what_it_acknowledged_after_a_crash_at_any_operation() {
     let mut counts = Counts::default();
     let [landing, long] = POINTS_DEFAULT;
-    let default = proto::testing::by_tier(landing, long);
+    let default = host_util::testing::by_tier(landing, long);
     let (points, seed) = (variable(POINTS, default), variable(SEED, 1));
     let begun = Instant::now();
     let found = search(seed, points, None, &mut counts);

@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn a_locked_socket_reaches_only_its_first_peer() {
         if !nix::unistd::geteuid().is_root() {
-            proto::skip!("peer_lock", "needs root, like the code that it tests");
+            host_util::skip!("peer_lock", "needs root, like the code that it tests");
             return;
         }
         let server = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -136,7 +136,7 @@ impl Device {
 pub fn check(path: &Path) -> Result<(), String> {
     let metadata =
         std::fs::metadata(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    if metadata.is_file() && std::env::var_os(proto::failpoint::VARIABLE).is_some() {
+    if metadata.is_file() && std::env::var_os(host_util::failpoint::VARIABLE).is_some() {
         // Tests use a regular file.
         return Ok(());
     }

@@ -113,7 +113,7 @@ pub fn run(device: &Path) -> io::Result<()> {
                 return Ok(());
             }
             // The reply to the next request reports a lasting failure.
-            let _ = holder.tick(proto::clock::boottime_ns());
+            let _ = holder.tick(host_util::clock::boottime_ns());
         }
     })
 }
@@ -128,7 +128,7 @@ struct Holder<'p> {
 impl Holder<'_> {
     async fn serve(&mut self, mut stream: UnixStream) -> io::Result<()> {
         let request = receive(&mut stream).await?;
-        let result = self.handle(request, proto::clock::boottime_ns());
+        let result = self.handle(request, host_util::clock::boottime_ns());
         send(&mut stream, &result.err().map(|error| error.to_string())).await
     }
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use host_util::failpoint;
 use migration_core::{
     DiskStreams, HostError, MachineSink, MemorySink, PostCopyPages, Region, TransferTimes,
 };
-use proto::failpoint;
 
 use super::super::{Monitor, blocking};
 use crate::phase::Event;

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use host_util::failpoint;
 use migration_core::{
     CopyStage, CopyStatus, HostError, MachineSource, MemorySource, OwnStream, Region,
 };
-use proto::failpoint;
 use tokio::sync::watch;
 
 use super::super::{Monitor, blocking, wants_rekey};

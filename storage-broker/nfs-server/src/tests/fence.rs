@@ -156,7 +156,7 @@ async fn no_write_under_an_old_token_lands_after_the_swap_is_answered() {
 async fn no_write_lands_late_where_a_swap_is_as_fast_as_memory() {
     match tempfile::tempdir_in("/dev/shm") {
         Ok(root) => swap_under_flood(root, 500).await,
-        Err(error) => proto::skip!("the flood in memory", "no /dev/shm: {error}"),
+        Err(error) => host_util::skip!("the flood in memory", "no /dev/shm: {error}"),
     }
 }
 

@@ -6,9 +6,9 @@
 use std::path::Path;
 
 use anyhow::Context;
+use host_util::clock::boottime_ns;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use proto::clock::boottime_ns;
 use proto::monitor::monitor_client::MonitorClient;
 use proto::monitor::{MonitorStatus, Phase, RunPermit, WatchRequest};
 use tests::cluster::PATIENCE;

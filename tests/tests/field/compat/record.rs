@@ -38,7 +38,7 @@ async fn record_release() -> anyhow::Result<()> {
     let mut variables = session.variables.clone();
     variables.insert(
         "recorded_ns".into(),
-        proto::clock::realtime_ns().to_string(),
+        host_util::clock::realtime_ns().to_string(),
     );
     archive::pack(&release, session.folder(), variables)
 }

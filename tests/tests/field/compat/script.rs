@@ -50,14 +50,18 @@ impl Session {
         };
         let names = ["nfs", "n1", "n2", "n3", "n4", "n5"];
         let clock = folder.path().join("clock");
-        proto::clock::write_shifts(&clock, 0, 0)?;
+        host_util::clock::write_shifts(&clock, 0, 0)?;
         let plan = Plan {
             folder: folder.path().join("cluster"),
             subnet,
             memory_mib: 4096,
             cpus: 16,
             programs: names.map(|name| (name.into(), programs.0.clone())).into(),
-            environment: [(proto::clock::VARIABLE.into(), clock.display().to_string())].into(),
+            environment: [(
+                host_util::clock::VARIABLE.into(),
+                clock.display().to_string(),
+            )]
+            .into(),
             ..Plan::default()
         };
         fs::create_dir(&plan.folder)?;
@@ -159,8 +163,8 @@ impl Session {
             ["@clock", days] => {
                 let then =
                     self.variables["recorded_ns"].parse::<i64>()? + days.parse::<i64>()? * DAY_NS;
-                let shift = then - i64::try_from(proto::clock::realtime_ns())?;
-                proto::clock::write_shifts(&self.folder().with_file_name("clock"), 0, shift)?;
+                let shift = then - i64::try_from(host_util::clock::realtime_ns())?;
+                host_util::clock::write_shifts(&self.folder().with_file_name("clock"), 0, shift)?;
             }
             ["@pad", from, to] => self.pad(to.parse::<u64>()? - from.parse::<u64>()?).await?,
             ["!", ref words @ ..] => self.command(line, words, Some(false)).await?,

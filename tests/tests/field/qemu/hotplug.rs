@@ -1,7 +1,7 @@
 //! Adds and removes a running Linux guest's disks and NICs, together with migrations, backups and failures.
 
 use anyhow::{Context, ensure};
-use proto::testing::by_tier;
+use host_util::testing::by_tier;
 use tests::cluster::{Setup, TestCluster};
 use tests::lab;
 use tests::pc::worker_or_skip;

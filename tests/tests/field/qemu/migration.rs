@@ -137,7 +137,7 @@ async fn begin_post_copy(cluster: &TestCluster, to: &str) -> anyhow::Result<Stri
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn post_copy_can_be_aborted_and_waits_for_a_source_that_hangs() -> anyhow::Result<()> {
     if !std::path::Path::new("/dev/userfaultfd").exists() {
-        proto::skip!("qemu_post_copy", "this kernel has no /dev/userfaultfd");
+        host_util::skip!("qemu_post_copy", "this kernel has no /dev/userfaultfd");
         return Ok(());
     }
     let Some(cluster) = booted("qemu_post_copy").await? else {

@@ -15,7 +15,7 @@ const GREET_AGAIN: Duration = Duration::from_millis(500);
 /// Starts a cluster with the probe on n1. Returns `None` if the test must be skipped.
 pub(super) async fn start(test: &str, accelerator: &str) -> anyhow::Result<Option<TestCluster>> {
     if !counter::has_qemu() {
-        proto::skip!(test, "no QEMU; .ci/packages installs it");
+        host_util::skip!(test, "no QEMU; .ci/packages installs it");
         return Ok(None);
     }
     let cluster = TestCluster::start(Setup {

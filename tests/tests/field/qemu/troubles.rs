@@ -1,8 +1,8 @@
 //! One guest that works, and talks, through all that a cluster does to it.
 
 use anyhow::{Context, ensure};
+use host_util::testing::by_tier;
 use proto::admin::MigrationState;
-use proto::testing::by_tier;
 use tests::cluster::{Setup, TestCluster};
 use tests::counter::children;
 use tests::lab;

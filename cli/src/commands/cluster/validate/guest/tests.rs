@@ -43,7 +43,7 @@ fn the_guest_reports_damaged_memory_a_damaged_disk_reversed_clocks_and_a_stopped
         .stdout(stdio())
         .spawn();
     let Ok(_qemu) = started.map(Qemu) else {
-        proto::skip!("the_guest_reports_damage", "QEMU is not installed");
+        host_util::skip!("the_guest_reports_damage", "QEMU is not installed");
         return;
     };
     drop(far);

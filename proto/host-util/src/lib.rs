@@ -1,0 +1,23 @@
+//! Host utilities that all programs share. For hexadecimal text, use the `hex` crate.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | [`lock`] | Locking that ignores poisoning |
+//! | [`error_chain`] | An error with its causes |
+//! | [`atomic_file`] | Crash-safe file replacement |
+//! | [`clock`] | Host clocks, which tests can shift |
+//! | [`core_dump`] | Disables core dumps |
+//! | [`failpoint`] | Fault injection for tests |
+//! | [`guests`] | Detects KVM and user mode |
+//! | [`testing`] | Skips and selects tests |
+
+#![forbid(unsafe_code)]
+
+pub mod atomic_file;
+pub mod clock;
+pub mod core_dump;
+pub mod error_chain;
+pub mod failpoint;
+pub mod guests;
+pub mod lock;
+pub mod testing;

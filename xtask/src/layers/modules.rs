@@ -1,0 +1,164 @@
+//! Checks the order of modules within a crate.
+//!
+//! Each `lib.rs` lists its modules in a `| Module |` table, lowest layer first. Production code may import only from
+//! earlier rows. Any other module can order its submodules with such a table. `compat` is not listed, and nothing
+//! may import from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use super::imports::{self, Module};
+use crate::{build, edges};
+
+/// Returns the violations in a source directory, which is relative to the workspace.
+pub fn check(directory: &Path) -> anyhow::Result<Vec<String>> {
+    let mut sources = Vec::new();
+    edges::read(directory, &mut sources)?;
+    let (mut code, mut orders) = (BTreeMap::new(), BTreeMap::new());
+    for (path, text) in sources {
+        let file = Path::new(&path).strip_prefix(directory)?.with_extension("");
+        let module = module_of(&file.to_string_lossy());
+        let order = listed(&std::fs::read_to_string(build::root().join(&path))?);
+        if module.is_empty() || !order.is_empty() {
+            orders.insert(module.clone(), order);
+        }
+        code.insert(module, text);
+    }
+    let violations = violations(&code, &orders).into_iter();
+    Ok(violations
+        .map(|text| format!("{}/{text}", directory.display()))
+        .collect())
+}
+
+fn module_of(file: &str) -> Module {
+    match file {
+        "lib" => Module::new(),
+        _ => file.split('/').map(str::to_owned).collect(),
+    }
+}
+
+fn file_of(module: &Module) -> String {
+    match module.is_empty() {
+        true => "lib.rs".to_owned(),
+        false => format!("{}.rs", module.join("/")),
+    }
+}
+
+/// Reads the names in the first column of a module table.
+fn listed(source: &str) -> Vec<String> {
+    source
+        .lines()
+        .skip_while(|line| !line.starts_with("//! | Module |"))
+        .map_while(|line| line.strip_prefix("//! |")?.split('|').next())
+        .flat_map(|cell| cell.split('`').skip(1).step_by(2))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Reads the `mod NAME;` declarations, except for tests and `compat`.
+fn declared(code: &str) -> BTreeSet<&str> {
+    let previous_lines = std::iter::once("").chain(code.lines());
+    code.lines()
+        .zip(previous_lines)
+        .filter(|(_, previous)| *previous != "#[cfg(test)]")
+        .filter_map(|(line, _)| Some(line.strip_suffix(';')?.split_once("mod ")?.1))
+        .filter(|name| *name != "compat")
+        .collect()
+}
+
+fn violations(
+    code: &BTreeMap<Module, String>,
+    orders: &BTreeMap<Module, Vec<String>>,
+) -> Vec<String> {
+    let imports = imports::resolve(code);
+    let mut found = Vec::new();
+    for (parent, order) in orders {
+        let listed = order.iter().map(String::as_str).collect();
+        for name in declared(&code[parent]).symmetric_difference(&listed) {
+            found.push(format!(
+                "{}: `{name}` must be both declared and listed in the module table",
+                file_of(parent)
+            ));
+        }
+        let row = |module: &Module| {
+            let child = module.strip_prefix(parent.as_slice())?.first()?;
+            order.iter().position(|name| name == child)
+        };
+        for (module, targets) in &imports {
+            let Some(own_row) = row(module) else { continue };
+            for (target, path) in targets {
+                let file = file_of(module);
+                if let Some(later) = row(target).filter(|row| *row > own_row) {
+                    found.push(format!(
+                        "{file}: upward import of `{path}`: {} lists `{}` after `{}`",
+                        file_of(parent),
+                        order[later],
+                        order[own_row],
+                    ));
+                } else if parent.is_empty() && is_former_path(code, target, path) {
+                    found.push(format!(
+                        "{file}: `{path}` is a former path; use the current one"
+                    ));
+                }
+            }
+        }
+    }
+    found
+}
+
+/// The root re-exports `compat::*`, so a name that the root does not mention comes from there.
+fn is_former_path(code: &BTreeMap<Module, String>, target: &Module, path: &str) -> bool {
+    let name = path.split("::").next().unwrap_or_default();
+    let mentions = |file| {
+        code.get(&module_of(file)).is_some_and(|text| {
+            text.split(|c: char| !c.is_alphanumeric() && c != '_')
+                .any(|word| word == name)
+        })
+    };
+    *target == ["compat"] || (target.is_empty() && mentions("compat") && !mentions("lib"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIB: &str = "//! | Module | Purpose |\n//! |---|---|\n//! | [`low`] | `x` |\n//! | `high` | y |\n\
+        mod compat;\npub mod low;\nmod high;\n#[cfg(test)]\nmod testing;\npub use high::High;\npub use compat::*;";
+
+    fn check(changed: (&str, &str)) -> Vec<String> {
+        let files = [
+            ("lib", LIB),
+            ("low", ""),
+            ("high", "use crate::low::Low;"),
+            ("compat", "pub use crate::high as old;"),
+            changed,
+        ];
+        let code = BTreeMap::from(files.map(|(file, text)| (module_of(file), text.to_owned())));
+        violations(&code, &BTreeMap::from([(Module::new(), listed(LIB))]))
+    }
+
+    #[test]
+    fn downward_imports_and_tests_pass() {
+        assert_eq!(check(("testing", "use crate::high::High;")), [""; 0]);
+    }
+
+    #[test]
+    fn every_form_of_upward_import_fails() {
+        for import in [
+            ("low", "use crate::{\n    high::{High},\n};"),
+            ("low", "fn f(_: super::high::High) {}"),
+            ("low", "use crate::High;"),
+            ("low", "use crate::old::High;"),
+            ("low", "use crate::compat::old;"),
+            ("low/part", "use super::super::high;"),
+        ] {
+            assert_eq!(check(import).len(), 1, "{import:?}");
+        }
+    }
+
+    #[test]
+    fn unlisted_module_fails() {
+        let found = check(("lib", &format!("{LIB}\nmod new;")));
+        assert!(found[0].contains("`new`"), "{found:?}");
+    }
+}
