@@ -12,7 +12,7 @@ use clap::{Arg, CommandFactory, Parser};
 
 use crate::Args;
 
-const REFERENCE: &str = "docs/cli.md";
+const REFERENCE: &str = "docs/reference/cli.md";
 
 /// Set this to rewrite the references instead of checking them.
 const UPDATE: &str = "BATON_UPDATE_DOCS";
@@ -23,7 +23,10 @@ fn root() -> PathBuf {
 
 /// Each page's path and text.
 fn pages() -> Vec<(PathBuf, String)> {
-    let directories = ["", "docs", "docs/design", "deploy"].map(|it| root().join(it));
+    let mut directories = Vec::from(["", "docs", "deploy"].map(|it| root().join(it)));
+    let sections = root().join("docs").read_dir().unwrap();
+    let sections = sections.map(|entry| entry.unwrap().path());
+    directories.extend(sections.filter(|path| path.is_dir()));
     let entries = directories.iter().flat_map(|it| it.read_dir().unwrap());
     let paths = entries.map(|entry| entry.unwrap().path());
     let pages = paths.filter(|path| path.extension().is_some_and(|it| it == "md"));
@@ -224,7 +227,7 @@ fn the_command_reference_is_current() {
 fn the_error_reference_is_current() {
     let source = "cli/src/commands/explain/errors.rs";
     check_page(
-        "docs/errors.md",
+        "docs/reference/errors.md",
         "Error codes and exit codes",
         source,
         &references::errors(),
@@ -235,7 +238,7 @@ fn the_error_reference_is_current() {
 fn the_settings_reference_is_current() {
     let source = "cli/src/commands/explain/settings.rs";
     check_page(
-        "docs/settings.md",
+        "docs/reference/settings.md",
         "Cluster settings",
         source,
         &references::settings(),
@@ -246,7 +249,7 @@ fn the_settings_reference_is_current() {
 fn the_vm_specification_is_current() {
     let source = "proto/proto/admin.proto";
     check_page(
-        "docs/vm-spec.md",
+        "docs/reference/vm-spec.md",
         "VM specification",
         source,
         &vm_spec::reference(),

@@ -1,4 +1,4 @@
-# Sample Prometheus configuration for Baton. See docs/monitoring.md.
+# Sample Prometheus configuration for Baton. See docs/how-to/monitoring.md.
 
 global:
   scrape_interval: 15s

@@ -1,4 +1,4 @@
-"""The examples in docs/api.md work as written."""
+"""The examples in docs/how-to/api.md work as written."""
 
 import os
 import re
@@ -23,7 +23,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 def examples(language: str) -> list[str]:
-    return re.findall(rf"```{language}\n(.*?)```", (REPOSITORY / "docs/api.md").read_text(), re.DOTALL)
+    return re.findall(rf"```{language}\n(.*?)```", (REPOSITORY / "docs/how-to/api.md").read_text(), re.DOTALL)
 
 
 def test_the_examples_run(cluster: Cluster, admin: Rest, tmp_path: Path) -> None:

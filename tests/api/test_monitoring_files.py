@@ -9,7 +9,7 @@ from harness.programs import run_program
 from harness.prometheus import MONITORING, alert_rules, dashboard_queries
 
 # A unit test of the daemon keeps the manual's lists equal to the daemon's.
-MANUAL = (REPOSITORY / "docs/monitoring.md").read_text()
+MANUAL = (REPOSITORY / "docs/reference/monitoring.md").read_text()
 # Other rules cover these conditions with more specific metrics.
 KINDS_WITHOUT_RULE = {
     "no-quorum",

@@ -85,12 +85,12 @@ impl Result {
     }
 }
 
-/// Puts a bench's table into `docs/performance.md`, in the place of its last one.
+/// Puts a bench's table into `docs/reference/performance.md`, in the place of its last one.
 ///
 /// # Errors
 /// When the file has no place for it, or cannot be written.
 pub fn record(bench: &str, table: &str) -> anyhow::Result<()> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/performance.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/performance.md");
     let text = std::fs::read_to_string(&path)?;
     Ok(std::fs::write(&path, with_table(&text, bench, table)?)?)
 }

@@ -16,7 +16,7 @@ use self::site::Site;
 use crate::build;
 use crate::guest::{self, pc};
 
-const GUIDE: &str = "docs/install.md";
+const GUIDE: &str = "docs/how-to/install.md";
 
 /// Flags of `cargo xtask acceptance`.
 #[derive(Args)]

@@ -1,4 +1,4 @@
-//! The long tier: suites that take too long for CI, each run alone. See docs/long-runs.md.
+//! The long tier: suites that take too long for CI, each run alone. See docs/development/long-runs.md.
 //!
 //! A suite that passes writes its commit, date and figures to `target/long-runs/NAME.json`.
 
@@ -568,7 +568,8 @@ mod tests {
 
     #[test]
     fn the_manual_names_every_suite() {
-        let page = fs::read_to_string(build::root().join("docs/long-runs.md")).expect("the page");
+        let page = fs::read_to_string(build::root().join("docs/development/long-runs.md"))
+            .expect("the page");
         for suite in SUITES {
             // Numbered parts share a row.
             let name = suite.name.trim_end_matches(|c: char| c.is_ascii_digit());

@@ -50,7 +50,7 @@ enum Chore {
     Dependencies,
     /// Build the .deb and .rpm packages and the tarball.
     Package(package::PackageArgs),
-    /// Run the commands of docs/install.md on three hosts, a workstation and an NFS server, or with --kvm test a
+    /// Run the commands of docs/how-to/install.md on three hosts, a workstation and an NFS server, or with --kvm test a
     /// Linux guest under KVM (needs root).
     Acceptance(acceptance::AcceptanceArgs),
     /// Install the last commit with `cargo install --git` in a temporary directory, and run the demo there.
@@ -114,7 +114,7 @@ enum Chore {
     /// Try what somebody outside, a stranger's cluster, a learner taken over and people with small tokens would try;
     /// as root it listens on the wire too.
     Attack,
-    /// Try what went wrong for operators of other clusters, asked through `clusterctl`: docs/troubleshooting.md.
+    /// Try what went wrong for operators of other clusters, asked through `clusterctl`: docs/runbooks.md.
     Field,
     /// Run tests with guests in emulated machines with AMD-V, on the KVM of Debian's kernel (root, Debian; needs no /dev/kvm).
     Emulated(emulated::EmulatedArgs),

@@ -24,7 +24,7 @@ const EXIT_CODES: [(u8, &str); 9] = [
 const ERRORS_INTRODUCTION: &str = "\
 Most errors start with a stable code, such as `E-ROOM`, followed by the cause and a next step. `clusterctl explain CODE`
 prints the code's entry from this page, and needs no cluster. For problems without a code, see
-[Troubleshooting](troubleshooting.md).
+[Troubleshooting](../runbooks.md).
 
 With `-o json`, an error goes to standard error as an object with `error.code`, `error.message` and `error.try`. API
 clients find the code in the gRPC metadata key `baton-code`. In scripts, compare the code, because messages can change.
@@ -32,7 +32,7 @@ clients find the code in the gRPC metadata key `baton-code`. In scripts, compare
 
 const SETTINGS_INTRODUCTION: &str = "\
 Cluster settings apply to all nodes, without a restart. Times and sizes are whole numbers in the unit that ends the name.
-For the settings of one host, see [Change the configuration](operations.md#change-the-configuration).
+For the settings of one host, see [Change the configuration](../how-to/maintenance.md#change-the-configuration).
 
 ```sh
 clusterctl cluster settings                   # show the current values
@@ -51,7 +51,7 @@ pub(super) fn errors() -> String {
     for code in ERROR_CODES {
         let manual = code
             .manual
-            .map(|page| format!(" See [the manual]({page})."));
+            .map(|page| format!(" See [the manual](../{page})."));
         write!(
             text,
             "\n### {}\n\n{} Exit code {}.{}\n\nCommon causes:\n\n- {}\n\nNext steps:\n\n- {}\n",

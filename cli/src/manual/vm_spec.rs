@@ -31,7 +31,7 @@ spec:
 
 const INTRODUCTION: &str = "\
 `clusterctl vm apply -f FILE` creates or updates a VM from a YAML or JSON file, and `clusterctl vm show NAME -o yaml`
-prints one. [Change a VM](guests.md#change-a-vm) explains when changes take effect.
+prints one. [Change a VM](../how-to/guests.md#change-a-vm) explains when changes take effect.
 ";
 
 const RULES: &str = "\

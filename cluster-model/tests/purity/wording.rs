@@ -77,7 +77,7 @@ fn apply_takes_its_sentences_from_the_catalog() {
     let found = super::complaints(sources, phrases).join("\n");
     assert!(
         found.is_empty(),
-        "{found}\nUse `text!`: see docs/levels.md."
+        "{found}\nUse `text!`: see docs/development/levels.md."
     );
 }
 

@@ -1,4 +1,4 @@
-//! Lists every metric family with its type, labels and help text. A test checks docs/monitoring.md against this list.
+//! Lists every metric family with its type, labels and help text. A test checks docs/reference/monitoring.md against this list.
 
 /// A metric family.
 #[derive(Debug)]
@@ -192,7 +192,7 @@ mod tests {
             format!("| `{name}{labels}` | {kind} | {help} |")
         };
         let expected: BTreeSet<String> = COMPUTED.iter().chain(RECORDED).map(row).collect();
-        let manual = fs::read_to_string(root().join("../docs/monitoring.md")).unwrap();
+        let manual = fs::read_to_string(root().join("../docs/reference/monitoring.md")).unwrap();
         let rows = manual.lines().filter(|it| it.starts_with("| `clusterd_"));
         let rows: BTreeSet<String> = rows.map(str::to_owned).collect();
         let differences: Vec<_> = expected.symmetric_difference(&rows).collect();

@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 #[error("{code}: {message}")]
 pub struct ApiError {
     pub status: StatusCode,
-    /// A code from docs/errors.md.
+    /// A code from docs/reference/errors.md.
     pub code: String,
     pub message: String,
 }

@@ -1,4 +1,4 @@
-"""Generates and uses gRPC stubs in the way that docs/api.md describes."""
+"""Generates and uses gRPC stubs in the way that docs/how-to/api.md describes."""
 
 import importlib
 import sys

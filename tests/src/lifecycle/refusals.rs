@@ -18,31 +18,31 @@ const TAKE_A_SNAPSHOT: &[&str] = &["vm snapshot create", "vm backup", "vm clone"
 
 const REFUSALS: &[Refusal] = &[
     Refusal {
-        page: "storage.md",
+        page: "how-to/storage.md",
         commands: &["vm resize"],
         applies: |vm| !vm.snapshots.is_empty(),
         message: "has snapshots",
     },
     Refusal {
-        page: "guests.md",
+        page: "how-to/guests.md",
         commands: &["vm set"],
         applies: |vm| !vm.snapshots.is_empty(),
         message: "has snapshots",
     },
     Refusal {
-        page: "snapshots.md",
+        page: "how-to/snapshots.md",
         commands: &["vm move-storage", "migrate"],
         applies: |vm| vm.running,
         message: "is still being deleted",
     },
     Refusal {
-        page: "snapshots.md",
+        page: "how-to/snapshots.md",
         commands: &["vm snapshot revert"],
         applies: |vm| vm.running,
         message: "E-RUNNING",
     },
     Refusal {
-        page: "snapshots.md",
+        page: "how-to/snapshots.md",
         commands: &[
             "vm snapshot create",
             "vm snapshot delete",
@@ -53,19 +53,19 @@ const REFUSALS: &[Refusal] = &[
         message: "start it first",
     },
     Refusal {
-        page: "snapshots.md",
+        page: "how-to/snapshots.md",
         commands: TAKE_A_SNAPSHOT,
         applies: |vm| vm.pending.contains(&Pending::Resize),
         message: "start it first",
     },
     Refusal {
-        page: "snapshots.md",
+        page: "how-to/snapshots.md",
         commands: TAKE_A_SNAPSHOT,
         applies: |vm| vm.pending.contains(&Pending::NewDisk),
         message: "a disk that has not been created yet",
     },
     Refusal {
-        page: "disaster-recovery.md",
+        page: "how-to/disaster-recovery.md",
         commands: &["vm set", "vm move-storage"],
         applies: |vm| vm.pending.contains(&Pending::Recovery),
         message: "another host may",

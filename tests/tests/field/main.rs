@@ -1,5 +1,5 @@
 //! What goes wrong for operators in the first years of a cluster, and what it ends in here. Each of these happened to
-//! somebody, with another system; docs/troubleshooting.md says what to do about them.
+//! somebody, with another system; docs/runbooks.md says what to do about them.
 //!
 //! All is asked as a person would: by `clusterctl`, its exit codes and its words.
 

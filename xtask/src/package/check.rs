@@ -17,7 +17,7 @@ const EXPECTED: [&str; 10] = [
     "usr/lib/systemd/system/clusterd.service",
     "usr/share/bash-completion/completions/clusterctl",
     "usr/share/doc/baton/examples/clusterd.toml",
-    "usr/share/doc/baton/docs/install.md",
+    "usr/share/doc/baton/docs/how-to/install.md",
     "usr/share/man/man1/clusterctl-vm-create.1.gz",
     "usr/share/man/man8/clusterd.8.gz",
 ];
@@ -50,7 +50,7 @@ pub(super) fn packages(format: Format, files: &[PathBuf]) -> anyhow::Result<()> 
 
 /// Runs the guide's `cargo install` command on this repository's last commit, then the installed demo outside the checkout.
 pub fn install_from_git() -> anyhow::Result<()> {
-    let guide = std::fs::read_to_string(build::root().join("docs/install.md"))?;
+    let guide = std::fs::read_to_string(build::root().join("docs/how-to/install.md"))?;
     let arguments = guide
         .lines()
         .find_map(|line| line.strip_prefix("cargo install "))

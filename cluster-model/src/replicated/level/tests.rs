@@ -38,7 +38,7 @@ fn names(commands: &Value) -> BTreeSet<String> {
 }
 
 #[test]
-#[ignore = "writes down the newest level, once, before it is released: docs/levels.md"]
+#[ignore = "writes down the newest level, once, before it is released: docs/development/levels.md"]
 fn golden() {
     // What a test may say of itself, in a module that prints nothing.
     panic!("{}", written());

@@ -25,7 +25,7 @@ struct Args {
     /// Migrations of each kind beside QEMU; the median counts.
     #[arg(long, default_value_t = 5)]
     beside: u32,
-    /// Write the table beside QEMU into docs/performance.md.
+    /// Write the table beside QEMU into docs/reference/performance.md.
     #[arg(long)]
     record: bool,
     /// Only these machines beside QEMU, and nothing else.

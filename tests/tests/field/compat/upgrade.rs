@@ -1,4 +1,4 @@
-//! Upgrades a cluster with running guests from a release, one node at a time, as docs/upgrade.md describes.
+//! Upgrades a cluster with running guests from a release, one node at a time, as docs/how-to/upgrade.md describes.
 
 use std::fs;
 use std::path::{Path, PathBuf};

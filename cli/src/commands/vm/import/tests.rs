@@ -159,7 +159,7 @@ fn the_json_report_keeps_its_keys() {
 
 #[test]
 fn the_manual_has_the_powershell_command() {
-    let page = include_str!("../../../../../docs/from-hyper-v.md");
+    let page = include_str!("../../../../../docs/how-to/import.md");
     assert!(page.contains(super::hyperv::COMMAND));
 }
 
