@@ -10,6 +10,7 @@ from harness.prometheus import MONITORING, alert_rules, dashboard_queries
 
 # A unit test of the daemon keeps the manual's lists equal to the daemon's.
 MANUAL = (REPOSITORY / "docs/reference/monitoring.md").read_text()
+RUNBOOKS = (REPOSITORY / "docs/runbooks.md").read_text()
 # Other rules cover these conditions with more specific metrics.
 KINDS_WITHOUT_RULE = {
     "no-quorum",
@@ -38,8 +39,8 @@ def test_each_rule_is_tested_firing_and_not_firing() -> None:
 
 
 def test_each_rule_links_to_its_runbook() -> None:
-    runbooks = re.findall(r"^## (.+)$", (REPOSITORY / "docs/runbooks.md").read_text(), re.MULTILINE)
-    assert runbooks == [rule["alert"] for rule in alert_rules()]
+    runbooks = re.findall(r"^### (.+)$", RUNBOOKS, re.MULTILINE)
+    assert sorted(runbooks) == sorted(rule["alert"] for rule in alert_rules())
     for rule in alert_rules():
         assert rule["annotations"]["runbook_url"].endswith(f"/docs/runbooks.md#{rule['alert'].lower()}")
 
@@ -53,7 +54,8 @@ def test_queries_use_only_documented_metrics() -> None:
 
 
 def test_the_rules_cover_every_kind_of_alert() -> None:
-    section = MANUAL.split("\n## Alerts\n")[1].split("\n## ")[0]
-    kinds = set(re.findall(r"^\| `([a-z-]+)`", section, re.MULTILINE))
+    with_runbook = " ".join(re.findall(r"^Kind: [^.]+", RUNBOOKS, re.MULTILINE))
+    others = RUNBOOKS.split("\n## Other alerts\n")[1]
+    kinds = set(re.findall(r"`([a-z-]+)`", with_runbook) + re.findall(r"^\| `([a-z-]+)`", others, re.MULTILINE))
     patterns = re.findall(r'clusterd_alerts\{kind=~"(.+?)"', " ".join(rule["expr"] for rule in alert_rules()))
     assert set("|".join(patterns).split("|")) == kinds - KINDS_WITHOUT_RULE

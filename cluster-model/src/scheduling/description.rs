@@ -1,4 +1,4 @@
-//! A cluster as a JSON document, for running the planners offline. docs/how-to/placement.md describes the format.
+//! A cluster as a JSON document, for running the planners offline. docs/reference/plan-file.md describes the format.
 
 mod import;
 

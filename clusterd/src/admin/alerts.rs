@@ -115,13 +115,10 @@ mod tests {
 
     #[test]
     fn the_manual_explains_every_kind_of_alert() {
-        let path = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../docs/reference/monitoring.md"
-        );
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/runbooks.md");
         let manual = std::fs::read_to_string(path).unwrap();
         for kind in KINDS {
-            assert!(manual.contains(&format!("| `{kind}` |")), "{kind}");
+            assert!(manual.contains(&format!("`{kind}`")), "{kind}");
         }
     }
 }
