@@ -1,17 +1,21 @@
 //! A cluster of real processes for a test: every link goes through a relay, every node can be killed,
 //! every guest leaves a witness, and nothing is left behind.
 
+pub mod faults;
+mod report;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::PathBuf;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use clusterctl::client::{Connection, change};
 use clusterctl::local::relay::Relay;
 use clusterctl::local::{LocalCluster, Plan};
+use host_util::lock::MutexExt;
 use proto::admin::{
     EventView, EventsRequest, GuestView, MigrationListRequest, MigrationState, MigrationView,
     NodeListRequest, NodeView, VmCreateRequest, VmListRequest, VmMigrateRequest, VmStartRequest,
@@ -19,6 +23,10 @@ use proto::admin::{
 };
 use serde_json::json;
 use vmm::builtin::devices::selfcheck::witness;
+
+use self::faults::{Links, Processes};
+pub use self::report::wrong_data;
+use crate::ensure_data;
 
 /// How long anything may take before a test says that it does not happen.
 pub const PATIENCE: Duration = Duration::from_secs(90);
@@ -104,9 +112,10 @@ impl Machine {
 /// A running cluster; dropping it kills every process and removes its folder.
 pub struct TestCluster {
     /// The processes.
-    pub local: LocalCluster,
+    pub local: Processes,
     /// Every link.
-    pub relay: Relay,
+    pub relay: Links,
+    ready_at_ms: u64,
     witnesses: PathBuf,
     folder: Option<tempfile::TempDir>,
 }
@@ -121,7 +130,7 @@ const CLAIM_PORT: u16 = 7439;
 /// clusters run beside each other.
 fn own_third() -> anyhow::Result<u8> {
     static OWN: Mutex<Option<(u8, TcpListener)>> = Mutex::new(None);
-    let mut own = OWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut own = OWN.locked();
     if let Some((third, _)) = &*own {
         return Ok(*third);
     }
@@ -144,7 +153,7 @@ impl TestCluster {
     pub async fn start(setup: Setup) -> anyhow::Result<TestCluster> {
         let folder = tempfile::Builder::new().prefix("baton-test-").tempdir()?;
         let third = own_third()?;
-        let second = 100 + NEXT.fetch_add(1, Ordering::Relaxed) * 2;
+        let second = 100 + NEXT.fetch_add(1, Ordering::Relaxed) % 64 * 2;
         let plan = Plan {
             folder: folder.path().join("cluster"),
             subnet: [127, second, third],
@@ -172,13 +181,15 @@ impl TestCluster {
         std::fs::create_dir_all(&witnesses)?;
         match LocalCluster::up(plan, setup.nodes, |_| {}).await {
             Ok(local) => Ok(TestCluster {
-                local,
-                relay,
+                local: Processes(local),
+                relay: Links(relay),
+                ready_at_ms: faults::now_ms(),
                 witnesses,
                 folder: Some(folder),
             }),
             Err(error) => {
                 let kept = folder.keep();
+                report::DaemonLog::read(&kept.join("cluster")).print();
                 bail!("{error} (kept: {})", kept.display())
             }
         }
@@ -195,8 +206,9 @@ impl TestCluster {
         let witnesses = folder.path().join("witnesses");
         std::fs::create_dir_all(&witnesses)?;
         Ok(TestCluster {
-            local,
-            relay: Relay::start(&[]).await?,
+            local: Processes(local),
+            relay: Links(Relay::start(&[]).await?),
+            ready_at_ms: faults::now_ms(),
             witnesses,
             folder: Some(folder),
         })
@@ -264,6 +276,7 @@ impl TestCluster {
     /// # Errors
     /// When the node's folder cannot be written.
     pub fn arm(&self, node: &str, failpoints: &str) -> anyhow::Result<()> {
+        faults::record();
         let at = self.local.index_of(node)?;
         Ok(std::fs::write(
             self.local.nodes[at].folder.join("failpoints"),
@@ -306,7 +319,7 @@ impl TestCluster {
     pub fn no_loss(&self, vm: &str) -> anyhow::Result<()> {
         let events = witness::read(&self.witness_path(vm))?;
         let losses = witness::losses(&events);
-        ensure!(losses.is_empty(), "{vm}: {losses:?}");
+        ensure_data!(losses.is_empty(), "{vm}: {losses:?}");
         Ok(())
     }
 
@@ -378,6 +391,7 @@ impl TestCluster {
             .vms;
         list.into_iter()
             .next()
+            .inspect(report_guest_errors)
             .with_context(|| format!("no machine {name}"))
     }
 
@@ -503,6 +517,7 @@ impl TestCluster {
             .vms;
         list.into_iter()
             .next()
+            .inspect(report_guest_errors)
             .with_context(|| format!("{node} knows no machine {vm}"))
     }
 
@@ -544,7 +559,7 @@ impl TestCluster {
                 Ok(went_on.then_some(guest))
             })
             .await?;
-        ensure!(guest.errors == 0, "{name}'s guest reports: {}", guest.error);
+        ensure_data!(guest.errors == 0, "{name}'s guest reports: {}", guest.error);
         Ok(guest)
     }
 
@@ -633,15 +648,22 @@ impl TestCluster {
     }
 }
 
+fn report_guest_errors(vm: &VmView) {
+    if let Some(guest) = vm.guest.as_ref().filter(|guest| guest.errors > 0) {
+        report::print_wrong_data(format!("{}'s guest reports: {}", vm.name, guest.error));
+    }
+}
+
 impl Drop for TestCluster {
     fn drop(&mut self) {
+        self.report();
         if (std::thread::panicking() || std::env::var_os(KEEP_LOGS).is_some())
             && let Some(kept) = self.keep_logs()
         {
             eprintln!("the cluster's logs: {}", kept.display());
         }
         for at in 0..self.local.nodes.len() {
-            self.local.kill_node(at);
+            self.local.0.kill_node(at);
         }
         for pid in clusterctl::local::processes_of(&self.local.nfs.folder) {
             let _ = nix::sys::signal::kill(

@@ -99,6 +99,10 @@ impl Said {
     /// # Errors
     /// Otherwise; with all that it said.
     pub fn ended(self, code: i32) -> anyhow::Result<Said> {
+        crate::ensure_data!(
+            self.code == code || !self.err.contains("checksum"),
+            "{self:?}"
+        );
         anyhow::ensure!(
             self.code == code,
             "ended with {}, not {code}: {self:?}",

@@ -25,6 +25,7 @@ use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
 use crate::cluster::{Setup, TestCluster};
+use crate::ensure_data;
 use crate::linux::{LinuxGuest, Nic, PROMPT, Status, Terminal};
 
 /// The switch, and the bridge that machines name.
@@ -319,7 +320,7 @@ async fn echo(stream: TcpStream, tell: watch::Sender<Answers>) -> anyhow::Result
         let mut bytes = [0; RECORD_BYTES];
         for number in 0u64.. {
             reader.read_exact(&mut bytes).await?;
-            ensure!(
+            ensure_data!(
                 bytes == record(number).as_bytes(),
                 "number {number} came back as {:?}",
                 String::from_utf8_lossy(&bytes)

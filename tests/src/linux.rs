@@ -12,6 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::built;
 use crate::cluster::TestCluster;
+use crate::ensure_data;
 
 /// How long the guest may take to boot, or to answer at its prompt: where kernel mode is emulated a
 /// boot takes 7 s, and 75 s on a busy machine.
@@ -219,7 +220,7 @@ impl Terminal {
         let deadline = Instant::now() + PATIENCE;
         loop {
             let status = self.status().await?;
-            ensure!(status.errors == 0, "the guest's worker found: {status:?}");
+            ensure_data!(status.errors == 0, "the guest's worker found: {status:?}");
             if status.rounds > before.rounds && status.block > before.block {
                 return Ok(status);
             }

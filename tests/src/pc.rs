@@ -7,6 +7,7 @@ use anyhow::{Context, ensure};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::cluster::TestCluster;
+use crate::ensure_data;
 use crate::linux::{PATIENCE, Terminal};
 use crate::{built, counter};
 
@@ -137,7 +138,7 @@ impl TestCluster {
     pub async fn worker(&self, vm: &str) -> anyhow::Result<Status> {
         let text = self.shell(vm, "worker status").await?;
         let status = Status::parse(&text).with_context(|| format!("no status: `{text}`"))?;
-        ensure!(status.is_sound(), "{vm}'s worker found: {status:?}");
+        ensure_data!(status.is_sound(), "{vm}'s worker found: {status:?}");
         Ok(status)
     }
 

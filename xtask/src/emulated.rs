@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 
-use crate::{build, guest, retries};
+use crate::{build, guest};
 
 /// Flags of `cargo xtask emulated`.
 #[derive(Args)]
@@ -30,12 +30,26 @@ pub struct EmulatedArgs {
 /// Tests of one suite.
 #[derive(Clone, Debug)]
 pub struct Trial {
-    /// The suite's program.
+    /// A test binary, or one of its modules as `binary::module`.
     suite: String,
     /// Which of its tests, each by a part of its name; none for all that it has.
     only: Vec<String>,
     /// Minutes that they took in one emulated machine, to share them out.
     cost: u32,
+}
+
+impl Trial {
+    fn binary(&self) -> &str {
+        self.suite.split("::").next().unwrap_or_default()
+    }
+
+    /// Returns the name filters for the test binary.
+    fn filters(&self) -> Vec<String> {
+        match self.suite.split_once("::") {
+            Some((_, module)) if self.only.is_empty() => vec![format!("{module}::")],
+            _ => self.only.clone(),
+        }
+    }
 }
 
 fn all(suite: &str, cost: u32) -> Trial {
@@ -73,19 +87,19 @@ fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
             some("taps", &["vlan"], 1),
         ],
         "lifecycle" => vec![
-            some("lifecycle", &["back_and_forth"], 9),
-            some("lifecycle", &["drain_empties"], 9),
-            some("lifecycle", &["killed_daemon"], 6),
-            some("lifecycle", &["planned_absence"], 6),
-            some("lifecycle", &["short_isolation"], 6),
-            some("lifecycle", &["dead_leader", "dead_follower"], 14),
-            some("absence", &["second_copy"], 8),
+            some("cluster::lifecycle", &["back_and_forth"], 9),
+            some("cluster::lifecycle", &["drain_empties"], 9),
+            some("cluster::lifecycle", &["killed_daemon"], 6),
+            some("cluster::lifecycle", &["planned_absence"], 6),
+            some("cluster::lifecycle", &["short_isolation"], 6),
+            some("cluster::lifecycle", &["dead_leader", "dead_follower"], 14),
+            some("cluster::absence", &["second_copy"], 8),
             some("node", &["machines::"], 9),
         ],
         "isolation" => vec![
-            all("isolation", 24),
-            some("balance", &["dry_run", "without_failback"], 16),
-            some("balance", &["room_there_is", "automatic_mode"], 16),
+            all("cluster::isolation", 24),
+            some("cluster::balance", &["dry_run", "without_failback"], 16),
+            some("cluster::balance", &["room_there_is", "automatic_mode"], 16),
         ],
         "field" => vec![
             some("field", &["guests::"], 25),
@@ -111,11 +125,19 @@ fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
             ),
         ],
         "attack" => vec![
-            some("attack", &["is_tls_13", "no_secret", "stolen_disk"], 20),
-            some("bad_input", &["garbage_on", "cannot_be_are_refused"], 12),
-            some("bad_volumes", &["loses_nothing"], 8),
             some(
-                "observability",
+                "cluster::attack",
+                &["is_tls_13", "no_secret", "stolen_disk"],
+                20,
+            ),
+            some(
+                "cluster::bad_input",
+                &["garbage_on", "cannot_be_are_refused"],
+                12,
+            ),
+            some("cluster::bad_volumes", &["loses_nothing"], 8),
+            some(
+                "cluster::observability",
                 &["one_trace", "collector", "served_and_move"],
                 16,
             ),
@@ -130,13 +152,13 @@ fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
 const COSTS: [(&str, u32); 5] = [
     ("guest", 5),
     ("linux", 10),
-    ("linux_guest", 7),
+    ("cluster::linux_guest", 7),
     ("machine", 1),
-    ("network", 13),
+    ("cluster::network", 13),
 ];
 
 /// Suites that boot Linux.
-const BOOT_LINUX: [&str; 3] = ["linux", "linux_guest", "network"];
+const BOOT_LINUX: [&str; 3] = ["linux", "cluster::linux_guest", "cluster::network"];
 
 /// Where it is written down what could not run for want of KVM.
 fn left_path() -> PathBuf {
@@ -170,8 +192,12 @@ fn left() -> anyhow::Result<Vec<Trial>> {
 fn by_suite(tests: BTreeSet<(String, String)>) -> Vec<Trial> {
     let mut suites: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (id, test) in tests {
-        let suite = id.rsplit("::").next().unwrap_or(&id);
-        suites.entry(suite.into()).or_default().push(test);
+        let binary = id.rsplit("::").next().unwrap_or(&id);
+        let suite = match test.split_once("::") {
+            Some((module, _)) => format!("{binary}::{module}"),
+            None => binary.to_owned(),
+        };
+        suites.entry(suite).or_default().push(test);
     }
     let cost = |suite: &str, tests: usize| {
         let known = COSTS.iter().find(|(name, _)| *name == suite);
@@ -187,13 +213,9 @@ fn by_suite(tests: BTreeSet<(String, String)>) -> Vec<Trial> {
         .collect()
 }
 
-/// What a machine does before the trials, and they in turn; those of `retried` suites once more where one fails. Programs are
+/// What a machine does before the trials, and they in turn. Programs are
 /// read once first: while it waits for its disk, time goes on in steps there.
-fn script(
-    programs: &Path,
-    trials: &[(&Trial, PathBuf)],
-    retried: &BTreeMap<String, String>,
-) -> String {
+fn script(programs: &Path, trials: &[(&Trial, PathBuf)]) -> String {
     let mut lines = vec![
         "failed=0".to_owned(),
         format!(
@@ -212,15 +234,9 @@ fn script(
         lines.push(format!("cat {program} >/dev/null"));
         let run = format!(
             "{program} --test-threads=1 --color=never --show-output {ignored} {}",
-            trial.only.join(" ")
+            trial.filters().join(" ")
         );
-        let suite = Some(trial.suite.as_str());
-        let again = if retried.keys().any(|id| id.rsplit("::").next() == suite) {
-            format!("{run} || ")
-        } else {
-            String::new()
-        };
-        lines.push(format!("{run} || {again}failed=1"));
+        lines.push(format!("{run} || failed=1"));
     }
     lines.push("exit $failed".to_owned());
     lines.join("\n")
@@ -270,13 +286,8 @@ impl Heard {
             _ => return None,
         };
         let name = self.running.take()?;
-        let mut said = format!("{end:<7} {name}");
         ended.insert(name.clone());
-        // The suite was tried again, as `.config/nextest.toml` allows it for some.
-        if end == "ok" && self.failed.remove(&name) {
-            said += " (FLAKY)";
-        }
-        Some(said)
+        Some(format!("{end:<7} {name}"))
     }
 
     /// Fails unless all that was wanted passed and nothing was left out.
@@ -284,8 +295,8 @@ impl Heard {
         ensure!(self.failed.is_empty(), "failed: {:?}", self.failed);
         ensure!(self.skipped.is_empty(), "left out: {:?}", self.skipped);
         ensure!(!self.passed.is_empty(), "no test ran");
-        for part in trials.iter().flat_map(|trial| &trial.only) {
-            let ran = self.passed.iter().any(|name| name.contains(part));
+        for part in trials.iter().flat_map(|trial| trial.filters()) {
+            let ran = self.passed.iter().any(|name| name.contains(&part));
             ensure!(ran, "no test of the name …{part}… ran");
         }
         Ok(())
@@ -337,7 +348,7 @@ fn machine(programs: &Path, share: &[&Trial], log: &Path) -> anyhow::Result<usiz
     let trials = share
         .iter()
         .map(|&trial| {
-            let program = newest_of(&programs.join("deps"), &format!("{}-", trial.suite))?;
+            let program = newest_of(&programs.join("deps"), &format!("{}-", trial.binary()))?;
             Ok((trial, program))
         })
         .collect::<anyhow::Result<Vec<_>>>()?;
@@ -350,11 +361,7 @@ fn machine(programs: &Path, share: &[&Trial], log: &Path) -> anyhow::Result<usiz
         command.env("BATON_LINUX_GUEST", guest::folder()?);
     }
     command
-        .args([
-            "bash",
-            "-c",
-            &script(programs, &trials, &retries::allowed()?),
-        ])
+        .args(["bash", "-c", &script(programs, &trials)])
         .env("BATON_PROGRAMS", programs)
         .env("BATON_TEST_ALL", "1");
     listen(&mut command, share, log)
@@ -425,14 +432,13 @@ mod tests {
     }
 
     #[test]
-    fn a_suite_that_may_be_tried_again_is_and_no_other() {
-        let (linux, guest) = (some("linux", &["boots"], 1), all("guest", 1));
-        let trials = [(&linux, PathBuf::from("/l")), (&guest, PathBuf::from("/g"))];
-        let retried = BTreeMap::from([("vmm::linux".to_owned(), "it is emulated".to_owned())]);
-        let script = script(Path::new("/p"), &trials, &retried);
-        let tries = |program: &str| script.matches(&format!("{program} --test-threads")).count();
-        assert_eq!((tries("/l"), tries("/g")), (2, 1), "{script}");
-        assert_eq!(script.matches("|| failed=1").count(), 2);
+    fn module_runs_once_without_its_ignored_tests() {
+        let trial = all("cluster::network", 1);
+        assert_eq!(trial.binary(), "cluster");
+        let script = script(Path::new("/p"), &[(&trial, PathBuf::from("/c"))]);
+        assert_eq!(script.matches("/c --test-threads").count(), 1, "{script}");
+        assert!(script.contains(" network:: || failed=1"), "{script}");
+        assert!(!script.contains("ignored"), "{script}");
     }
 
     #[test]
@@ -440,14 +446,15 @@ mod tests {
         let test = |suite: &str, name: &str| (suite.to_owned(), name.to_owned());
         let tests = [
             test("vmm::guest", "it_checks"),
-            test("tests::network", "it_lives"),
+            test("tests::cluster", "network::it_lives"),
             test("vmm::guest", "it_finds"),
         ];
         let trials = by_suite(tests.into());
         assert_eq!(trials.len(), 2);
-        assert_eq!((&*trials[0].suite, trials[0].cost), ("guest", 5));
-        assert_eq!(trials[0].only, ["it_checks", "it_finds"]);
-        assert_eq!(trials[1].only, ["it_lives"]);
+        assert_eq!((&*trials[1].suite, trials[1].cost), ("guest", 5));
+        assert_eq!(trials[1].only, ["it_checks", "it_finds"]);
+        assert_eq!(trials[0].only, ["network::it_lives"]);
+        assert!(BOOT_LINUX.contains(&&*trials[0].suite));
         assert!(by_suite(BTreeSet::new()).is_empty());
     }
 
@@ -468,8 +475,7 @@ mod tests {
             "test it::goes_on ... ok",
             "test other ... FAILED"
         ]));
-        // At another try.
-        assert!(judge(&[
+        assert!(!judge(&[
             "test it::goes_on ... FAILED",
             "test it::goes_on ... ok"
         ]));

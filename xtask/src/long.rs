@@ -50,7 +50,7 @@ const SUITES: &[Suite] = &[
         name: "tests",
         tries: "every suite in full except `cutover`, `takeovers` and `remote-trips`",
         chores: &[
-            "test --all -E !(binary(cutover_failures)|test(has_settled)|test(round_trips_between_clusters))",
+            "test --all -E !(test(cutover_failures::)|test(has_settled)|test(round_trips_between_clusters))",
         ],
         figures: " run: ",
     },
@@ -63,7 +63,7 @@ const SUITES: &[Suite] = &[
     Suite {
         name: "cutover",
         tries: "every row of the cutover's failure table and every real cell of the crash matrix",
-        chores: &["test --all -E binary(cutover_failures)"],
+        chores: &["test --all -E test(cutover_failures::)"],
         figures: " run: ",
     },
     Suite {

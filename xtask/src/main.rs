@@ -58,7 +58,7 @@ enum Chore {
     /// Build a guest image: `linux` for the built-in monitor, `pc` for QEMU, and others.
     Guest(guest::GuestArgs),
     /// Check what ARCHITECTURE.md says of the sources: which crate depends on which, where prost types are named and
-    /// where connections are made, how tests say that they were skipped, and which suites may be tried again.
+    /// where connections are made, and how tests report that they were skipped.
     Layers,
     /// Check that the libraries keep the Rust API of the recorded releases, and list added fields and variants.
     Api(api::ApiArgs),
@@ -156,9 +156,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Chore::Acceptance(args) => acceptance::run(&args),
         Chore::InstallFromGit => package::install_from_git(),
         Chore::Guest(args) => guest::run(&args),
-        Chore::Layers => layers::run()
-            .and_then(|()| edges::run())
-            .and_then(|()| retries::allowed().map(drop)),
+        Chore::Layers => layers::run().and_then(|()| edges::run()),
         Chore::Api(args) => api::run(&args),
         Chore::Web { task } => web::run(&task),
         Chore::Bench(args) => bench::run(&args),

@@ -1,183 +1,177 @@
-//! Which tests may be tried again, as `.config/nextest.toml` says, and why.
+//! Decides from nextest's output whether failed tests may run once more.
 //!
-//! A test that fails once in three runs is a failure that shows once in three runs. Only what waits for real leases on a
-//! machine that others use may be tried again, suite by suite, and each says why. A suite whose failure is never the
-//! machine's has none, and a FLAKY of another suite fails the run.
+//! Test clusters have leases of a few seconds, so a stalled host makes them lose nodes. That is the only excuse for a
+//! failure. The harness (`tests/src/cluster/report.rs`) prints [`LEASE_LOSS`] if a node lost its lease before the test
+//! injected any fault, and [`WRONG_DATA`] if a data check failed.
+//!
+//! The decision fails closed: a timeout, a signal, or output that does not match nextest's summary allows no retry.
 
-use std::collections::BTreeMap;
-use std::fs;
+use std::collections::BTreeSet;
 
-use anyhow::{Context, ensure};
+const LEASE_LOSS: &str = "unprovoked lease loss: ";
+const WRONG_DATA: &str = "wrong data";
+/// The first words of the lines that report a finished test.
+const STATUSES: [&str; 7] = [
+    "PASS", "LEAK", "FAIL", "TIMEOUT", "SIGABRT", "SIGSEGV", "SIGKILL",
+];
 
-use crate::build;
+/// A binary ID and a test name.
+pub type TestId = (String, String);
 
-const CONFIG: &str = ".config/nextest.toml";
-/// What stands above an override.
-const OVERRIDE: &str = "[[profile.ci.overrides]]";
-/// Packages some of whose suites start whole clusters or guests. What the others' tests find, and these packages' own
-/// unit tests, depends on no other's use of the machine: what fails there once has failed.
-const WAITING: [&str; 3] = ["clusterd", "tests", "vmm"];
-/// Of their suites those that are about safety alone.
-const NEVER: [&str; 1] = ["tests::cutover_failures"];
-
-/// Whether a suite may be named as one that is tried again: `package::suite`, a package's unit tests by its name alone.
-fn may_be_retried(id: &str) -> bool {
-    let package = id.split_once("::").map(|(package, _)| package);
-    package.is_some_and(|package| WAITING.contains(&package)) && !NEVER.contains(&id)
+/// A line such as `PASS [ 1.2s] (3/9) tests::cluster smp::a_test`.
+pub struct StatusLine<'a> {
+    status: &'a str,
+    pub seconds: f64,
+    pub test: TestId,
 }
 
-/// The suites that may be tried again, each with its reason.
-pub fn allowed() -> anyhow::Result<BTreeMap<String, String>> {
-    let text = fs::read_to_string(build::root().join(CONFIG))
-        .with_context(|| format!("cannot read {CONFIG}"))?;
-    read(&text).with_context(|| format!("in {CONFIG}"))
+impl StatusLine<'_> {
+    pub fn parse(line: &str) -> Option<StatusLine<'_>> {
+        let (status, rest) = line.split_once('[')?;
+        let status = status.split_whitespace().next()?;
+        let (seconds, rest) = rest.split_once("s]")?;
+        let mut words = rest.split_whitespace().rev();
+        let (name, binary) = (words.next()?, words.next()?);
+        STATUSES.contains(&status).then_some(StatusLine {
+            status,
+            seconds: seconds.trim().parse().ok()?,
+            test: (binary.into(), name.into()),
+        })
+    }
 }
 
-/// Reads the overrides of the profile `ci`: a comment above, `binary_id(…)` in the filter, `retries`.
-fn read(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
-    let mut suites = BTreeMap::new();
-    let parts: Vec<&str> = text.split(OVERRIDE).collect();
-    for (before, part) in parts.iter().zip(&parts[1..]) {
-        let lines = part
-            .lines()
-            .take_while(|line| !line.starts_with("[profile"));
-        let body: Vec<&str> = lines.collect();
-        if !body.iter().any(|line| line.starts_with("retries")) {
-            continue;
+/// The results of one nextest run.
+#[derive(Debug, Default)]
+pub struct Results {
+    /// The test whose output follows.
+    current: Option<TestId>,
+    passed: BTreeSet<TestId>,
+    failed: BTreeSet<TestId>,
+    lost_a_lease: BTreeSet<TestId>,
+    saw_wrong_data: BTreeSet<TestId>,
+    /// The number of tests that did not pass, according to the summary of a complete run.
+    failure_count: Option<usize>,
+}
+
+impl Results {
+    pub fn read_line(&mut self, line: &str) {
+        let line = line.trim_start();
+        if let Some(StatusLine { status, test, .. }) = StatusLine::parse(line) {
+            self.current = Some(test.clone());
+            if matches!(status, "PASS" | "LEAK") {
+                self.passed.insert(test);
+            } else if status == "FAIL" {
+                self.failed.insert(test);
+            }
+        } else if line.contains(WRONG_DATA) {
+            self.saw_wrong_data.extend(self.current.clone());
+        } else if line.starts_with(LEASE_LOSS) {
+            self.lost_a_lease.extend(self.current.clone());
+        } else if line.starts_with("Summary [") {
+            self.failure_count = failure_count(line);
         }
-        let above = before.lines().rev().skip_while(|line| line.is_empty());
-        let mut reason: Vec<&str> = above.map_while(|line| line.strip_prefix("# ")).collect();
-        reason.reverse();
-        ensure!(!reason.is_empty(), "a retry has no reason above it:{part}");
-        let filter = body
-            .iter()
-            .find(|line| line.starts_with("filter"))
-            .context("a retry without a filter is one for everything")?;
-        let ids = filter.split("binary_id(").skip(1);
-        let ids: Vec<&str> = ids
-            .filter_map(|rest| Some(rest.split_once(')')?.0))
-            .collect();
-        let others = [
-            "package(", "test(", "all()", "kind(", "not ", "binary(", "!",
-        ];
-        ensure!(
-            !ids.is_empty() && !others.iter().any(|other| filter.contains(other)),
-            "a retry names its suites by `binary_id(…)` alone: {filter}"
-        );
-        for id in ids {
-            ensure!(
-                may_be_retried(id),
-                "{id} is never tried again: what fails there has failed"
-            );
-            suites.insert(id.to_owned(), reason.join(" "));
-        }
     }
-    let outside = text.split(OVERRIDE).next().unwrap_or_default();
-    let anywhere = outside
-        .lines()
-        .any(|line| line.starts_with("retries") && line.trim() != "retries = 0");
-    ensure!(!anywhere, "retries are for named suites alone");
-    Ok(suites)
+
+    /// Returns the failed tests if all of them may be repeated.
+    pub fn retryable(&self) -> Option<&BTreeSet<TestId>> {
+        let is_allowed = !self.failed.is_empty()
+            && self.failure_count == Some(self.failed.len())
+            && self.failed.is_subset(&self.lost_a_lease)
+            && self.failed.is_disjoint(&self.saw_wrong_data);
+        is_allowed.then_some(&self.failed)
+    }
+
+    pub fn all_passed(&self, tests: &BTreeSet<TestId>) -> bool {
+        tests.is_subset(&self.passed)
+    }
 }
 
-/// The suite and test of nextest's line `FLAKY 2/3 [ 1.2s] (3/9) tests::lifecycle a_test`.
-pub fn flaky(line: &str) -> Option<(String, String)> {
-    let rest = line.trim_start().strip_prefix("FLAKY")?;
-    let (_, _, suite, test) = status(rest)?;
-    Some((suite, test))
+/// Parses `Summary [ 1.0s] 9 tests run: 8 passed, 1 failed`. A cancelled run reports `5/9 tests`, which gives `None`.
+fn failure_count(summary: &str) -> Option<usize> {
+    let number_after = |mark: &str| {
+        let (_, rest) = summary.split_once(mark)?;
+        rest.split_whitespace().next()?.parse::<usize>().ok()
+    };
+    number_after("]")?.checked_sub(number_after("run:")?)
 }
 
-/// The suite, the test and the seconds of nextest's line for a test that ended.
-pub fn ended(line: &str) -> Option<(String, String, f64)> {
-    let line = line.trim_start();
-    let word = line.split_whitespace().next()?;
-    let ends = [
-        "PASS", "FAIL", "LEAK", "TRY", "TIMEOUT", "SIGABRT", "SIGSEGV", "SIGKILL",
-    ];
-    if !ends.contains(&word) {
-        return None;
-    }
-    let (_, seconds, suite, test) = status(line)?;
-    Some((suite, test, seconds))
-}
-
-/// What stands before, in and after the brackets of a status line.
-fn status(line: &str) -> Option<(String, f64, String, String)> {
-    let (before, rest) = line.split_once('[')?;
-    let (time, rest) = rest.split_once(']')?;
-    let seconds = time
-        .trim()
-        .trim_start_matches('>')
-        .trim_end_matches('s')
-        .trim()
-        .parse()
-        .ok()?;
-    let mut rest = rest.trim_start();
-    // Which of how many.
-    if let Some(counted) = rest.strip_prefix('(') {
-        rest = counted.split_once(')')?.1.trim_start();
-    }
-    let (suite, test) = rest.split_once(' ')?;
-    Some((before.into(), seconds, suite.into(), test.trim().into()))
+/// Returns a nextest filter that selects exactly these tests.
+pub fn filter(tests: &BTreeSet<TestId>) -> String {
+    let exact = |(binary, name): &TestId| format!("(binary_id(={binary}) & test(={name}))");
+    tests.iter().map(exact).collect::<Vec<_>>().join(" | ")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const ONE: &str = "[profile.ci]\nretries = 0\n\n# A machine that others use.\n[[profile.ci.overrides]]\n\
-        filter = 'binary_id(tests::lifecycle) | binary_id(clusterd::node)'\nretries = 1\n";
+    const FAIL: &str = "        FAIL [   3.000s] ( 7/19) tests::cluster smp::migrates";
+    const PASS: &str = "        PASS [   0.013s] ( 8/19) tests::field images::imports";
+    const LOSS: &str = "    unprovoked lease loss: n2 is lost";
+    const ONE_FAILED: &str = "     Summary [  9.000s] 19 tests run: 18 passed (1 slow), 1 failed";
+    const TWO_FAILED: &str = "     Summary [  9.000s] 19 tests run: 17 passed, 2 failed";
+
+    fn read(lines: &[&str]) -> Results {
+        let mut results = Results::default();
+        lines.iter().for_each(|line| results.read_line(line));
+        results
+    }
+
+    fn retry(lines: &[&str]) -> Option<String> {
+        read(lines).retryable().map(filter)
+    }
 
     #[test]
-    fn the_repositorys_retries_are_named_and_have_reasons() {
-        let suites = allowed().expect("a config");
-        assert!(suites.len() <= 9, "{suites:?}");
-        assert!(
-            suites.values().all(|reason| reason.len() > 20),
-            "{suites:?}"
+    fn lease_loss_allows_a_retry() {
+        // nextest prints each failure again after the summary.
+        assert_eq!(
+            retry(&[FAIL, LOSS, PASS, ONE_FAILED, FAIL, LOSS]).as_deref(),
+            Some("(binary_id(=tests::cluster) & test(=smp::migrates))")
         );
     }
 
     #[test]
-    fn a_retry_names_its_suites_and_says_why() {
-        let suites = read(ONE).expect("a config");
-        let names: Vec<&String> = suites.keys().collect();
-        assert_eq!(names, ["clusterd::node", "tests::lifecycle"]);
-        assert_eq!(suites["clusterd::node"], "A machine that others use.");
-        for (from, to) in [
-            ("# A machine that others use.\n", ""),
-            ("retries = 0", "retries = 2"),
-            ("binary_id(tests::lifecycle)", "package(tests)"),
-            ("binary_id(clusterd::node)", "not binary_id(clusterd::node)"),
-            ("tests::lifecycle", "tests::cutover_failures"),
-            ("clusterd::node", "sim"),
-            ("clusterd::node", "sim::histories"),
-            ("clusterd::node", "monitor-core"),
-            ("clusterd::node", "clusterd"),
-        ] {
-            assert!(read(&ONE.replace(from, to)).is_err(), "{from} → {to}");
+    fn each_failure_needs_its_own_lease_loss() {
+        assert_eq!(retry(&[FAIL, ONE_FAILED]), None);
+        assert_eq!(retry(&[PASS, LOSS, FAIL, ONE_FAILED]), None);
+        assert_eq!(retry(&[FAIL, PASS, LOSS, ONE_FAILED]), None);
+        let other = PASS.replace("PASS", "FAIL");
+        assert_eq!(retry(&[FAIL, LOSS, &other, TWO_FAILED]), None);
+    }
+
+    #[test]
+    fn wrong_data_forbids_a_retry() {
+        let wrong = "    wrong data: block 7";
+        assert_eq!(retry(&[FAIL, wrong, LOSS, ONE_FAILED]), None);
+        assert_eq!(retry(&[FAIL, LOSS, wrong, ONE_FAILED]), None);
+    }
+
+    #[test]
+    fn unclear_results_forbid_a_retry() {
+        assert_eq!(retry(&[]), None);
+        assert_eq!(retry(&[FAIL, LOSS]), None);
+        let cancelled = ONE_FAILED.replace("19", "19/30");
+        assert_eq!(retry(&[FAIL, LOSS, &cancelled]), None);
+        for status in ["TIMEOUT", "SIGSEGV", "UNKNOWN"] {
+            let other = PASS.replace("PASS", status);
+            assert_eq!(retry(&[FAIL, LOSS, &other, LOSS, TWO_FAILED]), None);
         }
     }
 
     #[test]
-    fn nextests_lines_are_read() {
-        let line = "   FLAKY 2/3 [   4.072s] (31/90) tests::lifecycle a_drain_empties_a_node";
-        let (suite, test) = flaky(line).expect("a flaky test");
-        assert_eq!(
-            (suite.as_str(), test.as_str()),
-            ("tests::lifecycle", "a_drain_empties_a_node")
-        );
-        assert_eq!(flaky("        PASS [   4.072s] sim a_seed"), None);
-        assert_eq!(flaky("the word FLAKY [1s] in a test's words"), None);
-        let line = "        PASS [   0.013s] (12/50) clusterd raft::log::tests::it_is_there";
-        let (suite, test, seconds) = ended(line).expect("a test");
-        assert_eq!(
-            (suite.as_str(), test.as_str()),
-            ("clusterd", "raft::log::tests::it_is_there")
-        );
-        assert_eq!(seconds, 0.013);
-        let line = "  TRY 1 FAIL [  13.500s] (─────) tests::balance it_moves";
-        assert_eq!(ended(line).map(|ended| ended.2), Some(13.5));
-        assert_eq!(ended("        SLOW [> 60.000s] (─────) sim a_seed"), None);
+    fn retried_test_must_run_and_pass() {
+        let failed = read(&[FAIL]).failed;
+        assert!(read(&[&FAIL.replace("FAIL", "PASS")]).all_passed(&failed));
+        assert!(!read(&[FAIL]).all_passed(&failed));
+        assert!(!read(&[PASS]).all_passed(&failed));
+    }
+
+    #[test]
+    fn harness_prints_the_same_markers() {
+        let harness = crate::build::root().join("tests/src/cluster/report.rs");
+        let source = std::fs::read_to_string(harness).unwrap();
+        for marker in [LEASE_LOSS, WRONG_DATA] {
+            assert!(source.contains(&format!("println!(\"{marker}")), "{marker}");
+        }
     }
 }

@@ -4,20 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail};
 use clap::Args;
 
-use crate::{build, edges, emulated, guest, layers, retries};
+use crate::retries::{self, Results, StatusLine, TestId};
+use crate::{build, edges, emulated, guest, layers};
 
-/// What a test prints when it needs something that is not there (`host_util::skip!`), with whatever behind it.
+/// Marks the line that `host_util::skip!` prints when a test lacks a prerequisite.
 const SKIPPED: &str = "SKIPPED";
-/// What a test measured, for whoever runs it: shown although it passed.
+/// Marks a measurement, which is shown even if its test passes.
 pub const FIGURE: &str = "figure: ";
-/// What such a line names where KVM is missing.
+/// Appears in the reason of a test that was skipped for lack of KVM.
 const KVM: &str = "/dev/kvm";
-/// Suites whose time is shown at the end.
+/// The number of test binaries whose time is shown at the end.
 const SLOWEST_SHOWN: usize = 12;
 
 /// Flags of `cargo xtask test`.
@@ -34,15 +35,15 @@ pub struct TestArgs {
     args: Vec<String>,
 }
 
-/// The suites that attack: named so.
-const ATTACKS: &str = "binary(attack) | test(trust::) | test(/tls/) | test(/confine/)";
+/// The nextest filter for the security tests.
+const ATTACKS: &str = "test(/^attack::/) | test(trust::) | test(/tls/) | test(/confine/)";
 
-/// Runs the suites that attack; as root nothing of them may be skipped.
+/// Runs the security tests. As root, none may be skipped.
 pub fn attack() -> anyhow::Result<()> {
     run_some(&["-E", ATTACKS])
 }
 
-/// Runs what went wrong for operators of other clusters.
+/// Runs the operator scenarios, including the slow ones.
 pub fn field() -> anyhow::Result<()> {
     // These have suites of their own, which build what they need first.
     let tests = "binary(field) & !test(cloud_image::) & !test(knfsd::) & !test(compat::)";
@@ -92,7 +93,6 @@ fn run_with(args: &TestArgs, variables: &[(&str, &Path)]) -> anyhow::Result<()> 
     }
     layers::run()?;
     edges::run()?;
-    let retried = retries::allowed()?;
     let programs = build::programs_and_tests()?;
     let nextest = build::cargo()
         .args(["nextest", "--version"])
@@ -100,39 +100,67 @@ fn run_with(args: &TestArgs, variables: &[(&str, &Path)]) -> anyhow::Result<()> 
         .stderr(Stdio::null())
         .status()
         .is_ok_and(|status| status.success());
+    let command = |selection: &[String]| {
+        let mut command = runner(nextest, selection);
+        command.env("BATON_PROGRAMS", &programs);
+        if kvm.is_err() {
+            command.env(build::USER_MODE, "1");
+        }
+        if args.all {
+            command.env("BATON_TEST_ALL", "1");
+            command.env("BATON_PC_GUEST", guest::pc_folder()?);
+        }
+        command.envs(variables.iter().copied());
+        anyhow::Ok(command)
+    };
+
+    let mut report = execute(command(&args.args)?, nextest, "test.log")?;
+    if !report.succeeded {
+        let failed = report.results.retryable().context("tests failed")?;
+        println!("Every failed test had an unprovoked lease loss. Repeating these tests once.");
+        let filter = retries::filter(failed);
+        let selection = ["--run-ignored", "all", "-E", &filter].map(String::from);
+        let retry = execute(command(&selection)?, nextest, "test-retry.log")?;
+        for (binary, test) in failed {
+            println!("  RETRIED {binary} {test}");
+        }
+        if !retry.succeeded || !retry.results.all_passed(failed) {
+            bail!("tests failed again");
+        }
+        report.skipped.extend(retry.skipped);
+        report.for_kvm.extend(retry.for_kvm);
+    }
+    if args.kvm_elsewhere {
+        emulated::leave(&report.for_kvm)?;
+    }
+    if kvm.is_err() {
+        report.excuse_kvm();
+    }
+    report.check_skips(args.all)
+}
+
+fn runner(nextest: bool, selection: &[String]) -> Command {
     let mut command = build::cargo();
     if nextest {
-        command.args(["nextest", "run", "--workspace", "--no-fail-fast"]);
-        command.args([
-            "--success-output",
-            "immediate",
-            "--failure-output",
-            "immediate-final",
-            "--color",
-            "never",
-        ]);
-        if args.all {
-            command.args(["--profile", "ci"]);
-        }
-        command.args(&args.args);
-    } else {
-        // One test at a time: the suites run whole clusters.
-        command.args(["test", "--workspace", "--no-fail-fast"]);
         command
-            .args(&args.args)
+            .args(["nextest", "run", "--workspace", "--no-fail-fast"])
+            .args(["--retries", "0", "--color", "never"])
+            .args(["--success-output", "immediate"])
+            .args(["--failure-output", "immediate-final"])
+            .args(selection);
+    } else {
+        // One test at a time, because many of them run whole clusters.
+        command
+            .args(["test", "--workspace", "--no-fail-fast"])
+            .args(selection)
             .args(["--", "--nocapture", "--test-threads", "1"]);
     }
-    command.env("BATON_PROGRAMS", &programs);
-    if kvm.is_err() {
-        command.env(build::USER_MODE, "1");
-    }
-    if args.all {
-        command.env("BATON_TEST_ALL", "1");
-        command.env("BATON_PC_GUEST", guest::pc_folder()?);
-    }
-    command.envs(variables.iter().copied());
+    command
+}
 
-    // Both streams into one pipe, so that a test's words stay under its name.
+/// Runs the tests, prints their results, and saves all output as `log_name` in the target directory.
+fn execute(mut command: Command, nextest: bool, log_name: &str) -> anyhow::Result<Report> {
+    // Both streams share one pipe, so that a test's output stays under its name.
     let (reader, writer) = std::io::pipe().context("cannot make a pipe")?;
     command
         .stdout(writer.try_clone()?)
@@ -140,15 +168,15 @@ fn run_with(args: &TestArgs, variables: &[(&str, &Path)]) -> anyhow::Result<()> 
         .stdin(Stdio::null());
     let mut child = command.spawn().context("cannot start the test runner")?;
     drop(command);
-    let log_path = build::target_dir().join("test.log");
+    let log_path = build::target_dir().join(log_name);
     let mut log =
         File::create(&log_path).with_context(|| format!("cannot write {}", log_path.display()))?;
-    let mut told = Told::default();
+    let mut report = Report::default();
     let mut passing = false;
     for line in BufReader::new(reader).split(b'\n') {
         let line = String::from_utf8_lossy(&line?).into_owned();
         writeln!(log, "{line}")?;
-        told.hear(&line);
+        report.read_line(&line);
         // A passed test's own output stays in the log; nextest's lines and failures are shown.
         if nextest {
             let word = line.split_whitespace().next().unwrap_or("");
@@ -158,8 +186,8 @@ fn run_with(args: &TestArgs, variables: &[(&str, &Path)]) -> anyhow::Result<()> 
                     println!("{line}");
                     continue;
                 }
-                "FAIL" | "TRY" | "FLAKY" | "TIMEOUT" | "SIGABRT" | "SIGSEGV" | "SIGKILL"
-                | "TERMINATING" | "ABORT" | "SLOW" => {
+                "FAIL" | "TIMEOUT" | "SIGABRT" | "SIGSEGV" | "SIGKILL" | "TERMINATING"
+                | "ABORT" | "SLOW" => {
                     passing = false;
                 }
                 _ if word.starts_with("────") && !line.contains("STD") => passing = false,
@@ -172,48 +200,38 @@ fn run_with(args: &TestArgs, variables: &[(&str, &Path)]) -> anyhow::Result<()> 
             None => {}
         }
     }
-    let status = child.wait()?;
+    report.succeeded = child.wait()?.success();
     println!("all output: {}", log_path.display());
-    told.print();
-    if !status.success() {
-        bail!("tests failed");
-    }
-    if args.kvm_elsewhere {
-        emulated::leave(&told.for_kvm)?;
-    }
-    if kvm.is_err() {
-        told.excuse_kvm();
-    }
-    told.judge(args.all, &retried)
+    report.print();
+    Ok(report)
 }
 
-/// What is kept of the runner's output.
+/// A summary of the test runner's output.
 #[derive(Debug, Default)]
-struct Told {
-    /// What could not run.
+struct Report {
     skipped: Vec<String>,
-    /// Of that what needs KVM: the suite and the test.
-    for_kvm: BTreeSet<(String, String)>,
-    /// Whose words the next lines are.
-    speaker: Option<(String, String)>,
-    /// What passed at another try: the suite and the test.
-    flaky: BTreeSet<(String, String)>,
-    /// Seconds of each suite's tests together.
+    /// The skipped tests that need KVM.
+    for_kvm: BTreeSet<TestId>,
+    /// The test whose output follows.
+    current: Option<TestId>,
+    results: Results,
+    succeeded: bool,
+    /// Total test time per binary.
     seconds: BTreeMap<String, f64>,
 }
 
-impl Told {
-    fn hear(&mut self, line: &str) {
+impl Report {
+    fn read_line(&mut self, line: &str) {
         if let Some(at) = line.find(SKIPPED) {
             self.skipped.push(line[at..].to_owned());
             if line.contains(KVM) {
-                self.for_kvm.extend(self.speaker.clone());
+                self.for_kvm.extend(self.current.clone());
             }
         }
-        self.flaky.extend(retries::flaky(line));
-        if let Some((suite, test, seconds)) = retries::ended(line) {
-            *self.seconds.entry(suite.clone()).or_default() += seconds;
-            self.speaker = Some((suite, test));
+        self.results.read_line(line);
+        if let Some(StatusLine { seconds, test, .. }) = StatusLine::parse(line) {
+            *self.seconds.entry(test.0.clone()).or_default() += seconds;
+            self.current = Some(test);
         }
     }
 
@@ -223,9 +241,6 @@ impl Told {
         slowest.sort_by(|a, b| b.1.total_cmp(&a.1));
         for (suite, seconds) in slowest.iter().take(SLOWEST_SHOWN) {
             println!("{seconds:8.0} s  {suite}");
-        }
-        for (suite, test) in &self.flaky {
-            println!("  FLAKY {suite} {test}");
         }
         print!("{}", self.skip_report());
     }
@@ -264,17 +279,10 @@ impl Told {
         self.skipped.retain(|why| !why.contains(KVM));
     }
 
-    /// Fails where nothing may be skipped and something was, and where a test passed at another try that has none.
-    fn judge(&self, all: bool, retried: &BTreeMap<String, String>) -> anyhow::Result<()> {
+    /// With `--all`, fails if any test was skipped.
+    fn check_skips(&self, all: bool) -> anyhow::Result<()> {
         if all && !self.skipped.is_empty() {
             bail!("with --all nothing may be skipped: install what the lines above name");
-        }
-        let wrong = self
-            .flaky
-            .iter()
-            .find(|(suite, _)| !retried.contains_key(suite));
-        if let Some((suite, test)) = wrong {
-            bail!("{suite} {test} passed at another try only, and {suite} has none: it failed");
         }
         Ok(())
     }
@@ -284,31 +292,31 @@ impl Told {
 mod tests {
     use super::*;
 
-    fn told(lines: &[&str]) -> Told {
-        let mut told = Told::default();
-        lines.iter().for_each(|line| told.hear(line));
-        told
+    fn read(lines: &[&str]) -> Report {
+        let mut report = Report::default();
+        lines.iter().for_each(|line| report.read_line(line));
+        report
     }
 
     #[test]
-    fn whatever_says_that_it_was_skipped_is_accounted_for() {
+    fn every_skip_is_counted() {
         for line in ["SKIPPED one: no disk", "    SKIPPED: no disk", "x SKIPPED"] {
-            let told = told(&[line]);
-            assert_eq!(told.skipped.len(), 1, "{line}");
-            assert!(told.judge(true, &BTreeMap::new()).is_err(), "{line}");
-            assert!(told.judge(false, &BTreeMap::new()).is_ok(), "{line}");
+            let report = read(&[line]);
+            assert_eq!(report.skipped.len(), 1, "{line}");
+            assert!(report.check_skips(true).is_err(), "{line}");
+            assert!(report.check_skips(false).is_ok(), "{line}");
         }
-        let none = told(&["     Summary [  1.0s] 9 tests run: 9 passed, 3 skipped"]);
-        assert!(none.judge(true, &BTreeMap::new()).is_ok());
+        let none = read(&["     Summary [  1.0s] 9 tests run: 9 passed, 3 skipped"]);
+        assert!(none.check_skips(true).is_ok());
     }
 
     #[test]
-    fn tests_that_need_kvm_are_listed_with_a_remedy_and_do_not_fail_the_run() {
+    fn kvm_skips_are_listed_and_excused() {
         let one = [
             "        PASS [   0.010s] (7/9) vmm::guest it_checks",
             "SKIPPED it checks: /dev/kvm cannot be opened (x)",
         ];
-        let mut known = told(&one);
+        let mut known = read(&one);
         let report = known.skip_report();
         assert!(report.contains("it checks") && report.contains("xtask emulated kvm"));
         known.excuse_kvm();
@@ -317,22 +325,9 @@ mod tests {
             Vec::from_iter(left),
             [("vmm::guest".into(), "it_checks".into())]
         );
-        assert!(known.judge(true, &BTreeMap::new()).is_ok());
-        let mut both = told(&[one[0], one[1], "SKIPPED b: no root"]);
+        assert!(known.check_skips(true).is_ok());
+        let mut both = read(&[one[0], one[1], "SKIPPED b: no root"]);
         both.excuse_kvm();
-        assert!(both.judge(true, &BTreeMap::new()).is_err());
-    }
-
-    #[test]
-    fn a_flaky_test_fails_unless_its_suite_is_named() {
-        let told = told(&[
-            "  TRY 1 FAIL [   3.000s] (─────) tests::balance it_moves",
-            "  TRY 2 PASS [   2.000s] (7/9) tests::balance it_moves",
-            "   FLAKY 2/2 [   2.000s] (7/9) tests::balance it_moves",
-        ]);
-        assert_eq!(told.seconds["tests::balance"], 5.0);
-        assert!(told.judge(true, &BTreeMap::new()).is_err());
-        let named = BTreeMap::from([("tests::balance".to_owned(), "why".to_owned())]);
-        assert!(told.judge(true, &named).is_ok());
+        assert!(both.check_skips(true).is_err());
     }
 }

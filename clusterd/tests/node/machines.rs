@@ -174,11 +174,12 @@ impl Scene {
         let before = report();
         eventually("the guest goes on", || {
             let now = report();
+            assert_eq!(now.errors, 0, "wrong data: {}", now.error);
             now.steps > before.steps && now.flushed > before.flushed && now.disk_checks > 0
         })
         .await;
         let now = report();
-        assert_eq!(now.errors, 0, "{}", now.error);
+        assert_eq!(now.errors, 0, "wrong data: {}", now.error);
         now
     }
 

@@ -24,6 +24,7 @@ pub struct Rig {
     /// Nodes that are started at another address than at first.
     pub moved: std::collections::BTreeSet<usize>,
     pub nodes: Vec<Option<Node>>,
+    has_stopped_a_node: bool,
 }
 
 /// Addresses that no other test of this machine uses at the same time.
@@ -43,6 +44,7 @@ impl Rig {
             programs: (vmm.to_owned(), broker.to_owned()),
             moved: Default::default(),
             nodes: Vec::new(),
+            has_stopped_a_node: false,
         }
     }
 
@@ -93,6 +95,7 @@ impl Rig {
     }
 
     pub fn take(&mut self, number: usize) -> Node {
+        self.has_stopped_a_node = true;
         self.nodes[number - 1].take().unwrap()
     }
 
@@ -216,6 +219,14 @@ impl Rig {
 
 impl Drop for Rig {
     fn drop(&mut self) {
+        // Allows one retry if the test has failed; see `xtask/src/retries.rs`.
+        let saw_a_loss = self.nodes.iter().flatten().any(|node| {
+            let state = node.handle().state();
+            state.events.iter().any(|event| event.kind == "node.lost")
+        });
+        if saw_a_loss && !self.has_stopped_a_node {
+            eprintln!("unprovoked lease loss: a running node was declared lost");
+        }
         self.end_processes();
     }
 }

@@ -223,7 +223,11 @@ pub fn check_blocks(content: &[u8], vm: u64, flushed: u64) -> anyhow::Result<()>
             // Written over when its machine was stopped by force or its host died: nothing was promised of
             // the number that was being written, and the one before is gone with it.
             BlockContents::Damaged(found) if found > flushed => {}
-            other => bail!("slot {slot} holds {other:?} where block {number} was flushed"),
+            other => {
+                let message =
+                    format!("slot {slot} holds {other:?} where block {number} was flushed");
+                return Err(crate::cluster::wrong_data(message));
+            }
         }
     }
     Ok(())

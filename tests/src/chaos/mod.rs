@@ -11,7 +11,7 @@
 pub mod checker;
 mod copies;
 mod faults;
-mod logs;
+pub(crate) mod logs;
 pub mod network;
 mod operators;
 mod qemu_guest;

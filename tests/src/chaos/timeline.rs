@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{SystemTime, UNIX_EPOCH};
+
+use host_util::lock::MutexExt;
 
 use serde_json::json;
 
@@ -40,7 +42,7 @@ impl Timeline {
             .duration_since(UNIX_EPOCH)
             .map_or(0, |since| since.as_millis() as u64);
         let line = json!({ "at_ms": at_ms, "kind": kind, "detail": detail.to_string() });
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.locked();
         *inner.counts.entry(kind.to_owned()).or_default() += 1;
         if let Err(error) = writeln!(inner.file, "{line}") {
             eprintln!("the timeline cannot be written: {error}");
@@ -49,7 +51,7 @@ impl Timeline {
 
     /// How often each kind was noted.
     pub fn counts(&self) -> BTreeMap<String, u64> {
-        let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let inner = self.inner.locked();
         inner.counts.clone()
     }
 }

@@ -18,6 +18,7 @@ use vmm::builtin::devices::selfcheck::witness::{self, WitnessEvent};
 use super::{Deed, Outcome, Party, Point, Row};
 use crate::cluster::{Machine, Setup, TestCluster};
 use crate::counter::{self, counted, counts_beyond};
+use crate::ensure_data;
 
 /// The machine of every row.
 const VM: &str = "vm-a";
@@ -680,7 +681,7 @@ impl Scene<'_> {
             Guest::SelfChecking => self.cluster.no_loss(VM)?,
             Guest::Counting => {
                 let now = counted(self.cluster, VM).await?.number;
-                ensure!(
+                ensure_data!(
                     now > self.number,
                     "its disk went back: {now} after {}",
                     self.number

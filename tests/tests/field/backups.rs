@@ -2,6 +2,7 @@
 
 use anyhow::{Context, ensure};
 use tests::cluster::{Setup, TestCluster};
+use tests::ensure_data;
 
 use super::operations::{contents, json, stopped_vm};
 use super::{alert, alerts, setup};
@@ -63,7 +64,7 @@ async fn a_damaged_backup_is_refused_and_an_intact_one_restores_into_an_empty_cl
         .refuses(&format!("{restore} --volume nowhere"), "nowhere")
         .await?;
     empty.does(&restore).await?;
-    ensure!(contents(&empty, "db").await? == expected);
+    ensure_data!(contents(&empty, "db").await? == expected);
     Ok(())
 }
 

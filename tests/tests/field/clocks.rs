@@ -2,6 +2,7 @@
 
 use anyhow::{Context, ensure};
 use proto::admin::NodeState;
+use tests::cluster::faults::shift_wall_clock;
 use tests::cluster::{Setup, TestCluster};
 
 use super::{followers, setup, wait_state};
@@ -26,7 +27,7 @@ async fn certificates_renew_themselves_for_as_long_as_the_cluster_stands() -> an
     for day in (STEP_DAYS..=days).step_by(STEP_DAYS as usize) {
         for node in &cluster.local.nodes {
             let shift_ns = i64::try_from(day * DAY_MS * 1_000_000)?;
-            host_util::clock::write_shifts(&node.folder.join("clock"), 0, shift_ns)?;
+            shift_wall_clock(&node.folder.join("clock"), shift_ns)?;
         }
         if day * 3 / days == 1 && cluster.local.nodes[away].pid != 0 {
             cluster.local.kill_node(away);
@@ -83,7 +84,7 @@ async fn a_wrong_clock_costs_a_node_nothing_for_good() -> anyhow::Result<()> {
         let clock = clock.folder.join("clock");
         let hour = 3_600;
         for (round, seconds) in (0..).zip([hour, -hour, 20 * hour, 400 * 24 * hour, 0]) {
-            host_util::clock::write_shifts(&clock, 0, seconds * 1_000_000_000)?;
+            shift_wall_clock(&clock, seconds * 1_000_000_000)?;
             let poke = format!("balance_interval_s={}", 2_000 + round);
             cluster
                 .ctl_at(node, &["cluster", "set", &poke])

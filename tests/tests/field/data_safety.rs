@@ -3,7 +3,9 @@
 use anyhow::{Context, ensure};
 use proto::admin::vm_spec::Boot;
 use proto::admin::{Bus, Firmware, SnapshotAction, VmSnapshotRequest};
+use tests::cluster::faults::shift_wall_clock;
 use tests::cluster::{Machine, Setup, TestCluster};
+use tests::ensure_data;
 
 use super::setup;
 
@@ -95,7 +97,7 @@ async fn the_test_guest_gets_no_disk_with_contents_and_an_empty_name_selects_no_
         cluster.refuses(line, "name is empty").await?;
     }
     ensure!(cluster.vm("rescued").await?.spec == before);
-    ensure!(std::fs::read(&path)? == contents);
+    ensure_data!(std::fs::read(&path)? == contents);
 
     cluster
         .does("-y cluster recover --scan vol-a --memory 64")
@@ -119,7 +121,7 @@ async fn a_backup_deletes_abandoned_temporary_snapshots_and_no_others() -> anyho
         ("abandoned", true, 3),
         ("in-use", true, 0),
     ] {
-        host_util::clock::write_shifts(&clock, 0, -days_ago * 86_400_000_000_000)?;
+        shift_wall_clock(&clock, -days_ago * 86_400_000_000_000)?;
         let request = VmSnapshotRequest {
             change: Some(clusterctl::client::change(None, "")),
             name: "db".into(),
@@ -167,9 +169,9 @@ async fn a_storage_move_keeps_two_disks_of_one_name_apart() -> anyhow::Result<()
     let contents = vec![0xa5; 8 << 20];
     std::fs::write(folder.join("slow/db.raw"), &contents)?;
     cluster.does("vm move-storage db --to-volume vol-a").await?;
-    ensure!(cluster.wait_progress("db").await?.errors == 0);
+    ensure_data!(cluster.wait_progress("db").await?.errors == 0);
     let disks = cluster.vm("db").await?.disks;
     ensure!(disks[0].path != disks[1].path, "{disks:?}");
-    ensure!(std::fs::read(cluster.local.nfs_root().join(&disks[1].path))? == contents);
+    ensure_data!(std::fs::read(cluster.local.nfs_root().join(&disks[1].path))? == contents);
     Ok(())
 }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use nbd::NbdDisk;
 use proto::admin::VmState;
 use tests::cluster::{Setup, TestCluster};
+use tests::ensure_data;
 use tokio::net::UnixStream;
 use tokio::process::Child;
 
@@ -84,11 +85,11 @@ async fn programs_have_the_disks_of_a_machine_that_is_off_and_it_stays_off_meanw
     drop(exports.stdin.take());
     ensure!(exports.wait().await?.success());
     ensure!(cluster.vm("db").await?.state() == VmState::Stopped);
-    ensure!(written(&cluster, "n1").await? == 8);
+    ensure_data!(written(&cluster, "n1").await? == 8);
 
     cluster.start_vm("db").await?;
     let guest = cluster.wait_progress("db").await?;
-    ensure!(guest.errors == 0 && guest.found_at_boot > 0, "{guest:?}");
+    ensure_data!(guest.errors == 0 && guest.found_at_boot > 0, "{guest:?}");
     Ok(())
 }
 
@@ -148,15 +149,15 @@ async fn a_node_that_is_cut_off_serves_no_write_to_disks_that_another_has_by_now
         answered.load(Ordering::SeqCst),
         written(&cluster, "n2").await?,
     );
-    ensure!(
+    ensure_data!(
         on_disk >= last,
         "{last} was answered, and {on_disk} is there"
     );
     cluster.relay.heal_all();
     let guest = cluster.wait_progress("db").await?;
-    ensure!(guest.errors == 0, "{guest:?}");
-    ensure!(written(&cluster, "n1").await? == on_disk);
-    ensure!(answered.load(Ordering::SeqCst) <= on_disk);
+    ensure_data!(guest.errors == 0, "{guest:?}");
+    ensure_data!(written(&cluster, "n1").await? == on_disk);
+    ensure_data!(answered.load(Ordering::SeqCst) <= on_disk);
     // Whoever had them hears of it, and stops nothing.
     let ended = exports.wait().await?;
     ensure!(!ended.success());

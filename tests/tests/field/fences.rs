@@ -7,6 +7,7 @@ use std::process::Stdio;
 use anyhow::{Context, ensure};
 use proto::admin::NodeState;
 use tests::cluster::{Machine, Setup, TestCluster};
+use tests::ensure_data;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
@@ -75,7 +76,7 @@ async fn runs_elsewhere(cluster: &TestCluster, host: &str) -> anyhow::Result<()>
         })
         .await?;
     let guest = cluster.wait_progress("db").await?;
-    ensure!(guest.errors == 0, "{guest:?}");
+    ensure_data!(guest.errors == 0, "{guest:?}");
     cluster.no_loss("db")
 }
 

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use cluster_model::scheduling::cpu::{CpuFeatures, Register};
+use tests::cluster::faults::shift_wall_clock;
 use tests::cluster::{Machine, Setup, TestCluster};
+use tests::ensure_data;
 use tests::tiny::{self, End};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -136,7 +138,7 @@ async fn machines_move_between_new_and_old_hosts_and_one_that_has_all_of_a_new_o
     move_to("quick", "n2", "tcp").await?.ended(0)?;
     for name in ["any", "quick"] {
         let guest = cluster.wait_progress(name).await?;
-        ensure!(guest.errors == 0 && guest.found_at_boot == 0, "{guest:?}");
+        ensure_data!(guest.errors == 0 && guest.found_at_boot == 0, "{guest:?}");
     }
     Ok(())
 }
@@ -155,13 +157,13 @@ async fn moves_between_hosts_whose_clocks_differ_shift_no_guests_time() -> anyho
     let ahead = cluster.local.nodes[cluster.local.index_of("n2")?]
         .folder
         .join("clock");
-    host_util::clock::write_shifts(&ahead, 0, 30_000_000_000)?;
+    shift_wall_clock(&ahead, 30_000_000_000)?;
     for to in ["n2", "n1", "n2", "n1"] {
         cluster.migrate("ticks", to).await?;
     }
     let guest = cluster.wait_progress("ticks").await?;
     // Of its own clock: one jump of thirty seconds would be its longest gap.
-    ensure!(
+    ensure_data!(
         guest.longest_gap_us < 15_000_000 && guest.errors == 0,
         "{guest:?}"
     );
@@ -224,7 +226,7 @@ async fn what_is_typed_on_a_console_is_there_once_however_often_its_machine_move
                 .await
                 .with_context(|| format!("nothing more of text {number}"))??;
             let printed = String::from_utf8_lossy(&printed);
-            ensure!(printed == text, "`{text}` came as `{printed}`");
+            ensure_data!(printed == text, "`{text}` came as `{printed}`");
         }
         said.set(true);
         anyhow::Ok(())

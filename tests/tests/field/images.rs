@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use proto::admin::{ImageBegins, ImageListRequest, ImagePart};
 use tests::chaos::checker::{check_blocks, newest_block};
 use tests::cluster::{Machine, TestCluster};
+use tests::ensure_data;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use super::setup;
@@ -95,11 +96,11 @@ async fn disks_are_made_from_an_image_that_is_checked_and_one_that_breaks_off_le
     let create = [&["vm", "create", "web", "--memory", "64"], &disks[..]].concat();
     cluster.ctl(&create).await?.ended(0)?;
     let vm = cluster.wait_progress("web").await?;
-    ensure!(vm.errors == 0, "{vm:?}");
+    ensure_data!(vm.errors == 0, "{vm:?}");
     let disk = cluster.vm("web").await?.disks[1].path.clone();
     let made = std::fs::read(cluster.local.nfs_root().join(disk))?;
-    ensure!(made[..4 * MIB] == content(), "it has something else");
-    ensure!(made[4 * MIB..].iter().all(|byte| *byte == 0));
+    ensure_data!(made[..4 * MIB] == content(), "it has something else");
+    ensure_data!(made[4 * MIB..].iter().all(|byte| *byte == 0));
 
     let verify = ["image", "verify", "debian-12"];
     cluster.ctl(&verify).await?.ended(0)?;
@@ -174,7 +175,7 @@ async fn import_from_url(cluster: &TestCluster) -> anyhow::Result<()> {
         "{imported:?}"
     );
     let stored = files(cluster, "image-os")?;
-    ensure!(std::fs::read(stored.first().context("its file")?)? == content());
+    ensure_data!(std::fs::read(stored.first().context("its file")?)? == content());
 
     for vm in ["first", "second"] {
         let line = format!("vm create {vm} --image {url} --checksum sha256:{digest} --no-start");
@@ -204,7 +205,7 @@ async fn a_clone_has_what_its_machine_had_at_one_moment_while_that_goes_on() -> 
     let later = cluster.witness("db")?;
     let disk = cluster.vm("db-2").await?.disks[0].path.clone();
     let newest = blocks(&cluster.local.nfs_root().join(disk), machine, before)?;
-    ensure!(newest <= later + 1, "{newest} came after it: {later}");
+    ensure_data!(newest <= later + 1, "{newest} came after it: {later}");
     let again = cluster.ctl(&clone).await?;
     ensure!(again.refuses_with(&["`db-2` already"]), "{again:?}");
     // Nothing of the copying stays with the machine, and the new one is as any other.
@@ -262,6 +263,6 @@ async fn a_disk_grows_while_its_machine_runs_and_where_it_has_moved_to() -> anyh
         .await?;
     ensure!(file_mib().await? == 64);
     let guest = cluster.wait_progress("db").await?;
-    ensure!(guest.errors == 0, "{guest:?}");
+    ensure_data!(guest.errors == 0, "{guest:?}");
     Ok(())
 }

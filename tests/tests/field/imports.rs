@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::ensure;
 use tests::cluster::TestCluster;
+use tests::ensure_data;
 
 use super::{files, run, setup};
 
@@ -90,7 +91,7 @@ async fn an_ova_becomes_a_machine_with_its_disks_and_a_bad_one_leaves_nothing() 
     for disk in [&disks[0], &disks[2]] {
         let stored = std::fs::read(cluster.local.nfs_root().join(&disk.path))?;
         let (image, rest) = stored.split_at(content.len());
-        ensure!(
+        ensure_data!(
             image == content && rest.iter().all(|byte| *byte == 0),
             "{} has something else",
             disk.path

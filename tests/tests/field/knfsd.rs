@@ -3,13 +3,15 @@
 use anyhow::{Context, ensure};
 use cluster_model::Token;
 use clusterctl::local::{LocalCluster, Plan, processes_of};
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use proto::admin::MigrationState;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{DiskSpec, open_disk};
 use tests::chaos::network::{self, Namespace};
+use tests::cluster::faults::kill;
 use tests::cluster::{Machine, TestCluster};
+use tests::ensure_data;
 use tests::knfsd::Knfsd;
 
 use super::run;
@@ -209,7 +211,7 @@ async fn disks_are_created_on_a_slow_setgid_export_with_a_small_wtmax() -> anyho
         .await?;
     site.cluster.wait_running("db").await?;
     let path = site.cluster.vm("db").await?.disks[0].path.clone();
-    ensure!(
+    ensure_data!(
         site.server
             .run(&format!("tail -c 4 /srv/baton/{path}"))
             .await?

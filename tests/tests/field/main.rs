@@ -41,11 +41,12 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use proto::admin::NodeState;
 use serde_json::Value;
 use tests::chaos::checker::check_blocks;
+use tests::cluster::faults::kill;
 use tests::cluster::{Setup, TestCluster};
 
 /// Clusters of this suite meet directly: none of its links is cut.

@@ -5,10 +5,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clusterctl::local::processes_of;
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use proto::admin::{MigrationState, NodeState, VmState};
+use tests::cluster::faults::kill;
 use tests::cluster::{Machine, Setup, TestCluster};
+use tests::ensure_data;
 
 use super::setup;
 
@@ -167,7 +169,7 @@ async fn a_machine_that_is_stopped_deleted_or_drained_while_it_moves_ends_as_it_
                 }
             }
             let guest = cluster.wait_progress("hot").await?;
-            ensure!(guest.errors == 0, "{}: {guest:?}", context());
+            ensure_data!(guest.errors == 0, "{}: {guest:?}", context());
         }
     }
     cluster.no_loss("hot")

@@ -3,6 +3,7 @@
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use tests::cluster::TestCluster;
+use tests::ensure_data;
 
 use super::setup;
 
@@ -118,8 +119,8 @@ async fn a_clone_and_a_backup_finish_after_their_client_and_their_node_die() -> 
     cluster
         .does(&format!("{restore} --name restored --no-start"))
         .await?;
-    ensure!(contents(&cluster, "copy").await? == expected);
-    ensure!(contents(&cluster, "restored").await? == expected);
+    ensure_data!(contents(&cluster, "copy").await? == expected);
+    ensure_data!(contents(&cluster, "restored").await? == expected);
     let audit = json(&cluster, "audit").await?.to_string();
     for call in ["VmClone", "VmBackupCreate", "VmRestore"] {
         ensure!(audit.matches(call).count() == 1, "{call}: {audit}");
@@ -185,7 +186,7 @@ async fn cancelled_operations_leave_nothing_and_killed_clients_resume() -> anyho
     arm_all(&cluster, "")?;
     let said = cluster.ctl(&restore).await?.ended(0)?;
     ensure!(said.err.contains(text(&interrupted, "id")), "{said:?}");
-    ensure!(contents(&cluster, "restored").await? == expected);
+    ensure_data!(contents(&cluster, "restored").await? == expected);
     assert_no_leaks(&cluster, "db").await
 }
 
@@ -211,9 +212,9 @@ async fn a_stopped_vm_moves_between_local_volumes_with_its_snapshot() -> anyhow:
             .does(&format!("vm move-storage db --to-volume {volume}"))
             .await?;
     }
-    ensure!(contents(&cluster, "db").await? == latest);
+    ensure_data!(contents(&cluster, "db").await? == latest);
     cluster.does("-y vm snapshot revert db before").await?;
     cluster.does("vm export db --run true").await?;
-    ensure!(contents(&cluster, "db").await? == expected);
+    ensure_data!(contents(&cluster, "db").await? == expected);
     Ok(())
 }

@@ -1,10 +1,12 @@
 //! Machines that run on their new node before all of their memory is there, and what dies or hangs meanwhile.
 
 use anyhow::{Context, ensure};
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use proto::admin::VmState;
+use tests::cluster::faults::kill;
 use tests::cluster::{Machine, TestCluster};
+use tests::ensure_data;
 
 use super::{moves, setup};
 
@@ -77,7 +79,7 @@ async fn a_machine_that_goes_over_before_its_memory_loses_nothing_but_with_one_o
     // All goes well: the same guest, and nothing of it is left where it came from.
     let source = half_way(&cluster).await?;
     let guest = cluster.wait_progress("hot").await?;
-    ensure!(guest.steps > before.steps && guest.errors == 0, "{guest:?}");
+    ensure_data!(guest.steps > before.steps && guest.errors == 0, "{guest:?}");
     wait_event(&cluster, "migration.memory-whole", 1).await?;
     cluster
         .wait("the source's end", async || {
@@ -85,7 +87,7 @@ async fn a_machine_that_goes_over_before_its_memory_loses_nothing_but_with_one_o
         })
         .await?;
     let guest = cluster.wait_progress("hot").await?;
-    ensure!(guest.errors == 0, "{guest:?}");
+    ensure_data!(guest.errors == 0, "{guest:?}");
 
     // The source hangs: the guest stands still, and goes on as if nothing had been.
     let steps = guest.steps;
@@ -100,7 +102,7 @@ async fn a_machine_that_goes_over_before_its_memory_loses_nothing_but_with_one_o
     kill(source, Signal::SIGCONT)?;
     wait_event(&cluster, "migration.memory-whole", 2).await?;
     let guest = cluster.wait_progress("hot").await?;
-    ensure!(guest.steps > steps && guest.errors == 0, "{guest:?}");
+    ensure_data!(guest.steps > steps && guest.errors == 0, "{guest:?}");
 
     // The source dies with the rest of the memory: the machine begins anew, and its disk has all that was promised.
     let source = half_way(&cluster).await?;
@@ -108,7 +110,7 @@ async fn a_machine_that_goes_over_before_its_memory_loses_nothing_but_with_one_o
     wait_event(&cluster, "migration.memory-lost", 1).await?;
     cluster.wait_running("hot").await?;
     let guest = cluster.wait_progress("hot").await?;
-    ensure!(guest.errors == 0, "{guest:?}");
+    ensure_data!(guest.errors == 0, "{guest:?}");
     ensure!(events(&cluster, "migration.memory-whole").await? == 2);
     cluster.no_loss("hot")
 }

@@ -18,6 +18,7 @@ mod validation;
 use anyhow::ensure;
 use proto::admin::VmState;
 use tests::cluster::{Setup, TestCluster};
+use tests::ensure_data;
 use tests::pc::{Status, WORKER_DISK};
 
 const VM: &str = "pc";
@@ -74,6 +75,6 @@ async fn fail_over(cluster: &mut TestCluster) -> anyhow::Result<()> {
     };
     cluster.wait("the failover", elsewhere).await?;
     let after = works_on(cluster, before.boots + 1).await?;
-    ensure!(after.found >= before.flushed, "{before:?}, then {after:?}");
+    ensure_data!(after.found >= before.flushed, "{before:?}, then {after:?}");
     Ok(())
 }

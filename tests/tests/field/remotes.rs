@@ -3,6 +3,7 @@
 use anyhow::{Context, ensure};
 use proto::admin::VmState;
 use tests::cluster::{Machine, Setup, TestCluster};
+use tests::ensure_data;
 use tests::pair::failures::{self, FAULTS, Fault, STEPS, Side};
 use tests::pair::{Pair, SHARED};
 
@@ -72,14 +73,14 @@ async fn a_vm_moves_between_standalone_hosts_with_its_disks_and_snapshots() -> a
         ensure!(pair.owner("www", VmState::Stopped).await? == 0);
         pair.has_files([3, 0]).await?;
         east.start_vm("www").await?;
-        ensure!(east.wait_progress("www").await?.found_at_boot >= flushed);
+        ensure_data!(east.wait_progress("www").await?.found_at_boot >= flushed);
         east.no_loss("web")?;
 
         east.stop("www").await?;
         east.does("-y vm snapshot revert www first").await?;
         east.start_vm("www").await?;
         let found = east.wait_progress("www").await?.found_at_boot;
-        ensure!(
+        ensure_data!(
             found > 0 && found <= before.flushed,
             "the snapshot has block {found}"
         );

@@ -7,6 +7,7 @@ use nbd::NbdDisk;
 use proto::admin::VmState;
 use serde_json::Value;
 use tests::cluster::TestCluster;
+use tests::ensure_data;
 use tokio::net::UnixStream;
 use tokio::process::Child;
 
@@ -86,7 +87,7 @@ impl<'c> Scene<'c> {
         self.ctl(&format!("vm snapshot revert db {snapshot}"))
             .await?;
         let found = self.disk().await?.read(0, expected.len() as u32).await?;
-        ensure!(found == expected, "{snapshot} has changed");
+        ensure_data!(found == expected, "{snapshot} has changed");
         self.expected = found.to_vec();
         self.stop().await
     }

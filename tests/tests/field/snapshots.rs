@@ -6,6 +6,7 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 use tests::chaos::checker::{check_blocks, newest_block};
 use tests::cluster::{Machine, TestCluster};
+use tests::ensure_data;
 
 use super::{run, setup};
 
@@ -43,9 +44,9 @@ async fn goes_back(
     cluster.ctl(&revert).await?.ended(0)?;
     cluster.ctl(&["vm", "start", vm]).await?.ended(0)?;
     let guest = cluster.wait_progress(vm).await?;
-    ensure!(guest.errors == 0, "{guest:?}");
+    ensure_data!(guest.errors == 0, "{guest:?}");
     let found = guest.found_at_boot;
-    ensure!(
+    ensure_data!(
         (before..later).contains(&found),
         "{name} holds block {found}; {before} was flushed before it was taken, {later} after"
     );
@@ -121,13 +122,14 @@ async fn back_up(
         host_util::skip!("what a backup holds", "there is no qemu-img");
         return Ok(told);
     }
-    run("qemu-img", &[Path::new("check"), Path::new("-q"), &image])?;
+    let checked = run("qemu-img", &[Path::new("check"), Path::new("-q"), &image]);
+    ensure_data!(checked.is_ok(), "{checked:?}");
     let convert = ["convert", "-O", "raw"].map(Path::new);
     run("qemu-img", &[&convert[..], &[&image, &raw]].concat())?;
     let content = std::fs::read(&raw)?;
     check_blocks(&content, id, before)?;
     let newest = newest_block(&content, id)?;
-    ensure!(
+    ensure_data!(
         newest < later,
         "{newest} was written after the backup's moment"
     );
@@ -195,7 +197,7 @@ async fn a_running_machine_is_backed_up_then_what_has_changed_and_a_new_one_is_m
     let files = super::files(&cluster)?;
     let disk = files.first().context("its disk on the shared volume")?;
     let newest = newest_block(&std::fs::read(disk)?, id)?;
-    ensure!(
+    ensure_data!(
         newest >= flushed,
         "it has block {newest}, and {flushed} was backed up"
     );

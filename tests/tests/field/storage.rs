@@ -10,6 +10,7 @@ use host_util::testing::by_tier;
 use nix::sys::signal::Signal;
 use proto::admin::{MigrationState, VmListRequest};
 use tests::cluster::{Machine, Setup, TestCluster};
+use tests::ensure_data;
 
 use super::{Gigabit, Small, alert, alerts, files, setup, signal_nfs, status, whole};
 
@@ -194,7 +195,7 @@ async fn a_guest_on_a_full_volume_waits_moves_and_goes_on_when_there_is_room() -
     drop(filling);
     std::fs::remove_file(&fill)?;
     let guest = cluster.wait_progress("q").await?;
-    ensure!(
+    ensure_data!(
         guest.errors == 0 && guest.found_at_boot == 0,
         "it saw nothing but latency: {guest:?}"
     );
@@ -269,7 +270,7 @@ async fn a_long_outage_costs_many_busy_machines_a_pause_and_two_tokens_each() ->
     );
     ensure!(used <= 2 * names.len() as u64, "{used} tokens");
     for (name, guest) in names.iter().zip(guests) {
-        ensure!(
+        ensure_data!(
             guest.errors == 0 && guest.found_at_boot == 0,
             "{name}: {guest:?}"
         );

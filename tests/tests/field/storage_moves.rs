@@ -4,10 +4,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use host_util::testing::by_tier;
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use proto::admin::MigrationState;
 use tests::chaos::checker::check_blocks;
+use tests::cluster::faults::kill;
 use tests::cluster::{Machine, Setup, TestCluster};
+use tests::ensure_data;
 
 use super::snapshot_merges::{Scene, snapshot_files};
 use super::{moves, setup};
@@ -36,7 +38,7 @@ async fn wait_disks(cluster: &TestCluster, folder: &Path, count: usize) -> anyho
 /// It goes on where it was, and finds on its disk what it wrote.
 async fn goes_on(cluster: &TestCluster, node: &str) -> anyhow::Result<()> {
     let guest = cluster.wait_progress("db").await?;
-    ensure!(guest.errors == 0, "{guest:?}");
+    ensure_data!(guest.errors == 0, "{guest:?}");
     let vm = cluster.vm("db").await?;
     ensure!(vm.node == node, "it runs on {}", vm.node);
     cluster.no_loss("db")
@@ -153,7 +155,7 @@ async fn snapshots_follow_the_disks_of_a_running_vm_from_nfs_to_a_directory_and_
     ensure!(snapshot_files(folder.path())?.len() == 6);
     let again = "vm move-storage db --to-volume vol-a";
     scene.ctl(again).await?;
-    ensure!(cluster.wait_progress("db").await?.errors == guest.errors);
+    ensure_data!(cluster.wait_progress("db").await?.errors == guest.errors);
     cluster.refuses(again, "are already on vol-a").await?;
     let root = cluster.local.nfs_root();
     let one_copy = async || {
@@ -171,7 +173,7 @@ async fn snapshots_follow_the_disks_of_a_running_vm_from_nfs_to_a_directory_and_
     cluster.stop("db").await?;
     scene.ctl("vm snapshot revert db running").await?;
     cluster.start_vm("db").await?;
-    ensure!(cluster.wait_progress("db").await?.errors == 0);
+    ensure_data!(cluster.wait_progress("db").await?.errors == 0);
     cluster.stop("db").await?;
     scene.check("first", &first).await
 }

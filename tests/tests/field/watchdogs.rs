@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use proto::admin::NodeState;
+use tests::cluster::faults::kill;
 use tests::cluster::{Machine, Setup, TestCluster};
 
 use super::wait_state;

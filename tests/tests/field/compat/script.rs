@@ -8,12 +8,15 @@ use std::process::Stdio;
 
 use anyhow::{Context, bail, ensure};
 use clusterctl::local::{API_PORT, LocalCluster, Member, NFS_PORT, Plan};
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use proto::admin::{Change, NodeUncordonRequest};
 use serde_json::Value;
+use tests::cluster::faults::kill;
+use tests::cluster::faults::shift_wall_clock;
 use tests::cluster::{PATIENCE, TestCluster};
 use tests::ctl::Said;
+use tests::ensure_data;
 
 use super::command_line::Programs;
 use super::output::Output;
@@ -164,7 +167,7 @@ impl Session {
                 let then =
                     self.variables["recorded_ns"].parse::<i64>()? + days.parse::<i64>()? * DAY_NS;
                 let shift = then - i64::try_from(host_util::clock::realtime_ns())?;
-                host_util::clock::write_shifts(&self.folder().with_file_name("clock"), 0, shift)?;
+                shift_wall_clock(&self.folder().with_file_name("clock"), shift)?;
             }
             ["@pad", from, to] => self.pad(to.parse::<u64>()? - from.parse::<u64>()?).await?,
             ["!", ref words @ ..] => self.command(line, words, Some(false)).await?,
@@ -177,7 +180,7 @@ impl Session {
     /// Sets a variable, or checks its value if it is already set.
     fn bind(&mut self, name: &str, value: String) -> anyhow::Result<()> {
         let bound = self.variables.entry(name.into()).or_insert(value.clone());
-        ensure!(*bound == value, "{name} was {bound}, is {value}");
+        ensure_data!(*bound == value, "{name} was {bound}, is {value}");
         Ok(())
     }
 

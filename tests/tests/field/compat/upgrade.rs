@@ -8,6 +8,7 @@ use cluster_model::replicated::level::IN_PLACE_MOVES;
 use cluster_model::replicated::state::HardwareRevision;
 use proto::admin::{MigrationState, NodeState, vm_spec};
 use tests::cluster::{Machine, Setup, TestCluster};
+use tests::ensure_data;
 use tests::pc::WORKER_DISK;
 
 use super::command_line::Programs;
@@ -103,7 +104,7 @@ async fn a_rolling_upgrade_keeps_guests_running_and_migrating() -> anyhow::Resul
     cluster.ctl(&new_hardware).await?.ended(0)?;
     cluster.does("vm start pc").await?;
     let after = cluster.wait_worker(PC, |now| now.boots == 2).await?;
-    ensure!(after.found >= before.flushed, "{before:?}, then {after:?}");
+    ensure_data!(after.found >= before.flushed, "{before:?}, then {after:?}");
     cluster.no_loss(BUILTIN)
 }
 

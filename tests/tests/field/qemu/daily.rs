@@ -3,6 +3,7 @@
 use anyhow::ensure;
 use proto::admin::VmState;
 use tests::cluster::TestCluster;
+use tests::ensure_data;
 use tests::pc::{worker_iso, worker_or_skip};
 
 use super::{VM, boot, cluster, guest_finds, works_on};
@@ -38,7 +39,7 @@ async fn a_machine_is_changed_paused_looked_at_and_goes_back_to_what_it_remember
     remembers(&cluster).await?;
     changes_by_a_file(&cluster, &format!("{folder}/pc.yaml")).await?;
     // Through a move, a snapshot's memory, and a new start.
-    ensure!(cluster.shell(VM, "worker tpm").await?.parse() == Ok(count + 1));
+    ensure_data!(cluster.shell(VM, "worker tpm").await?.parse() == Ok(count + 1));
     cluster.does("vm rename pc old").await?;
     cluster.does("vm shutdown old").await?;
     ensure!(cluster.vm("old").await?.state() == VmState::Stopped);
@@ -90,7 +91,7 @@ async fn remembers(cluster: &TestCluster) -> anyhow::Result<()> {
             "sync; echo 3 >/proc/sys/vm/drop_caches; cat /word /data/word",
         )
         .await?;
-    ensure!(words == "then\nthen", "{words}");
+    ensure_data!(words == "then\nthen", "{words}");
     cluster.does("vm snapshot delete pc then --yes").await?;
     let is_gone = async || {
         let listed = cluster.does("vm snapshot list pc --all -o json").await?;

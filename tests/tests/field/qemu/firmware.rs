@@ -2,6 +2,7 @@
 
 use anyhow::{Context, ensure};
 use tests::cluster::TestCluster;
+use tests::ensure_data;
 use tests::pc::{WORKER_DISK, worker_iso, worker_or_skip};
 
 use super::{VM, boot, cluster, fail_over, works_on};
@@ -15,7 +16,7 @@ async fn goes_on_from(cluster: &TestCluster, vm: &str, count: u64) -> anyhow::Re
             &format!("worker efi get; worker tpm; worker efi set at-{next}; sync"),
         )
         .await?;
-    ensure!(
+    ensure_data!(
         said == format!("at-{count}\n{next}"),
         "after {count}: {said}"
     );

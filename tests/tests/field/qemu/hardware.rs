@@ -5,6 +5,7 @@ use std::process::Command;
 
 use anyhow::ensure;
 use tests::cluster::{Setup, TestCluster};
+use tests::ensure_data;
 use tests::pc::worker_or_skip;
 use tests::{counter, lab};
 
@@ -137,10 +138,10 @@ fn a_guest_with_32_disks_and_jumbo_frames_migrates() -> anyhow::Result<()> {
         works_on(&cluster, 1).await?;
         guest_finds(&cluster, "grep -x 9000 /sys/class/net/eth0/mtu").await?;
         let read = format!("for d in {blank}; do head -n 1 $d | grep -x $d; done | wc -l");
-        ensure!(cluster.shell(VM, &read).await? == "31");
+        ensure_data!(cluster.shell(VM, &read).await? == "31");
         restart_with(&cluster, "--firmware bios").await?;
         works_on(&cluster, 2).await?;
-        ensure!(cluster.shell(VM, &read).await? == "31");
+        ensure_data!(cluster.shell(VM, &read).await? == "31");
         Ok(())
     })
 }

@@ -3,7 +3,8 @@
 use std::os::unix::fs::{PermissionsExt, symlink};
 
 use anyhow::ensure;
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
+use tests::cluster::faults::kill;
 use tests::cluster::{Setup, TestCluster};
 use tests::counter::{self, children, counted, counts_beyond};
 

@@ -54,7 +54,9 @@ async fn write(cluster: &TestCluster, disk: &str, text: &str) -> anyhow::Result<
 
 async fn holds(cluster: &TestCluster, disk: &str, text: &str) -> anyhow::Result<()> {
     let read = format!("blockdev --flushbufs {disk} && head -n 1 {disk} | grep -x {text}");
-    guest_finds(cluster, &read).await.map(drop)
+    let found = guest_finds(cluster, &read).await;
+    tests::ensure_data!(found.is_ok(), "{found:?}");
+    Ok(())
 }
 
 /// Waits until the metrics of n1 show the guest's disk and network traffic.

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
 use tests::cluster::TestCluster;
+use tests::ensure_data;
 
 use super::probe;
 
@@ -60,7 +60,7 @@ async fn kvmclock_continues_after_a_paused_guest_has_moved() -> anyhow::Result<(
         &[there],
     ] {
         let after = read_after(&cluster, commands).await?;
-        ensure!(
+        ensure_data!(
             (before.clock..began.elapsed()).contains(&after.clock)
                 && after.resumptions == before.resumptions + 1,
             "{commands:?}: {before:?}, then {after:?}"

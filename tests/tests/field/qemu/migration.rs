@@ -1,9 +1,10 @@
 //! The migration options with a Linux guest on QEMU: transports, link failures, reboots, throttling and post-copy.
 
 use anyhow::{Context, ensure};
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use proto::admin::{MigrationState, MigrationView, Transport, VmState};
+use tests::cluster::faults::kill;
 use tests::cluster::{Setup, TestCluster};
 use tests::loopback::Contents;
 use tests::pc::worker_or_skip;

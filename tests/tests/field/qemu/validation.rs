@@ -29,6 +29,14 @@ async fn report_of(child: Child, exit_code: i32) -> anyhow::Result<Value> {
     let problems: Vec<_> = list(&report["checks"])
         .filter(|it| it["state"] != "ok")
         .collect();
+    let is_guest_failure = |check: &&Value| {
+        let name = check["name"].as_str().unwrap_or_default();
+        name.starts_with("guest ") && check["state"] == "failed"
+    };
+    tests::ensure_data!(
+        exit_code != 0 || !problems.iter().any(is_guest_failure),
+        "{problems:#?}"
+    );
     ensure!(
         output.status.code() == Some(exit_code),
         "{}: {problems:#?}",

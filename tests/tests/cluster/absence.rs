@@ -5,12 +5,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 use proto::admin::{NodeListRequest, NodeState, NodeView};
 use proto::monitor::monitor_client::MonitorClient;
 use proto::monitor::{DescribeRequest, MonitorStatus, Phase};
+use tests::cluster::faults::kill;
 use tests::cluster::{Machine, PATIENCE, Setup, TestCluster};
 
 /// How long a monitor may take to describe itself.

@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clusterctl::client::change;
+use host_util::lock::MutexExt;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -21,6 +22,7 @@ use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use proto::admin::{
     MigrationCancelRequest, MigrationState, MigrationView, NodeDrainRequest, VmMigrateRequest,
 };
+use tests::cluster::faults::kill;
 use tests::cluster::{Machine, Setup, TestCluster};
 use tests::scrape::{Figures, at, figures};
 use tokio::net::TcpListener;
@@ -187,7 +189,7 @@ impl TraceService for Collector {
         &self,
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
-        let mut spans = self.spans.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut spans = self.spans.locked();
         for resource in request.into_inner().resource_spans {
             let service = resource
                 .resource
@@ -215,7 +217,7 @@ impl Collector {
     }
 
     fn spans(&self, of: &str) -> Vec<Span> {
-        let spans = self.spans.lock().unwrap_or_else(PoisonError::into_inner);
+        let spans = self.spans.locked();
         spans
             .iter()
             .filter(|(service, _)| service == of)
@@ -447,7 +449,7 @@ async fn nothing_is_sent_where_no_collector_is_configured_and_logs_are_json() ->
         Ok(listener) => {
             for node in &cluster.local.nodes {
                 let pid = nix::unistd::Pid::from_raw(node.pid);
-                nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM)?;
+                kill(pid, nix::sys::signal::Signal::SIGTERM)?;
                 cluster
                     .wait("a daemon's end", async || {
                         let flags = Some(nix::sys::wait::WaitPidFlag::WNOHANG);

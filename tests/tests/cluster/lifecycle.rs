@@ -8,7 +8,9 @@ use proto::admin::{
     DrainState, GuestView, MigrationState, NodeDrainRequest, NodeDrainStatusRequest, NodeState,
     NodeUncordonRequest, VmCreateRequest, VmListRequest, VmState,
 };
+use tests::cluster::faults::kill;
 use tests::cluster::{Machine, Setup, TestCluster};
+use tests::ensure_data;
 
 fn change() -> Option<proto::admin::Change> {
     Some(clusterctl::client::change(None, "test"))
@@ -56,7 +58,7 @@ async fn a_machine_moves_back_and_forth_and_its_guest_finds_nothing_wrong() -> a
     let promised = cluster.witness("vm-a")?;
     cluster.start_vm("vm-a").await?;
     let guest = cluster.wait_progress("vm-a").await?;
-    ensure!(
+    ensure_data!(
         guest.found_at_boot >= promised,
         "promised {promised}, found {}",
         guest.found_at_boot
@@ -168,7 +170,7 @@ async fn failover_of(leader_dies: bool) -> anyhow::Result<()> {
         killed.elapsed()
     );
     let guest = cluster.wait_progress("vm-a").await?;
-    ensure!(
+    ensure_data!(
         guest.found_at_boot >= promised,
         "promised {promised}, found {} on {}",
         guest.found_at_boot,
@@ -360,7 +362,7 @@ async fn a_planned_absence_of_twenty_seconds_touches_no_guest() -> anyhow::Resul
     let vm = cluster.create(&Machine::small("vm-a")).await?;
     let at = cluster.local.index_of(&vm.node)?;
     let pid = nix::unistd::Pid::from_raw(cluster.local.nodes[at].pid);
-    nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM)?;
+    kill(pid, nix::sys::signal::Signal::SIGTERM)?;
     cluster
         .wait("the daemon's end", async || {
             let alive = nix::sys::wait::waitpid(pid, Some(nix::sys::wait::WaitPidFlag::WNOHANG));

@@ -5,6 +5,7 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use proto::admin::MigrationState;
 use tests::cluster::{Setup, TestCluster};
+use tests::ensure_data;
 use tests::linux::{LinuxGuest, PROMPT, Status, Terminal};
 
 /// What a migration may cost one turn of the worker beyond the blackout that was reported, µs: its pages are mapped
@@ -89,7 +90,7 @@ async fn scenario(cluster: &TestCluster, guest: &LinuxGuest) -> anyhow::Result<(
         // The console of the new monitor; the shell and its variables came along.
         terminal = Terminal::open(cluster, "linux-1").await?;
         let answer = terminal.run("echo $((kept+1))").await?;
-        ensure!(
+        ensure_data!(
             answer.contains("42"),
             "round {round}: the shell says `{answer}`"
         );

@@ -8,6 +8,7 @@ use clusterctl::local::{LocalCluster, Plan};
 use proto::admin::MigrationState;
 use tests::chaos::network::{self, Namespace};
 use tests::cluster::{Machine, Setup, TestCluster};
+use tests::ensure_data;
 use tests::lab::{self, EchoPeer, RarpEar, SWITCH};
 use tests::linux::{LinuxGuest, Terminal};
 use tests::pair::Pair;
@@ -204,7 +205,7 @@ async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
         "{migrations} migrations, a connection by IPv4 and one by IPv6; the longest pause in each, ms: {gaps:?}"
     );
     let status = Terminal::open(cluster, VM).await?.status().await?;
-    ensure!(status.errors == 0, "the guest's worker found: {status:?}");
+    ensure_data!(status.errors == 0, "the guest's worker found: {status:?}");
     cluster.stop(VM).await?;
     cluster
         .wait("the taps' end", async || {

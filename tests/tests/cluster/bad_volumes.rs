@@ -11,6 +11,7 @@ use anyhow::{Context, ensure};
 use proto::admin::VolumeAddRequest;
 use tests::bad_input::{change, refused, unhurt};
 use tests::cluster::{Machine, Setup, TestCluster};
+use tests::ensure_data;
 
 /// An NFS server of its own on a small file system of its own, in namespaces of its own (no root needed).
 struct SmallServer {
@@ -132,7 +133,7 @@ async fn volumes_that_cannot_be_used_are_refused_and_a_full_one_loses_nothing() 
     let said = cluster.ctl(&["volume", "add", "v", &garbled_url]).await?;
     refused("a garbled identity", &said, &[".baton-volume.json"])?;
     let kept = std::fs::read_to_string(foreign.path().join(".baton-volume.json"))?;
-    ensure!(
+    ensure_data!(
         kept == identity_text,
         "the other cluster's volume was changed"
     );
@@ -156,7 +157,7 @@ async fn volumes_that_cannot_be_used_are_refused_and_a_full_one_loses_nothing() 
     ensure!(said.code == 0, "{}", said.err);
     let said = cluster.ctl(&["vm", "delete", "taken", "--yes"]).await?;
     ensure!(said.code == 0, "{}", said.err);
-    ensure!(
+    ensure_data!(
         std::fs::read(&somebodys)? == b"mine",
         "somebody's file was changed"
     );
@@ -252,7 +253,7 @@ async fn full_while_running(cluster: &TestCluster, server: &SmallServer) -> anyh
         })
         .await?;
     let told = cluster.vm("writer").await?.guest.context("no guest")?;
-    ensure!(told.errors == 0, "the guest saw an error: {}", told.error);
+    ensure_data!(told.errors == 0, "the guest saw an error: {}", told.error);
     server.make_room()?;
     let guest = cluster.wait_progress("writer").await?;
     ensure!(
@@ -271,7 +272,7 @@ async fn full_while_running(cluster: &TestCluster, server: &SmallServer) -> anyh
     );
     server.make_room()?;
     let after = cluster.wait_progress("writer").await?;
-    ensure!(
+    ensure_data!(
         after.found_at_boot >= guest.flushed && after.errors == 0,
         "{guest:?} became {after:?}"
     );
