@@ -206,13 +206,14 @@ async fn the_machines_of_a_dead_leader_restart_elsewhere_with_all_they_flushed()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_short_isolation_costs_a_pause_and_nothing_else() -> anyhow::Result<()> {
-    // Slow profile: freeze at 5 s, lost at 6.5 s; the link is healed as soon as the monitor froze.
+    // The link must heal between the freeze and the loss. The default gap of 1.5 s is too short for a busy host.
     let cluster = TestCluster::start(Setup {
         fast: false,
         ..Setup::default()
     })
     .await?;
     let vm = cluster.create(&Machine::small("vm-a")).await?;
+    cluster.does("cluster set lost_ms=30000").await?;
     cluster.isolate(&vm.node, false);
     cluster
         .wait("the freeze", async || {

@@ -11,6 +11,19 @@ use tests::cluster::{Machine, Setup, TestCluster};
 
 use super::wait_state;
 
+/// Waits until exactly these nodes have an armed watchdog. All nodes append to the same file, so its last byte is
+/// meaningful only after the others have disarmed.
+async fn wait_armed(cluster: &TestCluster, expected: &[&str]) -> anyhow::Result<()> {
+    let check = async || {
+        let nodes = cluster.local.nodes.iter();
+        let armed = nodes.filter(|node| node.folder.join("watchdog").exists());
+        let armed: Vec<&str> = armed.map(|node| node.name.as_str()).collect();
+        ensure!(armed == expected, "{armed:?} are armed");
+        Ok(Some(()))
+    };
+    cluster.wait("the watchdogs", check).await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_without_a_lease_is_reset_unless_its_machines_of_shared_directories_stand_still()
 -> anyhow::Result<()> {
@@ -33,7 +46,8 @@ async fn a_host_without_a_lease_is_reset_unless_its_machines_of_shared_directori
     let list = cluster.ctl(&["volume", "list"]).await?.ended(0)?.out;
     ensure!(list.contains("time"), "{list}");
     // Each node has tried it.
-    ensure!(written()?.ends_with(b"V"), "armed without a machine");
+    let is_disarmed = async || Ok(written()?.ends_with(b"V").then_some(()));
+    cluster.wait("a disarmed watchdog", is_disarmed).await?;
 
     let machine = Machine {
         volume: "san".into(),
@@ -41,19 +55,25 @@ async fn a_host_without_a_lease_is_reset_unless_its_machines_of_shared_directori
     };
     cluster.create_on(&machine, Some("n2")).await?;
     cluster.wait_progress("db").await?;
-    ensure!(!written()?.ends_with(b"V"), "it runs, and nothing is armed");
+    wait_armed(&cluster, &["n2"]).await?;
+    let is_fed = async || Ok((!written()?.ends_with(b"V")).then_some(()));
+    cluster.wait("a fed watchdog", is_fed).await?;
 
     // A monitor that hangs may write whenever it goes on.
     let host = cluster.local.index_of("n2")?;
     let node = cluster.local.nodes[host].folder.clone();
     let monitors = clusterctl::local::processes_of(&node.join("vms"));
     let monitor = Pid::from_raw(*monitors.first().context("a monitor")?);
+    // A slow directory sync may have logged the same message earlier.
+    let logged = std::fs::read_to_string(node.join("clusterd.log"))?.len();
     kill(monitor, Signal::SIGSTOP)?;
     cluster.isolate("n2", false);
     cluster
         .wait("the watchdog left to itself", async || {
             let log = std::fs::read_to_string(node.join("clusterd.log"))?;
-            Ok(log.contains("the watchdog is no longer fed").then_some(()))
+            Ok(log[logged..]
+                .contains("the watchdog is no longer fed")
+                .then_some(()))
         })
         .await?;
     let left = written()?;
@@ -107,6 +127,8 @@ async fn a_restarted_daemon_feeds_its_watchdog_though_other_nodes_share_a_direct
     std::fs::write(&config, format!("watchdog = {watchdog:?}\n"))?;
     let mut cluster = TestCluster::start(Setup {
         environment: [("BATON_CONFIG".to_owned(), config.display().to_string())].into(),
+        // The restart must not outlast the lease.
+        fast: false,
         ..super::setup()
     })
     .await?;
