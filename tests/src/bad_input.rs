@@ -1,16 +1,16 @@
-//! What the bad-input suites share.
+//! Helpers for the tests of invalid input.
 
 use anyhow::ensure;
 
 use crate::cluster::TestCluster;
 use crate::ctl::Said;
 
-/// The frame of a request that changes something.
+/// Returns the metadata for a mutating request.
 pub fn change() -> Option<proto::admin::Change> {
     Some(clusterctl::client::change(None, "test"))
 }
 
-/// The command must refuse, in these words, without a panic.
+/// Checks that a command failed with all of `words` and did not panic.
 pub fn refused(what: &str, said: &Said, words: &[&str]) -> anyhow::Result<()> {
     ensure!(
         said.refuses_with(words) && !said.err.contains("panicked"),
@@ -22,7 +22,7 @@ pub fn refused(what: &str, said: &Said, words: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The guest of `name` lives on where it was, under its token, and was never booted again.
+/// Checks that the VM still runs on the same node, with the same token and without a reboot.
 pub async fn unhurt(cluster: &TestCluster, before: &proto::admin::VmView) -> anyhow::Result<()> {
     let guest = cluster.wait_progress(&before.name).await?;
     let now = cluster.vm(&before.name).await?;

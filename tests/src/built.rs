@@ -1,11 +1,11 @@
-//! What `cargo xtask guest` builds, as tests find it.
+//! Locates the guests that `cargo xtask guest` builds.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-/// A file of that guest: in the folder that the variable names, or else where `cargo xtask guest` builds it or has built it.
+/// Returns a guest's file from the directory in `variable`. If that is unset, builds the guest as needed.
 pub(crate) fn file(guest: &str, variable: &str, name: &str) -> anyhow::Result<PathBuf> {
     let folder = match std::env::var_os(variable) {
         Some(folder) => PathBuf::from(folder),

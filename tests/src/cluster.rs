@@ -1,5 +1,7 @@
-//! A cluster of real processes for a test: every link goes through a relay, every node can be killed,
-//! every guest leaves a witness, and nothing is left behind.
+//! A test cluster of real processes. Tests can cut any link and kill any node.
+//!
+//! Each test guest has a *witness* file outside the cluster, in which its monitors record the blocks that it flushed
+//! and the blocks that it found at each boot. Comparing the two reveals lost writes.
 
 pub mod faults;
 mod report;
@@ -28,34 +30,31 @@ use self::faults::{Links, Processes};
 pub use self::report::wrong_data;
 use crate::ensure_data;
 
-/// How long anything may take before a test says that it does not happen.
+/// The timeout of every wait.
 pub const PATIENCE: Duration = Duration::from_secs(90);
-/// How often a condition is looked at.
 const LOOK: Duration = Duration::from_millis(25);
 
-/// Set to anything, it leaves every test cluster's folder behind: its logs say why a test failed.
+/// If this variable is set, every cluster's directory is kept, with its logs.
 const KEEP_LOGS: &str = "BATON_TEST_KEEP";
 
-/// What a test's cluster is like.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// How many nodes.
     pub nodes: u8,
-    /// The fast lease profile.
+    /// Use the fast lease profile.
     pub fast: bool,
-    /// Memory that each node offers, MiB.
+    /// The memory that each node offers.
     pub memory_mib: u64,
     /// Whether every link goes through a relay and can be cut.
     pub relay: bool,
-    /// A bridge that machines may name; `lan` is the bridge `lan-n1` on n1.
+    /// A bridge name for VMs; `lan` maps to the bridge `lan-n1` on n1.
     pub bridge: Option<String>,
-    /// Variables that every node is started with, besides the test's own.
+    /// Additional environment variables for every node.
     pub environment: BTreeMap<String, String>,
-    /// Whether the NFS server is reached under TLS only.
+    /// Whether the NFS server requires TLS.
     pub nfs_tls: bool,
-    /// Where the programs of a node lie, by its name, if not beside the tests.
+    /// Program directories by node name. Other nodes run this build.
     pub programs: BTreeMap<String, PathBuf>,
-    /// Whether every node's clocks can be shifted, by the file `clock` of its folder.
+    /// Whether the file `clock` in a node's directory shifts its clocks.
     pub clocks: bool,
 }
 
@@ -75,27 +74,23 @@ impl Default for Setup {
     }
 }
 
-/// A machine for a test.
+/// A VM that runs the self-checking guest.
 #[derive(Clone, Debug)]
 pub struct Machine {
-    /// Its name.
     pub name: String,
-    /// Memory, MiB.
     pub memory_mib: u64,
-    /// What the guest dirties and checks, MiB.
+    /// The memory that the guest rewrites and verifies.
     pub working_set_mib: u32,
-    /// How fast it dirties it, MiB/s.
     pub dirty_mib_s: u32,
-    /// Its disk; 0: none.
+    /// 0 means no disk.
     pub disk_bytes: u64,
-    /// Which volume that is on.
     pub volume: String,
-    /// Higher first.
+    /// VMs with a higher priority start first.
     pub priority: u16,
 }
 
 impl Machine {
-    /// A small machine with a disk.
+    /// A small VM with one disk.
     pub fn small(name: &str) -> Machine {
         Machine {
             name: name.into(),
@@ -109,25 +104,22 @@ impl Machine {
     }
 }
 
-/// A running cluster; dropping it kills every process and removes its folder.
+/// A running cluster. Dropping it kills every process and removes its directory.
 pub struct TestCluster {
-    /// The processes.
     pub local: Processes,
-    /// Every link.
     pub relay: Links,
     ready_at_ms: u64,
     witnesses: PathBuf,
     folder: Option<tempfile::TempDir>,
 }
 
-/// Each cluster of one test process gets addresses of its own.
+/// Gives each cluster of this process its own addresses.
 static NEXT: AtomicU8 = AtomicU8::new(0);
 
-/// On this port of `127.99.x.1` a process holds its x.
+/// A process reserves the third address octet `x` by listening on this port of `127.99.x.1`.
 const CLAIM_PORT: u16 = 7439;
 
-/// The third number of this process's addresses, which no other process of this host has while this one lives: whole
-/// clusters run beside each other.
+/// Reserves a third address octet for this process's lifetime, so that tests can run clusters in parallel.
 fn own_third() -> anyhow::Result<u8> {
     static OWN: Mutex<Option<(u8, TcpListener)>> = Mutex::new(None);
     let mut own = OWN.locked();
@@ -146,10 +138,7 @@ fn own_third() -> anyhow::Result<u8> {
 }
 
 impl TestCluster {
-    /// Starts one.
-    ///
-    /// # Errors
-    /// When a process does not start; the logs' place is in the message.
+    /// Starts a cluster. On failure, the error names the directory with the logs.
     pub async fn start(setup: Setup) -> anyhow::Result<TestCluster> {
         let folder = tempfile::Builder::new().prefix("baton-test-").tempdir()?;
         let third = own_third()?;
@@ -195,10 +184,7 @@ impl TestCluster {
         }
     }
 
-    /// A cluster that somebody else started, without relays, in a folder of its own.
-    ///
-    /// # Errors
-    /// When the folder cannot be written.
+    /// Wraps a running cluster without relays, and takes ownership of its directory.
     pub async fn around(
         local: LocalCluster,
         folder: tempfile::TempDir,
@@ -214,7 +200,7 @@ impl TestCluster {
         })
     }
 
-    /// The address of a node, or of the NFS server (`nfs`), as the relay knows it.
+    /// Returns the address by which the relay identifies a node or the NFS server (`nfs`).
     pub fn ip(&self, name: &str) -> IpAddr {
         if name == "nfs" {
             return self.local.nfs.address.ip();
@@ -226,7 +212,7 @@ impl TestCluster {
             .map_or(IpAddr::from([127, 0, 0, 1]), |node| node.address.ip())
     }
 
-    /// Cuts both ways between two parties.
+    /// Cuts both directions between two nodes, or between a node and `nfs`.
     pub fn cut(&self, a: &str, b: &str) {
         self.relay.cut(self.ip(a), self.ip(b));
     }
@@ -243,18 +229,11 @@ impl TestCluster {
         }
     }
 
-    /// A connection to a node that lives.
-    ///
-    /// # Errors
-    /// When none answers.
+    /// Connects to the first node that has not been killed.
     pub async fn api(&self) -> anyhow::Result<Connection> {
         self.local.connect_any().await.map_err(anyhow::Error::from)
     }
 
-    /// A connection to that node.
-    ///
-    /// # Errors
-    /// When it does not answer.
     pub async fn api_of(&self, name: &str) -> anyhow::Result<Connection> {
         self.local
             .connect(self.local.index_of(name)?)
@@ -271,10 +250,7 @@ impl TestCluster {
             .map(|node| node.address)
     }
 
-    /// Arms failpoints in every process of a node, `name=action,…`; an empty text disarms them.
-    ///
-    /// # Errors
-    /// When the node's folder cannot be written.
+    /// Arms the failpoints `name=action,…` in every process of a node. An empty string disarms them.
     pub fn arm(&self, node: &str, failpoints: &str) -> anyhow::Result<()> {
         faults::record();
         let at = self.local.index_of(node)?;
@@ -284,15 +260,11 @@ impl TestCluster {
         )?)
     }
 
-    /// Where a machine's monitors write down what its guest was promised.
     pub fn witness_path(&self, vm: &str) -> PathBuf {
         self.witnesses.join(vm)
     }
 
-    /// The highest number that a guest has flushed, as its monitors wrote it down.
-    ///
-    /// # Errors
-    /// When the witness cannot be read.
+    /// Returns the highest block number that the guest has flushed.
     pub fn witness(&self, vm: &str) -> anyhow::Result<u64> {
         let path = self.witness_path(vm);
         if !path.exists() {
@@ -312,10 +284,7 @@ impl TestCluster {
             .unwrap_or(0))
     }
 
-    /// What a machine's witness tells of losses: every boot must have found all that was flushed before it.
-    ///
-    /// # Errors
-    /// When a boot found less, or the witness cannot be read.
+    /// Checks that every boot of the VM found all blocks that were flushed before it.
     pub fn no_loss(&self, vm: &str) -> anyhow::Result<()> {
         let events = witness::read(&self.witness_path(vm))?;
         let losses = witness::losses(&events);
@@ -323,18 +292,12 @@ impl TestCluster {
         Ok(())
     }
 
-    /// Creates a machine and waits until its guest has worked for a moment.
-    ///
-    /// # Errors
-    /// When it does not come to run.
+    /// Creates a VM and waits until its guest makes progress.
     pub async fn create(&self, machine: &Machine) -> anyhow::Result<VmView> {
         self.create_on(machine, None).await
     }
 
-    /// The same, on that node.
-    ///
-    /// # Errors
-    /// When it does not come to run there.
+    /// Like [`TestCluster::create`], then migrates the VM to `node` if necessary.
     pub async fn create_on(&self, machine: &Machine, node: Option<&str>) -> anyhow::Result<VmView> {
         let mut api = self.api().await?;
         let disks = if machine.disk_bytes == 0 {
@@ -374,10 +337,6 @@ impl TestCluster {
         self.vm(&machine.name).await
     }
 
-    /// A machine now.
-    ///
-    /// # Errors
-    /// When nobody knows it.
     pub async fn vm(&self, name: &str) -> anyhow::Result<VmView> {
         let mut api = self.api().await?;
         let list = api
@@ -395,10 +354,6 @@ impl TestCluster {
             .with_context(|| format!("no machine {name}"))
     }
 
-    /// The nodes now.
-    ///
-    /// # Errors
-    /// When nobody answers.
     pub async fn nodes(&self) -> anyhow::Result<Vec<NodeView>> {
         Ok(self
             .api()
@@ -410,10 +365,6 @@ impl TestCluster {
             .nodes)
     }
 
-    /// The leader's name.
-    ///
-    /// # Errors
-    /// When there is none for a long time.
     pub async fn leader(&self) -> anyhow::Result<String> {
         self.wait("a leader", async || {
             Ok(self
@@ -426,19 +377,13 @@ impl TestCluster {
         .await
     }
 
-    /// Asks for a migration and waits for its end and its summary.
-    ///
-    /// # Errors
-    /// When it is refused, or does not end.
+    /// Migrates a VM and returns the result, which may be an abort.
     pub async fn migrate(&self, vm: &str, to: &str) -> anyhow::Result<MigrationView> {
         let id = self.begin_migration(vm, to).await?;
         self.wait_migration(&id).await
     }
 
-    /// Asks for a migration; gives its id.
-    ///
-    /// # Errors
-    /// When it is refused.
+    /// Requests a migration and returns its ID.
     pub async fn begin_migration(&self, vm: &str, to: &str) -> anyhow::Result<String> {
         let request = VmMigrateRequest {
             change: Some(change(None, "test")),
@@ -456,10 +401,7 @@ impl TestCluster {
         Ok(reply.migration.context("the migration has no id")?.id)
     }
 
-    /// Waits until a migration ended, and for what was measured if it was cut over.
-    ///
-    /// # Errors
-    /// When it does not end.
+    /// Waits until a migration is aborted, or has cut over and reported its downtime.
     pub async fn wait_migration(&self, id: &str) -> anyhow::Result<MigrationView> {
         self.wait(&format!("the end of {id}"), async || {
             let list = self
@@ -485,10 +427,6 @@ impl TestCluster {
         .await
     }
 
-    /// Waits until a machine runs.
-    ///
-    /// # Errors
-    /// When it does not.
     pub async fn wait_running(&self, name: &str) -> anyhow::Result<VmView> {
         self.wait(&format!("{name} running"), async || {
             let vm = self.vm(name).await?;
@@ -497,10 +435,7 @@ impl TestCluster {
         .await
     }
 
-    /// A machine as that node sees it, asked on the node's own socket: cut links are not in the way.
-    ///
-    /// # Errors
-    /// When the node does not answer or does not know it.
+    /// Returns one node's view of a VM. Uses the node's Unix socket, which cut links do not affect.
     pub async fn seen_by(&self, vm: &str, node: &str) -> anyhow::Result<VmView> {
         let mut api = self
             .local
@@ -521,10 +456,7 @@ impl TestCluster {
             .with_context(|| format!("{node} knows no machine {vm}"))
     }
 
-    /// Waits until a machine's monitor on that node has frozen, as the node itself says.
-    ///
-    /// # Errors
-    /// When it does not freeze.
+    /// Waits until `node` itself reports the VM as frozen.
     pub async fn wait_frozen(&self, vm: &str, node: &str) -> anyhow::Result<VmView> {
         self.wait(&format!("{vm} frozen on {node}"), async || {
             let seen = self.seen_by(vm, node).await?;
@@ -533,10 +465,7 @@ impl TestCluster {
         .await
     }
 
-    /// Waits until a guest has checked and flushed more than it had, and reports no error.
-    ///
-    /// # Errors
-    /// When the guest reports an error, or makes no progress.
+    /// Waits until the guest has verified more memory and flushed more blocks. Fails if it reports an error.
     pub async fn wait_progress(&self, name: &str) -> anyhow::Result<GuestView> {
         let mut first: Option<GuestView> = None;
         let guest = self
@@ -563,10 +492,7 @@ impl TestCluster {
         Ok(guest)
     }
 
-    /// Stops a machine and waits until it is.
-    ///
-    /// # Errors
-    /// When it does not stop.
+    /// Stops a VM and waits until it has stopped.
     pub async fn stop(&self, name: &str) -> anyhow::Result<()> {
         let request = VmStopRequest {
             change: Some(change(None, "test")),
@@ -581,10 +507,6 @@ impl TestCluster {
         .await
     }
 
-    /// Starts a machine and waits until it runs.
-    ///
-    /// # Errors
-    /// When it does not run.
     pub async fn start_vm(&self, name: &str) -> anyhow::Result<VmView> {
         let request = VmStartRequest {
             skip_admission: false,
@@ -596,10 +518,6 @@ impl TestCluster {
         self.wait_running(name).await
     }
 
-    /// Everything that happened.
-    ///
-    /// # Errors
-    /// When nobody answers.
     pub async fn events(&self) -> anyhow::Result<Vec<EventView>> {
         let mut stream = self
             .api()
@@ -615,10 +533,8 @@ impl TestCluster {
         Ok(events)
     }
 
-    /// Waits until a look finds something. A look that fails is tried again: nodes die in these tests.
-    ///
-    /// # Errors
-    /// After [`PATIENCE`], with the last look's error.
+    /// Polls until the closure returns a value. Errors are retried because tests kill nodes; the last one is returned
+    /// after [`PATIENCE`].
     pub async fn wait<T>(
         &self,
         what: &str,
@@ -642,7 +558,7 @@ impl TestCluster {
         }
     }
 
-    /// Leaves the folder behind for a look at the logs; says where.
+    /// Keeps the cluster's directory after the drop, and returns its path.
     pub fn keep_logs(&mut self) -> Option<PathBuf> {
         self.folder.take().map(tempfile::TempDir::keep)
     }

@@ -1,4 +1,4 @@
-//! A machine that boots from its disk and counts there, on QEMU: what it runs is a boot record of our own.
+//! A QEMU guest of one boot sector that increments a counter on its disk.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,25 +8,20 @@ use nix::unistd::Pid;
 
 use crate::cluster::TestCluster;
 
-/// What its disk says.
+/// The counters on the guest's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Counted {
-    /// It only grows, whoever runs the machine.
+    /// Never decreases, even across reboots and failovers.
     pub number: u32,
-    /// How often the machine has booted.
     pub boots: u32,
 }
 
-/// Whether there is a QEMU to run it.
 pub fn has_qemu() -> bool {
     let version = Command::new("qemu-system-x86_64").arg("--version").output();
     version.is_ok_and(|said| said.status.success())
 }
 
-/// Assembles a boot sector into a 1 MiB disk image in `folder`.
-///
-/// # Errors
-/// When binutils are missing, or the source is invalid.
+/// Assembles a boot sector into a 1 MiB disk image in `folder`. Needs binutils.
 pub fn boot_disk(folder: &Path, source: &str) -> anyhow::Result<PathBuf> {
     let file = |name: &str| folder.join(name).display().to_string();
     std::fs::write(file("counter.s"), source)?;
@@ -53,10 +48,7 @@ pub fn boot_disk(folder: &Path, source: &str) -> anyhow::Result<PathBuf> {
     Ok(image)
 }
 
-/// Starts one of that name on that node, with a TPM: so it has all the processes that a machine can have.
-///
-/// # Errors
-/// When there are no binutils, or the cluster refuses.
+/// Starts the guest on `node`. The VM has a TPM, so that its monitor has every kind of child process.
 pub async fn start(cluster: &TestCluster, name: &str, node: &str) -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let image = boot_disk(folder.path(), include_str!("counter.s"))?
@@ -71,13 +63,10 @@ pub async fn start(cluster: &TestCluster, name: &str, node: &str) -> anyhow::Res
         .map(drop)
 }
 
-/// The children of a node's monitors whose programs' names begin so.
-///
-/// # Errors
-/// When there is no such node.
+/// Returns the children of a node's monitors whose name starts with `program`.
 pub fn children(cluster: &TestCluster, node: &str, program: &str) -> anyhow::Result<Vec<Pid>> {
     let folder = &cluster.local.nodes[cluster.local.index_of(node)?].folder;
-    // Any of them may end meanwhile.
+    // A process may exit at any time.
     let read = |pid: i32, file: &str| {
         std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/{file}")).unwrap_or_default()
     };
@@ -90,19 +79,12 @@ pub fn children(cluster: &TestCluster, node: &str, program: &str) -> anyhow::Res
         .collect())
 }
 
-/// What its disk says, as the storage server has it.
-///
-/// # Errors
-/// When the machine is not known, or has no disk.
+/// Reads the counters directly from the NFS server's directory.
 pub async fn counted(cluster: &TestCluster, name: &str) -> anyhow::Result<Counted> {
     let disk = cluster.vm(name).await?.disks[0].path.clone();
     read_counted(&cluster.local.nfs_root().join(disk))
 }
 
-/// What the disk in that file says.
-///
-/// # Errors
-/// When it cannot be read.
 pub fn read_counted(disk: &Path) -> anyhow::Result<Counted> {
     let content = std::fs::read(disk)?;
     let number = |at: usize| content.get(at..)?.first_chunk().copied();
@@ -112,10 +94,6 @@ pub fn read_counted(disk: &Path) -> anyhow::Result<Counted> {
     })
 }
 
-/// Waits until it has counted beyond that number.
-///
-/// # Errors
-/// When it does not.
 pub async fn counts_beyond(
     cluster: &TestCluster,
     name: &str,

@@ -1,4 +1,4 @@
-//! `clusterctl` as a person uses it: a process, its exit code, what it printed.
+//! Runs `clusterctl` and the other programs as processes, and captures their output.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -9,31 +9,25 @@ use tokio::process::{Child, Command};
 
 use crate::cluster::TestCluster;
 
-/// The longest that a command of a test may take.
+/// The timeout of one command.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What a command answered.
 #[derive(Clone, Debug)]
 pub struct Said {
-    /// Its exit code; -1 after a signal.
+    /// The exit code, or -1 after a signal.
     pub code: i32,
-    /// Its standard output.
     pub out: String,
-    /// Its standard error.
     pub err: String,
 }
 
 impl Said {
-    /// Whether it failed as refusals do, and its message has every one of these words.
+    /// Whether the command failed and its standard error contains all of `words`.
     pub fn refuses_with(&self, words: &[&str]) -> bool {
         self.code != 0 && words.iter().all(|word| self.err.contains(word))
     }
 }
 
-/// Runs one of Baton's programs to its end.
-///
-/// # Errors
-/// When it cannot be started or does not end.
+/// Runs one of Baton's programs and waits for its exit.
 pub async fn run(name: &str, arguments: &[&str]) -> anyhow::Result<Said> {
     run_with(name, arguments, &[]).await
 }
@@ -57,11 +51,8 @@ fn command(name: &str, arguments: &[&str], variables: &[(&str, &str)]) -> anyhow
     Ok(command)
 }
 
-/// The same, with variables: secrets go there, arguments are everybody's to read. What the test's own user keeps
-/// of contexts and tokens is out of sight.
-///
-/// # Errors
-/// When it cannot be started or does not end.
+/// Like [`run`], with environment variables. Pass secrets this way, because any user can read arguments. The program
+/// cannot see the current user's contexts and tokens.
 pub async fn run_with(
     name: &str,
     arguments: &[&str],
@@ -86,18 +77,12 @@ pub async fn run_with(
 }
 
 impl Said {
-    /// What it printed, as JSON.
-    ///
-    /// # Errors
-    /// When it is none.
+    /// Parses the standard output.
     pub fn json(&self) -> anyhow::Result<serde_json::Value> {
         serde_json::from_str(&self.out).with_context(|| format!("no JSON: {self:?}"))
     }
 
-    /// It, if it ended so.
-    ///
-    /// # Errors
-    /// Otherwise; with all that it said.
+    /// Checks the exit code.
     pub fn ended(self, code: i32) -> anyhow::Result<Said> {
         crate::ensure_data!(
             self.code == code || !self.err.contains("checksum"),
@@ -113,20 +98,14 @@ impl Said {
 }
 
 impl TestCluster {
-    /// `clusterctl` with these arguments, asking that node on its own socket.
-    ///
-    /// # Errors
-    /// When it cannot be started or does not end.
+    /// Runs `clusterctl` against a node's Unix socket.
     pub async fn ctl_at(&self, node: &str, arguments: &[&str]) -> anyhow::Result<Said> {
         let node = &self.local.nodes[self.local.index_of(node)?];
         let socket = node.folder.join("clusterd.sock").display().to_string();
         run_with("clusterctl", arguments, &[("CLUSTERCTL_SERVER", &socket)]).await
     }
 
-    /// `clusterctl` with these arguments, asking the first node that lives.
-    ///
-    /// # Errors
-    /// When it cannot be started or does not end.
+    /// Runs `clusterctl` against the first node that has not been killed.
     pub async fn ctl(&self, arguments: &[&str]) -> anyhow::Result<Said> {
         let (server, token) = self.way_in()?;
         let variables = [
@@ -136,19 +115,13 @@ impl TestCluster {
         run_with("clusterctl", arguments, &variables).await
     }
 
-    /// What `clusterctl` prints for a line of words that is to succeed.
-    ///
-    /// # Errors
-    /// When it does not.
+    /// Runs a space-separated command line that must succeed, and returns its standard output.
     pub async fn does(&self, line: &str) -> anyhow::Result<String> {
         let said = self.ctl(&line.split(' ').collect::<Vec<_>>()).await?;
         Ok(said.ended(0).with_context(|| line.to_owned())?.out)
     }
 
-    /// Sees that such a line is refused, and in which words.
-    ///
-    /// # Errors
-    /// When it is not.
+    /// Runs a space-separated command line that must fail with `words` in its message.
     pub async fn refuses(&self, line: &str, words: &str) -> anyhow::Result<()> {
         let said = self.ctl(&line.split(' ').collect::<Vec<_>>()).await?;
         anyhow::ensure!(
@@ -158,10 +131,7 @@ impl TestCluster {
         Ok(())
     }
 
-    /// As [`TestCluster::ctl`], of a command that talks on: with pipes to it.
-    ///
-    /// # Errors
-    /// When it cannot be started.
+    /// Starts `clusterctl` with piped standard input and output.
     pub fn ctl_open(&self, arguments: &[&str]) -> anyhow::Result<Child> {
         let (server, token) = self.way_in()?;
         let variables = [
@@ -173,7 +143,7 @@ impl TestCluster {
         Ok(pipes.spawn()?)
     }
 
-    /// The first node that lives, and the administrator's token.
+    /// Returns the first running node's address and the administrator's token.
     fn way_in(&self) -> anyhow::Result<(String, String)> {
         let living = self.local.nodes.iter().find(|node| node.pid != 0);
         let server = living.context("no node lives")?.address.to_string();

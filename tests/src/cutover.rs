@@ -1,13 +1,16 @@
-//! The cutover's failure table as data, and who plays it on real processes.
+//! Tests the cutover's failure table (ARCHITECTURE.md) on real processes.
 //!
-//! A row says where a live migration is held (a failpoint in somebody's daemon or monitor, or the middle of the memory
-//! copy), what happens to whom there, and what must come of it. The outcome is read off the machine's own words (its
-//! guest's checks, its witness), off the processes that are left, and off the log.
+//! Each row holds a live migration at a failpoint or during the memory copy, injects faults, and lists the allowed
+//! outcomes. Afterwards exactly one monitor must run the VM, and no flushed block may be lost. The outcome is derived
+//! from the guest's own checks, the remaining processes and the Raft log.
+//!
+//! The source reports *quiet* once the guest is paused and its disks are flushed. The destination then *claims* the
+//! disks for its fencing token. The migration is *in doubt* until the log commits a cutover or an abort.
 //!
 //! ```text
-//!  prepare: everybody up, roles given ─► arm ─► migrate ─► held where the row says ─► deeds ─► outcome
-//!      ▲                                                                                        │
-//!      └──────────────────── the same cluster and machine, for the next row ────────────────────┘
+//!  recover, assign roles ─► arm failpoints ─► migrate ─► hold ─► actions ─► check the outcome
+//!      ▲                                                                        │
+//!      └───────────────── the next row reuses the cluster and VM ───────────────┘
 //! ```
 
 use std::time::Duration;
@@ -23,106 +26,99 @@ use matrix::{Fault, Step};
 pub use scene::Guest;
 use scene::Stage;
 
-/// Who takes part in a migration on three nodes.
+/// A node's role in a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Party {
-    /// Where the machine runs.
     Source,
-    /// Where it is to go.
     Destination,
-    /// The node that has no part in it.
+    /// The uninvolved node.
     Third,
 }
 
-/// Where the migration is when the deeds begin.
+/// The state of the migration when a row's actions begin.
 #[derive(Clone, Copy, Debug)]
 pub enum Point {
-    /// Memory is on its way.
+    /// Memory is being copied.
     Copying,
-    /// Each of these is held at its failpoint, all reached.
+    /// All of these failpoints are holding.
     Held(&'static [(Party, &'static str)]),
-    /// The first is held and was reached; the rest holds whoever comes by later.
+    /// The first failpoint is holding; the others are armed and hold when reached.
     HeldThen((Party, &'static str), &'static [(Party, &'static str)]),
 }
 
-/// What happens then, one after the other.
+/// One step of a row: a fault, a repair or a wait.
 #[derive(Clone, Copy, Debug)]
 pub enum Deed {
-    /// Everything that the host has dies, as in a power cut.
+    /// Kills all processes of the node, like a power failure.
     KillHost(Party),
-    /// Its `clusterd` alone dies.
+    /// Kills only `clusterd`.
     KillDaemon(Party),
-    /// It starts again.
     StartDaemon(Party),
-    /// Its monitor alone dies.
     KillMonitor(Party),
-    /// That child of its monitor alone dies.
+    /// Kills the named child process of the monitor.
     KillChild(Party, &'static str),
-    /// Its `clusterd` is frozen as it stands, what reaches it waits.
+    /// Sends SIGSTOP to `clusterd`.
     StopDaemon(Party),
-    /// Nothing passes between the two.
+    /// Cuts both directions.
     Cut(Party, Party),
-    /// Nothing passes from the first to the second; the other way is whole.
+    /// Cuts only the direction from the first node to the second.
     CutOneWay(Party, Party),
-    /// Nothing passes between it and any other node, nor the storage.
+    /// Cuts the node off from the other nodes and the storage.
     Isolate(Party),
-    /// The same; the storage is reached.
+    /// Cuts the node off from the other nodes only.
     IsolateFromNodes(Party),
-    /// Every link is whole again.
+    /// Restores all links.
     Heal,
-    /// Whoever was held goes on.
+    /// Disarms all failpoints.
     Release,
-    /// Everybody is held whom the point still holds.
+    /// Waits until the failpoint holds.
     Reached(Party, &'static str),
-    /// That node has applied the cutover.
+    /// Waits until the node has applied the cutover.
     Applied(Party),
-    /// The others count it as lost.
+    /// Waits until the node is declared lost.
     Lost(Party),
-    /// The others have decided, and meanwhile its guest does not take a step.
+    /// Checks that the node's guest stays paused until the other nodes have decided the migration.
     StaysStopped(Party),
-    /// For a second its guest does not take a step, as nothing is decided.
+    /// Checks that the node's guest stays paused for one second.
     WaitsStopped(Party),
-    /// Its guest has been stopped for the cutover; its disks need not be drained.
+    /// Waits until the guest is paused for the cutover. Its disks need not be drained yet.
     Stops(Party),
-    /// The NFS server dies.
     StopStorage,
-    /// It starts again.
     StartStorage,
 }
 
-/// What must come of it.
+/// The VM's state after a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The log says aborted: the machine never stopped being itself, on the source.
+    /// The migration is aborted, and the VM continues on the source without a reboot.
     Continues,
-    /// The same, after the source had said *quiet*: under a fresh token.
+    /// Like `Continues`, but under a new fencing token, as after *quiet*.
     ContinuesRekeyed,
-    /// The log says cut over: it never stopped being itself, on the destination.
+    /// The cutover commits, and the VM continues on the destination without a reboot.
     Moves,
-    /// Failover: it was booted again somewhere, once, and found everything that it had flushed.
+    /// Failover boots the VM exactly once, and the guest finds every flushed block.
     Restarts,
 }
 
-/// How long it may take from the last deed until the log has decided: what somebody has to wait for first.
+/// The event that delays the log's decision after the last fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Doubt {
-    /// Nothing: who proposes knows at once.
+    /// No delay: the proposer learns of the fault at once.
     Prompt,
-    /// A silent channel, a storage server that does not answer, or a daemon that comes back.
+    /// The timeout of a silent channel or storage server, or a daemon's restart.
     Hears,
     /// The election of another leader.
     Elects,
     /// The loss of a node.
     Loses,
-    /// A source that never calls the destination, which waits for it; or a link that stays away, over which a source tries to
-    /// come back for as long.
+    /// The destination's wait for the source to connect, or the source's equally long attempt to reconnect.
     Calls,
 }
 
 impl Doubt {
-    /// The bound. Each begins with the 3 s that the simulation allows for a doubt between two who reach the log; the
-    /// fast lease profile counts a node as lost after 2.8 s, the other after 6.5; a monitor believes in a silent
-    /// channel for 1.5 s, in one that is being made for 10, and waits 30 s to be called. The rest is for a machine that does other work as well.
+    /// Returns the time limit. Each includes the 3 s that the simulation allows when both sides reach the log. A node
+    /// is lost after 2.8 s (fast leases) or 6.5 s. A channel times out after 1.5 s of silence or 10 s of connecting,
+    /// and a destination waits 30 s for its source. The remainder allows for a busy host.
     pub fn at_most(self) -> Duration {
         Duration::from_secs(match self {
             Doubt::Prompt => 6,
@@ -136,30 +132,24 @@ impl Doubt {
 /// A row of the table.
 #[derive(Clone, Copy, Debug)]
 pub struct Row {
-    /// As a sentence.
     pub name: &'static str,
-    /// Who leads meanwhile.
     pub leader: Party,
-    /// Where it is when the deeds begin.
     pub point: Point,
-    /// What happens.
     pub deeds: &'static [Deed],
-    /// What must come of it, whichever way the race of cutover and abort went: the log's first entry wins.
+    /// The allowed outcomes. If a cutover races with an abort, the first log entry wins.
     pub outcomes: &'static [Outcome],
-    /// Until when the log has decided.
     pub doubt: Doubt,
-    /// The cell of the crash matrix that it plays.
     pub cell: Option<(Step, Fault)>,
-    /// Whether a landing plays it.
+    /// Whether pre-merge CI runs the row. The long tier runs all rows.
     pub landing: bool,
 }
 
-/// Every row: those in the order of ARCHITECTURE.md's table, and those that the crash matrix has besides.
+/// Returns the rows of the failure table, then the additional rows of the crash matrix.
 pub fn rows() -> impl Iterator<Item = &'static Row> {
     table::ROWS.iter().chain(matrix::ROWS)
 }
 
-/// A row that only the long tier plays, decided at once, of no cell.
+/// Creates a long-tier row that expects a prompt decision.
 const fn row(
     name: &'static str,
     leader: Party,
@@ -180,7 +170,7 @@ const fn row(
 }
 
 impl Row {
-    /// The same, as that cell of the matrix.
+    /// Assigns the row to a cell of the crash matrix.
     const fn at(self, step: Step, fault: Fault) -> Row {
         Row {
             cell: Some((step, fault)),
@@ -188,12 +178,10 @@ impl Row {
         }
     }
 
-    /// The same, decided so late.
     const fn decided(self, doubt: Doubt) -> Row {
         Row { doubt, ..self }
     }
 
-    /// Its cell and its name.
     pub fn title(&self) -> String {
         match self.cell {
             Some((step, fault)) => format!("{step:?} × {fault:?}: {}", self.name),
@@ -201,7 +189,6 @@ impl Row {
         }
     }
 
-    /// The failpoints that it arms.
     pub fn failpoints(&self) -> Vec<&'static str> {
         let names = |held: &[(Party, &'static str)]| held.iter().map(|(_, name)| *name).collect();
         match self.point {
@@ -215,26 +202,20 @@ impl Row {
         }
     }
 
-    /// Whether somebody's daemon comes back in it: then a loss must not come before.
+    /// Whether the row restarts a daemon, which must return before its node is declared lost.
     fn is_patient(&self) -> bool {
         let starts = |deed: &Deed| matches!(deed, Deed::StartDaemon(_));
         self.deeds.iter().any(starts)
     }
 }
 
-/// Plays these rows with a machine that runs `guest`, those of one lease profile after the other on the same cluster. A row that fails leaves its
-/// cluster's logs behind, and the next one gets a new cluster.
-///
-/// # Errors
-/// With every row that failed.
+/// Runs the rows, on one cluster per lease profile, and reports all that fail. A failed row keeps its cluster's logs,
+/// and the next row gets a new cluster.
 pub async fn play(guest: Guest, rows: &[&Row]) -> anyhow::Result<()> {
     play_over(None, guest, rows).await
 }
 
 /// Like [`play`], with that value of `migration_transport`.
-///
-/// # Errors
-/// See [`play`].
 pub async fn play_over(transport: Option<&str>, guest: Guest, rows: &[&Row]) -> anyhow::Result<()> {
     let mut wrong = Vec::new();
     for patient in [false, true] {

@@ -1,38 +1,31 @@
-//! What a bench prints: a table for people, one JSON object for programs.
+//! Benchmark results, printed as a table or as JSON.
 
 use std::path::Path;
 
 use anyhow::Context as _;
 use serde::Serialize;
 
-/// One bench's result.
 #[derive(Debug, Serialize)]
 pub struct Result {
-    /// The bench's name.
     pub bench: String,
-    /// What it ran on.
+    /// A description of the host.
     pub machine: String,
-    /// What it measured.
     pub figures: Vec<Figure>,
 }
 
-/// One figure; a ratio says value ÷ peer, both from the same run.
+/// One measurement, optionally compared with a baseline from the same run.
 #[derive(Debug, Serialize)]
 pub struct Figure {
-    /// Its name.
     pub name: String,
-    /// Its value.
     pub value: f64,
-    /// The value's unit.
     pub unit: String,
-    /// What it is compared with, and that one's value.
+    /// The baseline's name and value.
     pub peer: Option<String>,
     /// value ÷ peer's value.
     pub ratio: Option<f64>,
 }
 
 impl Result {
-    /// An empty result of that bench on this machine.
     pub fn new(bench: &str) -> Result {
         Result {
             bench: bench.into(),
@@ -41,7 +34,6 @@ impl Result {
         }
     }
 
-    /// Adds a figure.
     pub fn add(&mut self, name: &str, value: f64, unit: &str) {
         self.figures.push(Figure {
             name: name.into(),
@@ -52,7 +44,7 @@ impl Result {
         });
     }
 
-    /// Adds a figure beside what the same run measured of something else.
+    /// Adds a figure with its baseline from the same run.
     pub fn add_beside(&mut self, name: &str, value: f64, unit: &str, peer: &str, peer_value: f64) {
         self.figures.push(Figure {
             name: name.into(),
@@ -85,10 +77,7 @@ impl Result {
     }
 }
 
-/// Puts a bench's table into `docs/reference/performance.md`, in the place of its last one.
-///
-/// # Errors
-/// When the file has no place for it, or cannot be written.
+/// Replaces a benchmark's table in `docs/reference/performance.md`.
 pub fn record(bench: &str, table: &str) -> anyhow::Result<()> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/performance.md");
     let text = std::fs::read_to_string(&path)?;
@@ -105,7 +94,7 @@ fn with_table(text: &str, bench: &str, table: &str) -> anyhow::Result<String> {
     Ok(format!("{before}{begin}{table}{end}{after}"))
 }
 
-/// Cores, processor and kernel.
+/// Describes the host's cores, processor and kernel.
 pub fn machine() -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
@@ -121,7 +110,7 @@ pub fn machine() -> String {
     format!("{cores} × {model}, Linux {}{guests}", kernel.trim())
 }
 
-/// The value below which that share of the values lies (nearest rank); 0 of none.
+/// Returns the nearest-rank percentile for `share` (0 to 1), or 0 if there are no values.
 pub fn percentile(values: &[f64], share: f64) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -134,7 +123,7 @@ mod tests {
     use super::{percentile, with_table};
 
     #[test]
-    fn a_table_takes_the_place_of_the_last_one_and_of_nothing_else() {
+    fn table_replaces_only_its_section() {
         let text = "a\n<!-- x -->\nold\n<!-- /x -->\nb\n";
         let new = with_table(text, "x", "new\n").unwrap();
         assert_eq!(new, "a\n<!-- x -->\nnew\n<!-- /x -->\nb\n");

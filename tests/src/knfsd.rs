@@ -35,9 +35,6 @@ impl Knfsd {
     ///
     /// `namespace` is the tap's network namespace (`/run/netns/NAME` or `/proc/PID/ns/net`), if it is not the caller's.
     /// The kernel and initramfs come from the directory `BATON_KNFSD_GUEST`, or from `cargo xtask guest knfsd`.
-    ///
-    /// # Errors
-    /// If the guest cannot be built or does not boot.
     pub async fn start(
         namespace: Option<&Path>,
         tap: &str,
@@ -89,9 +86,6 @@ impl Knfsd {
     }
 
     /// Runs a script as root with busybox `sh -e`, and returns its standard output and standard error.
-    ///
-    /// # Errors
-    /// If the script fails or times out.
     pub async fn run(&mut self, script: &str) -> anyhow::Result<String> {
         let quoted = script.replace('\'', r"'\''");
         let line = format!("sh -ec '{quoted}' </dev/null 2>&1; echo \"{EXIT_STATUS}$?\"\n");
@@ -105,9 +99,6 @@ impl Knfsd {
     }
 
     /// Limits writes to the server's disk. Zero removes the limit.
-    ///
-    /// # Errors
-    /// If QEMU does not accept the limit.
     pub async fn throttle(&self, bytes_per_second: u64) -> anyhow::Result<()> {
         let mut qmp = BufReader::new(UnixStream::connect(self.directory.path().join("qmp")).await?);
         let limit = serde_json::json!({"execute": "block_set_io_throttle", "arguments": {

@@ -1,12 +1,12 @@
-//! A network for a test, in a namespace of its own: a switch, a bridge for each node, and a peer of the guest's.
+//! A test network in its own namespace: a switch, one bridge per node, and a TCP peer for the guest.
 //!
 //! ```text
-//!   peer 10.77.0.1 ── lan ──┬── to-n1 ═ lan-n1 ── tap of a machine on n1
+//!   peer 10.77.0.1 ── lan ──┬── to-n1 ═ lan-n1 ── tap of a VM on n1
 //!                           ├── to-n2 ═ lan-n2
 //!                           └── to-n3 ═ lan-n3          (═ a veth pair)
 //! ```
 //!
-//! The kernel takes bridges, taps and addresses away with the last process of the namespace, however a test ends.
+//! The kernel removes all of it when the namespace's last process exits, even if the test crashes.
 
 use std::collections::VecDeque;
 use std::io::Read;
@@ -28,7 +28,7 @@ use crate::cluster::{Setup, TestCluster};
 use crate::ensure_data;
 use crate::linux::{LinuxGuest, Nic, PROMPT, Status, Terminal};
 
-/// The switch, and the bridge that machines name.
+/// The name of the switch, which VMs also use as their bridge name.
 pub const SWITCH: &str = "lan";
 /// The guest's interface.
 pub const GUEST: Nic<'static> = Nic {
@@ -38,29 +38,24 @@ pub const GUEST: Nic<'static> = Nic {
 };
 /// The guest's echo service.
 pub const ECHO: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 77, 0, 2)), 7);
-/// What the guest calls itself by IPv6: made of its MAC address (RFC 4291, appendix A).
+/// The guest's link-local address, derived from its MAC address (RFC 4291, appendix A).
 const GUEST_IPV6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0x5054, 0x00ff, 0xfe77, 0x0002);
-/// How many nodes are attached.
 const NODES: u8 = 3;
-/// How often the peer sends.
 const BEAT: Duration = Duration::from_millis(5);
-/// What the peer sends each time: a number, so many bytes wide.
+/// The size of one message, which holds a sequence number.
 const RECORD_BYTES: usize = 16;
-/// Records on their way at most: what a guest that stands still leaves in the peer's socket.
+/// Limits the messages that queue up while the guest is paused.
 const UNANSWERED_MAX: u64 = 256;
-/// Shorter times without an answer are not noted.
+/// Shorter pauses are not recorded.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
-/// Notes of pauses that are kept; a migration takes a few seconds.
+/// Enough pauses for a migration of a few seconds.
 const PAUSES_KEPT: usize = 4096;
-/// How long the guest may leave a peer without an answer before the connection counts as lost.
+/// The connection counts as lost after this time without a reply.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(60);
 /// Linux's ETH_P_RARP.
 const ETHERTYPE_RARP: u16 = 0x8035;
 
-/// Moves this thread, and what it starts from now on, into a network of its own.
-///
-/// # Errors
-/// Without root, or where the kernel lacks bridges or veth.
+/// Moves this thread and its future children into a new test network. Needs root.
 pub fn enter() -> anyhow::Result<()> {
     unshare(CloneFlags::CLONE_NEWNET).context("no network namespace; this needs root")?;
     ip("link set lo up")?;
@@ -90,10 +85,7 @@ fn ip(arguments: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The ports of `bridge` behind which it believes the guest: on the switch `to-n2`, on a node's bridge its tap.
-///
-/// # Errors
-/// When it cannot be asked.
+/// Returns the ports on which `bridge` has learned the guest's MAC address, such as `to-n2` or a tap.
 pub fn forwarding_entries(bridge: &str) -> anyhow::Result<Vec<String>> {
     let output = Command::new("bridge")
         .args(["-j", "fdb", "show", "br", bridge])
@@ -111,12 +103,9 @@ pub fn forwarding_entries(bridge: &str) -> anyhow::Result<Vec<String>> {
         .collect())
 }
 
-/// The taps that are there, each with whether its link is up.
-///
-/// # Errors
-/// When they cannot be listed.
+/// Lists the taps, and whether each is up.
 pub fn taps() -> anyhow::Result<Vec<(String, bool)>> {
-    // `ip tuntap list` asks /sys, which shows the network of who mounted it.
+    // `ip tuntap list` reads /sys, which shows the namespace in which it was mounted.
     let output = Command::new("ip")
         .args(["-j", "link", "show", "type", "tun"])
         .output()
@@ -135,16 +124,12 @@ pub fn taps() -> anyhow::Result<Vec<(String, bool)>> {
     Ok(links.iter().filter_map(name_and_link).collect())
 }
 
-/// Hears the RARP frames that reach the switch.
+/// Receives the RARP frames that reach the switch.
 pub struct RarpEar {
     socket: Socket,
 }
 
 impl RarpEar {
-    /// Begins to listen.
-    ///
-    /// # Errors
-    /// Without root.
     pub fn open() -> anyhow::Result<RarpEar> {
         let protocol = Protocol::from(i32::from(ETHERTYPE_RARP.to_be()));
         let socket = Socket::new(Domain::PACKET, Type::RAW, Some(protocol))?;
@@ -152,10 +137,7 @@ impl RarpEar {
         Ok(RarpEar { socket })
     }
 
-    /// Whether the guest's address was announced since the last look.
-    ///
-    /// # Errors
-    /// When the socket fails.
+    /// Whether the guest's MAC address was announced since the last call.
     pub fn heard_guest(&mut self) -> anyhow::Result<bool> {
         let mac = GUEST
             .mac
@@ -180,10 +162,7 @@ impl RarpEar {
     }
 }
 
-/// A cluster of three nodes on this network, with a Linux guest that has booted and works.
-///
-/// # Errors
-/// When any of it does not come up.
+/// Starts a three-node cluster on this network, and boots a Linux guest.
 pub async fn cluster_with_guest(guest: &LinuxGuest, name: &str) -> anyhow::Result<TestCluster> {
     let cluster = TestCluster::start(Setup {
         fast: false,
@@ -200,10 +179,7 @@ pub async fn cluster_with_guest(guest: &LinuxGuest, name: &str) -> anyhow::Resul
     Ok(cluster)
 }
 
-/// A node other than the one that the machine runs on, a different one each round.
-///
-/// # Errors
-/// When nobody knows the machine.
+/// Returns a node that does not run the VM. The choice rotates with `round`.
 pub async fn next_node(cluster: &TestCluster, vm: &str, round: usize) -> anyhow::Result<String> {
     let here = cluster.vm(vm).await?.node;
     let names = cluster.local.nodes.iter().map(|node| node.name.clone());
@@ -214,36 +190,28 @@ pub async fn next_node(cluster: &TestCluster, vm: &str, round: usize) -> anyhow:
         .context("there is no other node")
 }
 
-/// The guest's echo service by IPv6, as the switch reaches it.
-///
-/// # Errors
-/// When there is no switch.
+/// Returns the IPv6 address of the guest's echo service, scoped to the switch.
 pub fn echo_by_ipv6() -> anyhow::Result<SocketAddr> {
     let scope = nix::net::if_::if_nametoindex(SWITCH)?;
     Ok(SocketAddrV6::new(GUEST_IPV6, ECHO.port(), 0, scope).into())
 }
 
-/// A TCP connection to the guest's echo service on which a number goes out every few milliseconds, and
-/// must come back, each in its turn.
+/// Sends a sequence number to the guest's echo service every few milliseconds, and checks the replies' order.
 pub struct EchoPeer {
     answers: watch::Receiver<Answers>,
     task: JoinHandle<anyhow::Result<()>>,
 }
 
-/// When answers came.
 #[derive(Clone, Debug)]
 struct Answers {
     count: u64,
     last: Instant,
-    /// The ends of pauses longer than [`PAUSE_MIN`], and how long each was; the oldest are forgotten.
+    /// The end and length of each recent pause longer than [`PAUSE_MIN`].
     pauses: VecDeque<(Instant, Duration)>,
 }
 
 impl EchoPeer {
     /// Connects, and waits for the first answers.
-    ///
-    /// # Errors
-    /// When the guest does not answer.
     pub async fn connect(to: SocketAddr) -> anyhow::Result<EchoPeer> {
         let deadline = Instant::now() + ANSWER_PATIENCE;
         let stream = loop {
@@ -268,17 +236,14 @@ impl EchoPeer {
         Ok(peer)
     }
 
-    /// The longest time without an answer, of all that ended after `since`.
+    /// Returns the longest pause that ended after `since`.
     pub fn longest_pause(&self, since: Instant) -> Duration {
         let answers = self.answers.borrow();
         let ended = answers.pauses.iter().filter(|(end, _)| *end > since);
         ended.map(|(_, pause)| *pause).max().unwrap_or(PAUSE_MIN)
     }
 
-    /// Waits for that many further answers.
-    ///
-    /// # Errors
-    /// When they do not come within a minute, the connection has ended, or an answer was wrong.
+    /// Waits for `more` replies. Fails on a timeout, a closed connection or a wrong reply.
     pub async fn wait_answers(&mut self, more: u64) -> anyhow::Result<()> {
         let wanted = self.answers.borrow().count + more;
         let answered = self.answers.wait_for(|answers| answers.count >= wanted);
@@ -299,7 +264,7 @@ impl Drop for EchoPeer {
     }
 }
 
-/// Sends numbers and compares what comes back, until something is wrong.
+/// Sends sequence numbers and verifies the replies until an error occurs.
 async fn echo(stream: TcpStream, tell: watch::Sender<Answers>) -> anyhow::Result<()> {
     let (mut reader, mut writer) = stream.into_split();
     let answered = tell.subscribe();

@@ -1,4 +1,4 @@
-//! What Baton's end-to-end suites share: a cluster of real processes whose every link can be cut.
+//! The harness for end-to-end tests and benchmarks, which run clusters of real processes.
 
 #![forbid(unsafe_code)]
 
@@ -26,8 +26,7 @@ pub mod tiny;
 pub mod wire;
 pub mod writer;
 
-/// Whether machines can boot Linux here, which needs KVM; prints the reason as a skip if not. The self-checking guest runs
-/// without it too.
+/// Whether KVM is available; reports a skip if not. The self-checking guest does not need KVM.
 pub fn kvm_or_skip(test: &str) -> bool {
     match host_util::guests::kvm() {
         Ok(_) => true,
@@ -38,7 +37,7 @@ pub fn kvm_or_skip(test: &str) -> bool {
     }
 }
 
-/// Whether suites that need root and packages were asked for; prints how to run them if not.
+/// Whether tests that need root and installed packages are enabled; reports a skip if not.
 pub fn all_or_skip(test: &str) -> bool {
     let root = nix::unistd::geteuid().is_root();
     let asked = std::env::var_os("BATON_TEST_ALL").is_some();

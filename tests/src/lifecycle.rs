@@ -62,9 +62,6 @@ pub struct Options {
 }
 
 /// Runs the test and returns its summary.
-///
-/// # Errors
-/// When the cluster departs from the model. The error contains the step log and the command that replays it.
 pub fn run(options: &Options) -> anyhow::Result<String> {
     let names = ACTIONS.iter().map(|action| action.name);
     let names: Vec<&str> = names.chain([checks::SNAPSHOT_FILES]).collect();

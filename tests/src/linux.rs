@@ -1,4 +1,4 @@
-//! The Linux guest in a test: where its kernel lies, a machine that boots it, and its console.
+//! The Linux test guest for the built-in VMM, and access to serial consoles.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -14,15 +14,13 @@ use crate::built;
 use crate::cluster::TestCluster;
 use crate::ensure_data;
 
-/// How long the guest may take to boot, or to answer at its prompt: where kernel mode is emulated a
-/// boot takes 7 s, and 75 s on a busy machine.
+/// The timeout for booting and for each command. With emulated kernel mode, a boot takes 7 s, or 75 s on a busy host.
 pub const PATIENCE: Duration = Duration::from_secs(180);
 
-/// What the guest's shell prints when it waits for a command.
 pub const PROMPT: &str = "guest# ";
 
-/// The kernel's command line; the monitor appends the devices. The processor features that are taken
-/// away, and the rest, are what a software KVM cannot emulate; ordinary KVM does without them as well.
+/// The kernel command line, to which the monitor appends the devices. It disables the features that a software KVM
+/// cannot emulate, and also works on ordinary KVM.
 const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 noxsave clearcpuid=smap,smep,cx16,popcnt \
      tsc=reliable no_timer_check lpj=10000000 rodata=off mem=64M";
 
@@ -39,29 +37,21 @@ pub struct LinuxGuest {
 /// A network interface for the guest.
 #[derive(Clone, Copy, Debug)]
 pub struct Nic<'a> {
-    /// The bridge, as the nodes know it.
     pub bridge: &'a str,
-    /// The guest's MAC address.
     pub mac: &'a str,
-    /// Its IPv4 address, with 24 bits of network.
+    /// The IPv4 address, in a /24 network.
     pub ip: &'a str,
 }
 
 impl LinuxGuest {
-    /// The guest in the folder `BATON_LINUX_GUEST`, or the one that `cargo xtask guest linux` builds or has built.
-    ///
-    /// # Errors
-    /// When it cannot be built; the message says what it needs.
+    /// Finds the guest in the directory `BATON_LINUX_GUEST`, or builds it with `cargo xtask guest linux`.
     pub fn find() -> anyhow::Result<LinuxGuest> {
         let kernel = built::file("linux", "BATON_LINUX_GUEST", "vmlinux")?;
         let initrd = kernel.with_file_name("initramfs.cpio");
         Ok(LinuxGuest { kernel, initrd })
     }
 
-    /// Creates a machine that boots it and waits until it runs; its Linux is then still booting.
-    ///
-    /// # Errors
-    /// When it does not come to run.
+    /// Creates a VM and waits until it runs. Linux is still booting on return.
     pub async fn create(
         &self,
         cluster: &TestCluster,
@@ -95,7 +85,7 @@ impl LinuxGuest {
     }
 }
 
-/// A machine's serial console, with all that was read from it.
+/// A VM's serial console and its output so far.
 pub struct Terminal {
     typed: mpsc::Sender<VmConsoleInput>,
     output: tonic::Streaming<VmConsoleOutput>,
@@ -103,24 +93,19 @@ pub struct Terminal {
     seen: usize,
 }
 
-/// What the guest's worker says of itself.
+/// The status of the guest's worker process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// How often it has checked and rewritten its memory.
+    /// Completed passes that verify and rewrite memory.
     pub rounds: u64,
-    /// What it found wrong.
     pub errors: u64,
-    /// The last block that it wrote and flushed.
+    /// The last flushed block.
     pub block: u64,
-    /// The longest time between two of its turns, µs.
+    /// The longest time between two iterations.
     pub gap_us: u64,
 }
 
 impl Terminal {
-    /// Opens a machine's console.
-    ///
-    /// # Errors
-    /// When the machine does not run.
     pub async fn open(cluster: &TestCluster, vm: &str) -> anyhow::Result<Terminal> {
         let (typed, input) = mpsc::channel(4);
         typed
@@ -143,15 +128,11 @@ impl Terminal {
         })
     }
 
-    /// All that was read from it.
+    /// Returns all output so far.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Types a line.
-    ///
-    /// # Errors
-    /// When the console is closed.
     pub async fn type_line(&self, line: &str) -> anyhow::Result<()> {
         let data = format!("{line}\n").into_bytes();
         let input = VmConsoleInput {
@@ -161,10 +142,7 @@ impl Terminal {
         Ok(self.typed.send(input).await?)
     }
 
-    /// Reads until the console has said `wanted`, behind what earlier waits found; answers what came before it.
-    ///
-    /// # Errors
-    /// When it does not within [`PATIENCE`], or the console closes.
+    /// Reads until `wanted` appears after the previous match, and returns the text between the two.
     pub async fn wait_for(&mut self, wanted: &str) -> anyhow::Result<String> {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -185,26 +163,19 @@ impl Terminal {
         }
     }
 
-    /// Runs a command in the guest's shell; answers what it printed.
-    ///
-    /// # Errors
-    /// When the prompt does not come back.
+    /// Runs a command in the guest's shell and returns its output.
     pub async fn run(&mut self, command: &str) -> anyhow::Result<String> {
         self.type_line(command).await?;
-        // The line itself comes back first.
+        // Skip the echoed command.
         self.wait_for("\n").await?;
         self.wait_for(PROMPT).await
     }
 
-    /// Asks for the worker's status.
-    ///
-    /// # Errors
-    /// When the guest does not answer.
     pub async fn status(&mut self) -> anyhow::Result<Status> {
         let deadline = Instant::now() + PATIENCE;
         loop {
             let text = self.run("cat /tmp/status").await?;
-            // The file is not there at first, and empty for a moment whenever the worker writes it anew.
+            // The file is missing at first, and briefly empty whenever the worker rewrites it.
             match Status::parse(&text) {
                 Some(status) => return Ok(status),
                 None => ensure!(Instant::now() < deadline, "no status: `{text}`"),
@@ -213,9 +184,6 @@ impl Terminal {
     }
 
     /// Waits until the worker has checked its memory and written blocks beyond `before`.
-    ///
-    /// # Errors
-    /// When it finds something wrong, or does not get on.
     pub async fn wait_progress(&mut self, before: Status) -> anyhow::Result<Status> {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -256,7 +224,7 @@ mod tests {
     use super::Status;
 
     #[test]
-    fn a_status_is_read_whole_or_not_at_all() {
+    fn partial_status_is_rejected() {
         let status = Status::parse("x\r\nrounds=3 errors=0 block=41 gap_us=900\r\n");
         let wanted = Status {
             rounds: 3,

@@ -1,4 +1,4 @@
-//! The migration engine alone, over loopback TCP: memory of a machine that does not run, with and without TLS.
+//! Runs the migration engine alone over loopback TCP, with or without TLS, on memory that no guest changes.
 
 use std::io::{Read, Write};
 use std::sync::{Arc, Mutex};
@@ -16,15 +16,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// A chunk's bytes: the engine writes within one, so one lock a chunk is enough.
+/// The engine never writes across a chunk of this size, so one lock per chunk is enough.
 const CHUNK: usize = 2 << 20;
 
-/// Memory of a machine that does not run.
+/// Simulated guest memory.
 #[derive(Debug)]
 pub struct Memory(Vec<Mutex<Vec<u8>>>);
 
 impl Memory {
-    /// So many MiB (an even number), none of them zero pages.
+    /// Allocates memory without zero pages. `mib` must be even.
     pub fn filled(mib: usize) -> Arc<Memory> {
         Memory::new(mib, |index| {
             (0..CHUNK)
@@ -33,17 +33,17 @@ impl Memory {
         })
     }
 
-    /// So many MiB of such contents, the same each time.
+    /// Allocates memory with deterministic contents.
     pub fn of(mib: usize, contents: Contents) -> Arc<Memory> {
         Memory::new(mib, |index| contents.fill(index as u64))
     }
 
-    /// So many MiB, zeroed by the kernel at the first touch, as a destination's are.
+    /// Allocates memory that the kernel zeroes on first access, as on a destination.
     pub fn fresh(mib: usize) -> Arc<Memory> {
         Memory::new(mib, |_| vec![0; CHUNK])
     }
 
-    /// So many MiB that are there already, as after a first round.
+    /// Allocates memory that is already resident, as after the first round.
     pub fn populated(mib: usize) -> Arc<Memory> {
         Memory::new(mib, |_| vec![1; CHUNK])
     }
@@ -52,7 +52,6 @@ impl Memory {
         Arc::new(Memory((0..mib / 2).map(chunk).map(Mutex::new).collect()))
     }
 
-    /// Whether both hold the same.
     pub fn equals(&self, other: &Memory) -> bool {
         self.0.len() == other.0.len()
             && self.0.iter().zip(&other.0).all(|(ours, theirs)| {
@@ -145,19 +144,17 @@ impl MachineSink for Memory {
     }
 }
 
-/// What a guest's memory is like.
 #[derive(Clone, Copy, Debug)]
 pub enum Contents {
-    /// Nothing repeats: what is packed or encrypted already.
+    /// Incompressible, like compressed or encrypted data.
     Random,
-    /// Words that follow each other as in a language: documents, logs, sources.
+    /// Resembles documents, logs and source code.
     Text,
-    /// Objects of 64 bytes that point at others near them: heaps.
+    /// Resembles a heap: 64-byte objects that point to nearby objects.
     Pointers,
 }
 
 impl Contents {
-    /// Its name in figures.
     pub fn name(self) -> &'static str {
         match self {
             Contents::Random => "random",
@@ -166,9 +163,9 @@ impl Contents {
         }
     }
 
-    /// One chunk of it.
+    /// Generates one chunk.
     fn fill(self, chunk: u64) -> Vec<u8> {
-        // splitmix64: any start does.
+        // splitmix64 accepts any seed.
         let mut state = chunk.wrapping_mul(0x2545_f491_4f6c_dd1d) + 1;
         let mut random = move || {
             state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -183,7 +180,7 @@ impl Contents {
             match self {
                 Contents::Random => bytes.extend(drawn.to_le_bytes()),
                 Contents::Text => {
-                    // Each of 4,096 words of three to ten letters has one that mostly follows it, and three others.
+                    // Each of 4,096 words of three to ten letters has one likely successor and three rare ones.
                     let follows = (drawn % 8).saturating_sub(4);
                     word = (word * 4 + follows).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 52;
                     let spelt = (word + 1).wrapping_mul(0xd134_2543_de82_ef95);
@@ -192,7 +189,7 @@ impl Contents {
                     bytes.push(b' ');
                 }
                 Contents::Pointers => {
-                    // Its kind, two neighbours, a count, a length, and what is not set.
+                    // A type pointer, two neighbors, a count, a length and zeroed fields.
                     let heap = 0x7f3a_1000_0000 + chunk * CHUNK as u64 + bytes.len() as u64;
                     let near = |drawn: u64| heap + drawn % 256 * 64;
                     let kind = 0x5581_0000_0000 + drawn % 32 * 4_096;
@@ -209,21 +206,17 @@ impl Contents {
     }
 }
 
-/// What one run took.
 #[derive(Clone, Copy, Debug)]
 pub struct Took {
     /// From the first connection to *Complete*.
     pub whole: Duration,
-    /// From the machine's stop to *Complete*.
+    /// From the VM's pause to *Complete*.
     pub stopped: Duration,
-    /// What was on the wire.
+    /// Bytes on the wire.
     pub sent_bytes: u64,
 }
 
-/// What the sockets alone can do, from one buffer to another.
-///
-/// # Errors
-/// When the host has no loopback.
+/// Times a transfer between two small buffers, which measures the sockets alone.
 pub async fn sockets(mib: usize, channels: u16) -> std::io::Result<Duration> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
@@ -258,10 +251,7 @@ fn lost() -> std::io::Error {
     std::io::Error::other("another thread panicked")
 }
 
-/// Copies one memory to the other over plain sockets, and neither looks at it nor checks it: what no engine can beat.
-///
-/// # Errors
-/// When the host has no loopback.
+/// Times an unchecked memory copy over plain sockets, which bounds the engine's speed.
 pub fn bare_copy(
     source: &Arc<Memory>,
     sink: &Arc<Memory>,
@@ -296,10 +286,7 @@ pub fn bare_copy(
     })
 }
 
-/// Moves `source`'s memory to `sink`; over the plain sockets, which no monitor does, when it is not `sealed`.
-///
-/// # Errors
-/// As either side failed.
+/// Migrates `source` to `sink`. `sealed` enables TLS, which real monitors always use.
 pub async fn migrate(
     source: &Arc<Memory>,
     sink: &Arc<Memory>,

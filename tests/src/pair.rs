@@ -19,9 +19,6 @@ pub struct Pair(pub [TestCluster; 2]);
 
 impl Pair {
     /// Starts and pairs them. Each accepts any amount on its volume, and the options in `allowance`.
-    ///
-    /// # Errors
-    /// If a cluster does not start.
     pub async fn start(setup: Setup, allowance: &str) -> anyhow::Result<Pair> {
         let (east, west) =
             tokio::try_join!(TestCluster::start(setup.clone()), TestCluster::start(setup))?;
@@ -31,9 +28,6 @@ impl Pair {
     }
 
     /// Pairs the clusters as an administrator does: by pasting the line that one of them prints.
-    ///
-    /// # Errors
-    /// If either refuses.
     pub async fn connect(&self, allowance: &str) -> anyhow::Result<()> {
         // The test guest records its flushes in a temporary directory.
         let options = format!(
@@ -62,9 +56,6 @@ impl Pair {
     }
 
     /// Shares the first cluster's volume with the second.
-    ///
-    /// # Errors
-    /// If either refuses.
     pub async fn share(&self) -> anyhow::Result<()> {
         let [east, west] = &self.0;
         east.does("volume share vol-a --with west").await?;
@@ -77,9 +68,6 @@ impl Pair {
     }
 
     /// Moves a VM from the cluster with this index to the other one.
-    ///
-    /// # Errors
-    /// Unless the move succeeds.
     pub async fn send(
         &self,
         from: usize,
@@ -114,9 +102,6 @@ impl Pair {
     }
 
     /// Waits until no move is unfinished, and returns the index of the only cluster that has the VM.
-    ///
-    /// # Errors
-    /// If both or neither have it, or if it is not in that state.
     pub async fn owner(&self, vm: &str, state: VmState) -> anyhow::Result<usize> {
         let look = async || {
             let mut owners = Vec::new();
@@ -139,9 +124,6 @@ impl Pair {
     }
 
     /// Waits until each cluster's NFS server has this many disk and snapshot files.
-    ///
-    /// # Errors
-    /// If a file is left behind or missing.
     pub async fn has_files(&self, counts: [usize; 2]) -> anyhow::Result<()> {
         let look = async || {
             for (cluster, count) in self.0.iter().zip(counts) {
@@ -158,9 +140,6 @@ impl Pair {
     }
 
     /// Keeps both clusters' logs if a test has failed.
-    ///
-    /// # Errors
-    /// The test's error, with the logs' directories.
     pub fn finish(mut self, outcome: anyhow::Result<()>) -> anyhow::Result<()> {
         outcome
             .with_context(|| format!("logs: {:?}", self.0.each_mut().map(TestCluster::keep_logs)))

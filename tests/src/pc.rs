@@ -1,4 +1,4 @@
-//! The guests of `tests/guests/pc` in a test: where their images lie, and how the worker is asked over its console.
+//! The QEMU guests of `tests/guests/pc`: their images, and commands to the worker guest over its console.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,54 +11,42 @@ use crate::ensure_data;
 use crate::linux::{PATIENCE, Terminal};
 use crate::{built, counter};
 
-/// `--disk` of a machine that boots the worker, once that is imported.
+/// The `--disk` value for a VM that boots the imported worker image.
 pub const WORKER_DISK: &str = "vol-a:40MiB:worker";
-/// What the worker's machine prints when it has booted.
+/// The worker prints this when it has booted.
 pub const READY: &str = "worker: ready";
-/// The address of its first network interface, with 24 bits of network.
+/// The address of the worker's first interface, in a /24 network.
 pub const ADDRESS: &str = "10.0.2.15";
 
-/// A question without an answer is asked again after so long: a guest that boots throws away what is typed.
+/// An unanswered command is resent after this time, because a booting guest discards input.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// The guest's shell takes lines of 1,024 bytes, and a command travels in hexadecimal.
 const COMMAND_BYTES_MAX: usize = 480;
-/// Ctrl-U: has the shell forget the half of a line that an earlier console left.
+/// Ctrl-U, which discards a partial line from an earlier console session.
 const FORGET_LINE: char = '\x15';
 
-/// The worker's disk: in the folder `BATON_PC_GUEST`, or where `cargo xtask guest pc` builds it.
-///
-/// # Errors
-/// When it cannot be built.
+/// Finds the worker's disk in the directory `BATON_PC_GUEST`, or builds it with `cargo xtask guest pc`.
 pub fn worker_image() -> anyhow::Result<PathBuf> {
     built::file("pc", "BATON_PC_GUEST", "worker.qcow2")
 }
 
 /// The same guest as a CD.
-///
-/// # Errors
-/// When it cannot be built.
 pub fn worker_iso() -> anyhow::Result<PathBuf> {
     Ok(worker_image()?.with_extension("iso"))
 }
 
-/// A cloud image of Debian: in the folder `BATON_CLOUD_GUEST`, or where `cargo xtask guest cloud` builds it.
-///
-/// # Errors
-/// When it cannot be built.
+/// Finds the Debian cloud image in the directory `BATON_CLOUD_GUEST`, or builds it with `cargo xtask guest cloud`.
 pub fn cloud_image() -> anyhow::Result<PathBuf> {
     built::file("cloud", "BATON_CLOUD_GUEST", "cloud.qcow2")
 }
 
-/// The program of QEMU 7.2, which finds its modules and its BIOS beside itself: below the folder `BATON_OLD_QEMU`, or where
-/// `cargo xtask guest qemu-7.2` unpacks it.
-///
-/// # Errors
-/// When it cannot be unpacked.
+/// Finds QEMU 7.2 below the directory `BATON_OLD_QEMU`, or unpacks it with `cargo xtask guest qemu-7.2`. The program
+/// locates its modules and BIOS relative to itself.
 pub fn old_qemu() -> anyhow::Result<PathBuf> {
     built::file("qemu-7.2", "BATON_OLD_QEMU", "usr/bin/qemu-system-x86_64")
 }
 
-/// Whether there is a QEMU and the worker for it; prints the reason as a skip if not.
+/// Whether QEMU and the worker image are available; reports a skip if not.
 pub fn worker_or_skip(test: &str) -> bool {
     if !counter::has_qemu() {
         host_util::skip!(test, "no QEMU; .ci/packages installs it");
@@ -71,31 +59,31 @@ pub fn worker_or_skip(test: &str) -> bool {
     image.is_ok()
 }
 
-/// What the worker says of itself. Errors are counted since its machine booted.
+/// The worker's status. Errors are counted since the last boot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// How often a machine has booted with its disk; 0 without one.
+    /// The number of boots with this disk; 0 without a disk.
     pub boots: u64,
     /// The last block that was on the disk at this boot.
     pub found: u64,
-    /// The last block that it wrote and flushed.
+    /// The last flushed block.
     pub flushed: u64,
-    /// How often it has checked and rewritten its memory.
+    /// Completed passes that verify and rewrite memory.
     pub rounds: u64,
-    /// Pages that did not hold what it had written.
+    /// Pages with wrong contents.
     pub memory_errors: u64,
-    /// Blocks that did not.
+    /// Blocks with wrong contents.
     pub disk_errors: u64,
-    /// Requests that its disk refused.
+    /// Failed disk requests.
     pub io_errors: u64,
-    /// How often a clock went back.
+    /// The number of backward clock steps.
     pub clock_back: u64,
-    /// The longest time between two looks at its clock since `worker reset`; it looks every 10 ms.
+    /// The longest time between two clock readings since `worker reset`. The normal interval is 10 ms.
     pub gap_ms: u64,
 }
 
 impl Status {
-    /// Reads what `worker status` prints.
+    /// Parses the output of `worker status`.
     pub fn parse(text: &str) -> Option<Status> {
         let field = |name: &str| {
             let mut words = text.split_whitespace();
@@ -114,7 +102,7 @@ impl Status {
         })
     }
 
-    /// Whether it has found nothing wrong.
+    /// Whether the worker has found no errors.
     pub fn is_sound(&self) -> bool {
         self.memory_errors + self.disk_errors + self.io_errors + self.clock_back == 0
     }
@@ -122,19 +110,13 @@ impl Status {
 
 impl TestCluster {
     /// Imports the worker's disk as the image that [`WORKER_DISK`] names.
-    ///
-    /// # Errors
-    /// When it cannot be built, or the cluster refuses.
     pub async fn import_worker(&self) -> anyhow::Result<()> {
         let image = worker_image()?.display().to_string();
         let import = ["image", "import", &image, "--volume", "vol-a"];
         self.ctl(&import).await?.ended(0).map(drop)
     }
 
-    /// What a machine's worker says, as soon as it is ready to.
-    ///
-    /// # Errors
-    /// When it does not answer, or has found something wrong.
+    /// Waits for the worker's status, and fails if it reports an error.
     pub async fn worker(&self, vm: &str) -> anyhow::Result<Status> {
         let text = self.shell(vm, "worker status").await?;
         let status = Status::parse(&text).with_context(|| format!("no status: `{text}`"))?;
@@ -142,10 +124,7 @@ impl TestCluster {
         Ok(status)
     }
 
-    /// Waits until a machine's worker says what is wanted.
-    ///
-    /// # Errors
-    /// When it does not, or finds something wrong.
+    /// Waits until the worker's status satisfies `wanted`.
     pub async fn wait_worker(
         &self,
         vm: &str,
@@ -161,11 +140,8 @@ impl TestCluster {
         }
     }
 
-    /// Runs a command in the worker's machine and answers what it printed. It waits for a machine that boots and follows one
-    /// that moves; the command runs once, unless the machine boots anew before it has answered.
-    ///
-    /// # Errors
-    /// When the command fails, or there is no answer within [`PATIENCE`].
+    /// Runs a command in the worker guest and returns its output. Waits for a boot and follows migrations. The command
+    /// runs once, unless the guest reboots before replying.
     pub async fn shell(&self, vm: &str, command: &str) -> anyhow::Result<String> {
         ensure!(command.len() <= COMMAND_BYTES_MAX, "too long: {command}");
         let name = format!("{:08x}", rand::random::<u32>());
@@ -174,7 +150,7 @@ impl TestCluster {
             let mut terminal = self.terminal(vm).await?;
             match timeout_at(deadline, ask(&mut terminal, &name, command)).await {
                 Ok(Ok(output)) => break output,
-                // The console of a monitor ends with it.
+                // The console closes when its monitor exits.
                 _ => ensure!(
                     Instant::now() < deadline,
                     "{vm} does not answer to `{command}`:\n{}",
@@ -188,32 +164,26 @@ impl TestCluster {
         Ok(text)
     }
 
-    /// Types a command that never answers, as `shutdown -r`, once the worker's machine is ready.
-    ///
-    /// # Errors
-    /// When it does not become ready.
+    /// Waits for the guest, then types a command that never returns, such as `shutdown -r`.
     pub async fn shell_last(&self, vm: &str, command: &str) -> anyhow::Result<()> {
         self.shell(vm, "true").await?;
         let mark = format!("{:08x}", rand::random::<u32>());
         let mut terminal = self.terminal(vm).await?;
         let line = format!("{FORGET_LINE}echo {mark}''.; {command}");
         terminal.type_line(&line).await?;
-        // The console may end before it has passed that on, which says as much.
+        // The console may close before the echo arrives, which also shows that the command ran.
         let _ = terminal.wait_for(&format!("{mark}.")).await;
         Ok(())
     }
 
-    /// A machine's console, as soon as it has one.
-    ///
-    /// # Errors
-    /// When it does not come to run.
+    /// Waits until the VM's console can be opened.
     pub async fn terminal(&self, vm: &str) -> anyhow::Result<Terminal> {
         let open = async || Ok(Some(Terminal::open(self, vm).await?));
         self.wait(&format!("{vm}'s console"), open).await
     }
 }
 
-/// Asks until a whole answer has come or the console ends: see `run_once` in `worker.c`.
+/// Resends the command until a complete reply arrives or the console closes. See `run_once` in `worker.c`.
 async fn ask(terminal: &mut Terminal, name: &str, command: &str) -> anyhow::Result<Vec<u8>> {
     let digits: Vec<String> = command.bytes().map(|byte| format!("{byte:02x}")).collect();
     let line = format!("{FORGET_LINE}worker once {name} {}.", digits.concat());
@@ -239,7 +209,7 @@ mod tests {
     use super::decode;
 
     #[test]
-    fn an_answer_is_read_whole_or_not_at_all() {
+    fn partial_reply_is_rejected() {
         assert_eq!(decode("6f6b00.\r"), Some(b"ok\0".to_vec()));
         for broken in ["6f6b", "6f6.", "6fworker once 1 6c73."] {
             assert_eq!(decode(broken), None, "{broken}");

@@ -1,5 +1,5 @@
-//! QEMU as a rival in benches: two of its processes on this machine, and a live migration between them as its documentation has it
-//! (docs/devel/migration, and the QMP reference's `migrate`).
+//! Plain QEMU as a benchmark baseline: live migration between two local processes, following QEMU's
+//! docs/devel/migration and the QMP reference for `migrate`.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -17,49 +17,42 @@ use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::process::{Child, Command};
 
-/// How long anything may take.
 const PATIENCE: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_millis(5);
-/// Where a destination listens. Replies go to 127.0.0.1, so a bench can shape one direction.
+/// The destination's listening address. Replies go to 127.0.0.1, so a benchmark can shape one direction.
 pub const DESTINATION: &str = "127.0.0.2";
 const PROGRAM: &str = "qemu-system-x86_64";
 
-/// How memory is to get across.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Way {
-    /// Connections of `multifd`; 0: without it, over one.
+    /// The number of `multifd` connections; 0 uses a single stream.
     pub multifd: u32,
-    /// Packed by zstd at its usual level; with `multifd` alone.
+    /// Compress with zstd at its default level. Needs `multifd`.
     pub zstd: bool,
-    /// Under TLS.
     pub tls: bool,
-    /// The longest blackout that it may choose, ms.
+    /// The downtime limit.
     pub downtime_ms: u32,
 }
 
-/// What came of a migration.
 #[derive(Clone, Copy, Debug)]
 pub struct Moved {
     /// From the command to its end.
     pub total: Duration,
-    /// As QEMU says it: from the source's stop to its last byte.
+    /// QEMU's definition of downtime: from the source's pause to its last byte.
     pub downtime: Duration,
-    /// As Baton counts it: from the source's stop until the destination runs.
+    /// Baton's definition of downtime: from the source's pause until the destination runs.
     pub blackout: Duration,
     /// On the wire.
     pub sent_bytes: u64,
 }
 
-/// How long one of Baton's took, as QEMU counts it: without the making of the destination, which both have before.
+/// Returns the duration of a Baton migration without the destination's startup, which QEMU's total also excludes.
 pub fn copied_in(end: &MigrationView) -> Duration {
     let rounds = end.rounds.iter().map(|round| round.duration_us);
     Duration::from_micros(rounds.sum())
 }
 
-/// Its version, or why there is none.
-///
-/// # Errors
-/// What to install.
+/// Returns QEMU's version, or an error that names the package to install.
 pub async fn version() -> Result<String, String> {
     let output = Command::new(PROGRAM).arg("--version").output().await;
     let text = match output {
@@ -77,7 +70,7 @@ pub async fn version() -> Result<String, String> {
         .ok_or_else(|| format!("{PROGRAM} says no version"))
 }
 
-/// A machine of QEMU's, on its way from one process to the next.
+/// A VM on plain QEMU. Each migration replaces its process.
 pub struct Machine {
     folder: PathBuf,
     arguments: Vec<String>,
@@ -90,18 +83,15 @@ struct Process {
     input: Lines<BufReader<OwnedReadHalf>>,
     output: OwnedWriteHalf,
     serial: UnixStream,
-    /// When its guest last stopped or went on, since the epoch.
+    /// The Unix time of the guest's last pause or resumption.
     switched: Duration,
 }
 
 impl Machine {
-    /// Starts one with the hardware and the disks that these arguments give it, and a serial line.
-    ///
-    /// # Errors
-    /// When QEMU refuses them.
+    /// Starts a VM with a serial port. `arguments` define its hardware and disks.
     pub async fn start(folder: &Path, arguments: Vec<String>) -> anyhow::Result<Machine> {
         certificates(folder)?;
-        // It waits until somebody listens to its serial line.
+        // Start paused, so that no serial output is lost before the connection.
         let mut process = Process::start(folder, &arguments, 0, &["-S"]).await?;
         process.ask("cont", json!({})).await?;
         Ok(Machine {
@@ -112,19 +102,12 @@ impl Machine {
         })
     }
 
-    /// Types a line.
-    ///
-    /// # Errors
-    /// When QEMU has ended.
     pub async fn type_line(&mut self, line: &str) -> anyhow::Result<()> {
         let line = format!("{line}\n");
         Ok(self.process.serial.write_all(line.as_bytes()).await?)
     }
 
-    /// Reads the serial line until it has said `wanted`; answers all that was read.
-    ///
-    /// # Errors
-    /// When it does not.
+    /// Reads the serial port up to `wanted`, and returns the text.
     pub async fn wait_for(&mut self, wanted: &str) -> anyhow::Result<String> {
         let mut said = Vec::new();
         let reading = async {
@@ -138,28 +121,19 @@ impl Machine {
         Ok(String::from_utf8_lossy(&said).into_owned())
     }
 
-    /// Moves it to a new process.
-    ///
-    /// # Errors
-    /// When QEMU refuses or fails.
+    /// Migrates the VM to a new process.
     pub async fn migrate(&mut self, way: Way) -> anyhow::Result<Moved> {
         let moved = self.try_migrate(way, PATIENCE).await?;
         moved.context("QEMU's migration does not converge")
     }
 
     /// Pauses or resumes the guest.
-    ///
-    /// # Errors
-    /// When QEMU has ended.
     pub async fn set_paused(&mut self, paused: bool) -> anyhow::Result<()> {
         let command = if paused { "stop" } else { "cont" };
         self.process.ask(command, json!({})).await.map(drop)
     }
 
     /// Like [`migrate`](Self::migrate), but cancels after `patience` and returns `None`.
-    ///
-    /// # Errors
-    /// When QEMU refuses or fails.
     pub async fn try_migrate(
         &mut self,
         way: Way,
@@ -196,7 +170,7 @@ impl Machine {
             }
             tokio::time::sleep(LOOK).await;
         };
-        // It runs there, and not only by the source's word.
+        // The source can report completion before the destination runs.
         while there.ask("query-status", json!({})).await?["status"] != "running" {
             ensure!(began.elapsed() < PATIENCE, "the destination does not run");
             tokio::time::sleep(LOOK).await;
@@ -251,7 +225,7 @@ impl Process {
         Ok(process)
     }
 
-    /// Has both sides speak the same.
+    /// Sets the migration parameters, which must match on both sides.
     async fn prepare(&mut self, way: Way) -> anyhow::Result<()> {
         let capabilities = json!([{ "capability": "multifd", "state": way.multifd > 0 }]);
         self.ask(
@@ -268,7 +242,7 @@ impl Process {
         let parameters = json!({
             "multifd-channels": way.multifd.max(1),
             "multifd-compression": if way.zstd { "zstd" } else { "none" },
-            // It means as much as there is.
+            // Unlimited.
             "max-bandwidth": 0,
             "downtime-limit": way.downtime_ms,
             "tls-creds": credentials,
@@ -292,7 +266,7 @@ impl Process {
                     self.switched = Duration::from_secs(part("seconds"))
                         + Duration::from_micros(part("microseconds"));
                 }
-                // What happens meanwhile comes between, and its greeting before all.
+                // Skip the greeting and asynchronous events.
                 if let Some(answer) = said.get_mut("return") {
                     return Ok(answer.take());
                 }
@@ -325,7 +299,7 @@ fn free_port() -> anyhow::Result<u16> {
     Ok(listener.local_addr()?.port())
 }
 
-/// The files that `tls-creds-x509` looks for.
+/// Writes the files that `tls-creds-x509` expects.
 fn certificates(folder: &Path) -> anyhow::Result<()> {
     let named = |name: &str| -> anyhow::Result<CertificateParams> {
         let mut params = CertificateParams::new(vec![name.to_owned()])?;

@@ -1,4 +1,4 @@
-//! A node's figures, fetched and read as Prometheus does.
+//! Fetches and parses a node's Prometheus metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -10,13 +10,10 @@ use tokio::net::TcpStream;
 
 use crate::cluster::TestCluster;
 
-/// One node's figures: `name{labels}` to value.
+/// Sample values by `name{labels}`.
 pub type Figures = BTreeMap<String, f64>;
 
-/// Fetches and parses `/metrics`: every sample has a type, every value is a number.
-///
-/// # Errors
-/// The node does not answer within 10 s, or with something that Prometheus would refuse.
+/// Fetches `/metrics`, and checks that every sample has a type and a numeric value.
 pub async fn figures(cluster: &TestCluster, node: &str) -> anyhow::Result<Figures> {
     let address = cluster.address_of(node).context("no such node")?;
     let address = SocketAddr::new(address.ip(), clusterctl::local::METRICS_PORT);
@@ -62,7 +59,7 @@ pub async fn figures(cluster: &TestCluster, node: &str) -> anyhow::Result<Figure
     Ok(figures)
 }
 
-/// A figure, 0 where it has not been counted yet.
+/// Returns a sample's value, or 0 if it is absent.
 pub fn at(figures: &Figures, series: &str) -> f64 {
     figures.get(series).copied().unwrap_or(0.0)
 }
@@ -85,7 +82,7 @@ pub fn buckets(figures: &Figures, name: &str) -> Buckets {
     buckets
 }
 
-/// What came in between two looks at a histogram.
+/// Returns the observations between two scrapes of a histogram.
 pub fn since(before: &Buckets, after: &Buckets) -> Buckets {
     let old = |bound: f64| {
         let found = before.iter().find(|(at, _)| *at == bound);
@@ -107,8 +104,7 @@ pub fn add(to: &mut Buckets, more: &Buckets) {
     }
 }
 
-/// The value below which that share of the values lies, interpolated within its bucket as Prometheus' `histogram_quantile`
-/// does; 0 of none.
+/// Interpolates a quantile like Prometheus's `histogram_quantile`. Returns 0 for an empty histogram.
 pub fn quantile(buckets: &Buckets, share: f64) -> f64 {
     let total = buckets.last().map_or(0.0, |(_, count)| *count);
     if total == 0.0 {

@@ -1,4 +1,4 @@
-//! What the benches of storage share: the embedded NFS server as a process, and requests of which a number is always on its way.
+//! Helpers for storage benchmarks: an NFS server process, and requests at a fixed queue depth.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -14,28 +14,24 @@ pub struct Process(pub Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Errors mean that it has ended already.
+        // An error means that the process has exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// `storage-broker serve-nfs`, in clear and under TLS.
+/// A `storage-broker serve-nfs` process that accepts plaintext and TLS.
 #[derive(Debug)]
 pub struct NfsServer {
     _process: Process,
-    /// What it serves.
+    /// The exported directory.
     pub root: PathBuf,
-    /// The address of its volume.
     pub url: String,
-    /// Who vouches for it, as PEM.
+    /// The CA certificate, as PEM.
     pub authority: String,
 }
 
-/// The program of that name among those that the bench was started with.
-///
-/// # Errors
-/// When it was started by itself.
+/// Returns the path of a program in `BATON_PROGRAMS`, which `cargo xtask` sets.
 pub fn program(name: &str) -> anyhow::Result<PathBuf> {
     let programs = std::env::var("BATON_PROGRAMS")
         .with_context(|| format!("BATON_PROGRAMS does not say where {name} is; use cargo xtask"))?;
@@ -44,9 +40,6 @@ pub fn program(name: &str) -> anyhow::Result<PathBuf> {
 
 impl NfsServer {
     /// Serves a new directory in `folder`.
-    ///
-    /// # Errors
-    /// When the program does not start.
     pub fn start(folder: &Path) -> anyhow::Result<NfsServer> {
         let root = folder.join("root");
         std::fs::create_dir_all(&root)?;
@@ -73,10 +66,7 @@ impl NfsServer {
     }
 }
 
-/// Makes so many calls, `depth` of them at once, and says how long they took. Each is given its number.
-///
-/// # Errors
-/// The first one's.
+/// Times `count` calls with `depth` in flight. Each call receives its index.
 pub async fn at_once<C>(
     depth: usize,
     count: u64,

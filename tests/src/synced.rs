@@ -1,4 +1,4 @@
-//! What one write and `fdatasync` takes on a disk: what a commit of the log is compared with.
+//! Measures the latency of a write and `fdatasync`, as a baseline for Raft commits.
 
 use std::fs::File;
 use std::io;
@@ -6,14 +6,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// What is overwritten at once, bytes: whole blocks, as the journal's records are, so that nothing is read before.
+/// Whole blocks, like the journal's records, so that a write needs no read.
 const BLOCK_BYTES: usize = 4096;
 
-/// What each append of `bytes` and fdatasync to a new file at `path` takes. The file grows by each write, so that each
-/// sync commits its new size and blocks too: what a program does that takes no care.
-///
-/// # Errors
-/// The disk's.
+/// Times synced appends of `bytes` to a new file. Each sync must also commit the new size and blocks.
 pub fn grow(path: &Path, bytes: usize, duration: Duration) -> io::Result<Vec<Duration>> {
     let file = File::create(path)?;
     let block = vec![b'x'; bytes];
@@ -21,11 +17,7 @@ pub fn grow(path: &Path, bytes: usize, duration: Duration) -> io::Result<Vec<Dur
     timed(&file, &block, offset, duration)
 }
 
-/// What each overwriting of one block and fdatasync takes, in a file at `path` whose `size` bytes were all written
-/// and synced before, so that a sync is the disk's alone: what the log itself does.
-///
-/// # Errors
-/// The disk's.
+/// Times synced one-block writes to a preallocated file. As in the Raft journal, a sync commits no metadata.
 pub fn overwrite(path: &Path, size: u64, duration: Duration) -> io::Result<Vec<Duration>> {
     let open = File::options()
         .write(true)
@@ -47,7 +39,7 @@ pub fn overwrite(path: &Path, size: u64, duration: Duration) -> io::Result<Vec<D
     timed(&file, &block, offset, duration)
 }
 
-/// What each writing of `block` at the place of its number and fdatasync takes, for so long.
+/// Times synced writes for `duration`. `offset` maps a write's index to its position.
 fn timed(
     file: &File,
     block: &[u8],
@@ -70,14 +62,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_file_grows_and_the_other_keeps_its_size() {
+    fn only_appends_grow_the_file() {
         let folder = tempfile::tempdir().expect("a folder");
         let duration = Duration::from_millis(20);
         let size = 4 * BLOCK_BYTES as u64;
         let length = |path: &Path| std::fs::metadata(path).expect("a file").len();
 
         let path = folder.path().join("preallocated");
-        // Often enough to come round.
+        // Enough writes to wrap around.
         let mut writes = 0;
         while writes < 9 {
             writes += overwrite(&path, size, duration).expect("it writes").len();

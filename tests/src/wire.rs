@@ -1,7 +1,7 @@
-//! What is on the wire: catches what TCP carries on this machine, and tells TLS 1.3 from everything else.
+//! Captures TCP traffic in a test's network namespace, and checks that it is TLS 1.3.
 //!
-//! Every flow is put together from its SYN on, up to a bound, and walked record by record (RFC 8446 section
-//! 5.1): one byte that is in no record is found.
+//! Each flow is reassembled from its SYN up to a limit, and parsed into records (RFC 8446 section 5.1), so that any
+//! byte outside a record is detected.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -16,22 +16,17 @@ use anyhow::{Context, ensure};
 use nix::sched::{CloneFlags, unshare};
 use socket2::{Domain, Protocol, Socket, Type};
 
-/// Of each flow so much is looked at, bytes: handshakes, and a good deal of what follows.
+/// The captured length of each flow, which covers the handshake and some data.
 const FLOW_BYTES_MAX: usize = 256 * 1024;
-/// A NULL call with its credentials, and its reply, are shorter.
+/// An upper bound for a NULL call with credentials, and for its reply.
 const RPC_QUESTION_BYTES_MAX: usize = 128;
-/// How long what passed before a tap's end is still read.
+/// The time limit for reading queued packets after a capture is stopped.
 const REST: Duration = Duration::from_secs(1);
-/// Flows that are followed at most.
 const FLOWS_MAX: usize = 20_000;
 /// ETH_P_IP, in network order, as a socket's protocol.
 const IPV4: i32 = 0x0800u16.to_be() as i32;
 
-/// Moves this thread, and what it starts from now on, into a network that has a loopback and nobody else on it. Needs
-/// root.
-///
-/// # Errors
-/// What the system refuses.
+/// Moves this thread and its future children into a new network namespace with only a loopback device. Needs root.
 pub fn enter_network_of_its_own() -> anyhow::Result<()> {
     unshare(CloneFlags::CLONE_NEWNET).context("no network namespace; this needs root")?;
     let output = Command::new("ip")
@@ -43,7 +38,7 @@ pub fn enter_network_of_its_own() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// From whom to whom.
+/// The source and destination addresses.
 pub type Flow = (SocketAddrV4, SocketAddrV4);
 
 /// One direction of a connection, from its SYN on.
@@ -51,9 +46,9 @@ pub type Flow = (SocketAddrV4, SocketAddrV4);
 struct Bytes {
     /// The sequence number of the first byte.
     first: u32,
-    /// What came in order.
+    /// The contiguous data so far.
     content: Vec<u8>,
-    /// Segments that came early.
+    /// Out-of-order segments, by offset.
     early: BTreeMap<u32, Vec<u8>>,
 }
 
@@ -61,7 +56,7 @@ impl Bytes {
     fn take(&mut self, sequence: u32, payload: &[u8]) {
         if self.content.len() < FLOW_BYTES_MAX && self.early.len() < 1_024 {
             let offset = sequence.wrapping_sub(self.first);
-            // A retransmission of what is there already has a huge offset or a small one; both are looked at.
+            // A retransmission has a small offset, handled below, or one that wrapped around.
             if offset as usize <= FLOW_BYTES_MAX {
                 self.early.entry(offset).or_insert_with(|| payload.to_vec());
             }
@@ -81,17 +76,14 @@ impl Bytes {
     }
 }
 
-/// Catches what passes, until it is stopped.
+/// A running packet capture.
 pub struct Tap {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<BTreeMap<Flow, Bytes>>,
 }
 
 impl Tap {
-    /// Catches TCP between addresses of which one has a port that `wanted` says yes to. Needs CAP_NET_RAW.
-    ///
-    /// # Errors
-    /// What the system refuses.
+    /// Captures TCP flows in which either port satisfies `wanted`. Needs CAP_NET_RAW.
     pub fn open(wanted: fn(u16) -> bool) -> io::Result<Tap> {
         let socket = Socket::new(Domain::PACKET, Type::RAW, Some(Protocol::from(IPV4)))?;
         // Memory streams come in bursts.
@@ -110,11 +102,11 @@ impl Tap {
                     Ok(length) => {
                         segment(&mut flows, &frame[..length], wanted);
                     }
-                    // What passed before the stop has been read.
+                    // All packets from before the stop have been read.
                     Err(_) if stopped => break,
                     Err(_) => {}
                 }
-                // Others may go on talking.
+                // Other traffic may never end.
                 if stopped && Instant::now() >= *end.get_or_insert_with(|| Instant::now() + REST) {
                     break;
                 }
@@ -124,10 +116,7 @@ impl Tap {
         Ok(Tap { stop, thread })
     }
 
-    /// Stops; gives every flow's bytes as far as they came in one piece.
-    ///
-    /// # Errors
-    /// When the catching thread panicked.
+    /// Stops the capture and returns the contiguous data of each flow.
     pub fn close(self) -> io::Result<BTreeMap<Flow, Vec<u8>>> {
         self.stop.store(true, Ordering::Relaxed);
         let flows = self
@@ -142,7 +131,7 @@ impl Tap {
     }
 }
 
-/// Takes one Ethernet frame (RFC 791, RFC 9293 section 3.1).
+/// Parses one Ethernet frame (RFC 791, RFC 9293 section 3.1).
 fn segment(flows: &mut BTreeMap<Flow, Bytes>, frame: &[u8], wanted: fn(u16) -> bool) -> Option<()> {
     let ip = frame.get(14..)?;
     let header = usize::from(ip.first()? & 0x0f) * 4;
@@ -179,7 +168,7 @@ fn segment(flows: &mut BTreeMap<Flow, Bytes>, frame: &[u8], wanted: fn(u16) -> b
         let first = sequence.wrapping_add(1);
         let known = flows.entry(flow).or_default();
         if known.first != first {
-            // A port that is used again is another connection.
+            // A reused port starts a new connection.
             *known = Bytes {
                 first,
                 ..Bytes::default()
@@ -191,10 +180,7 @@ fn segment(flows: &mut BTreeMap<Flow, Bytes>, frame: &[u8], wanted: fn(u16) -> b
     Some(())
 }
 
-/// Says what of a flow is not TLS 1.3.
-///
-/// # Errors
-/// Where, and what stands there.
+/// Checks that a flow consists of TLS 1.3 records. The error locates the first violation.
 pub fn is_tls13(content: &[u8]) -> Result<(), String> {
     let mut at = 0;
     let mut first = true;
@@ -217,11 +203,7 @@ pub fn is_tls13(content: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-/// The same of a connection that begins with RPC's question for TLS (RFC 9289 section 4.1): one record of RPC in clear, then
-/// TLS.
-///
-/// # Errors
-/// Where, and what stands there.
+/// Like [`is_tls13`], but allows the plaintext RPC record that requests TLS (RFC 9289 section 4.1).
 pub fn is_rpc_with_tls(content: &[u8]) -> Result<(), String> {
     let mark = content.first_chunk::<4>().ok_or("no record of RPC")?;
     let length = (u32::from_be_bytes(*mark) & 0x7fff_ffff) as usize;
@@ -229,7 +211,7 @@ pub fn is_rpc_with_tls(content: &[u8]) -> Result<(), String> {
         return Err(format!("a record of RPC with {length} bytes in clear"));
     }
     match content.get(4 + length..) {
-        // Somebody who only tried whether the server listens, or asks.
+        // A probe that closed the connection before the handshake.
         None | Some([]) => Ok(()),
         Some(rest) => is_tls13(rest),
     }
@@ -240,7 +222,7 @@ pub fn is_rpc_with_tls(content: &[u8]) -> Result<(), String> {
 fn hello(record: &[u8]) -> Result<(), String> {
     let (kind, message) = (record[0], record.get(5).copied());
     match (kind, message) {
-        // An alert: the other side was turned away.
+        // An alert that rejects the peer, or a client hello.
         (21, _) | (22, Some(1)) => Ok(()),
         (22, Some(2)) => {
             let chosen = record.windows(6).any(|bytes| bytes == [0, 43, 0, 2, 3, 4]);
@@ -257,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_in_clear_are_told_from_records() {
+    fn plaintext_is_detected() {
         let hello = [22, 3, 1, 0, 4, 1, 0, 0, 0];
         let data = [23, 3, 3, 0, 2, 9, 9];
         let good = [hello.as_slice(), &data].concat();
@@ -270,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tap_in_a_network_of_its_own_does_not_hear_what_others_say() {
+    fn capture_stays_in_its_namespace() {
         if !crate::all_or_skip("a tap in a network of its own") {
             return;
         }
@@ -284,7 +266,7 @@ mod tests {
             server.read_exact(&mut heard).unwrap();
             address.port()
         };
-        // Both taps are open while both talk; a thread alone moves, this one stays where the others are.
+        // Both captures are open during both conversations. Only the new thread changes its namespace.
         let (moved, is_moved) = std::sync::mpsc::channel();
         let (talked, has_talked) = std::sync::mpsc::channel::<u16>();
         let inside = std::thread::spawn(move || {
@@ -311,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_out_of_order_and_twice_are_put_together() {
+    fn reordered_segments_are_reassembled() {
         let mut bytes = Bytes {
             first: u32::MAX - 1,
             ..Bytes::default()

@@ -1,4 +1,4 @@
-//! The guest of `tests/guests/writer`: built for Baton's monitor or for QEMU, from one source.
+//! Builds the guest of `tests/guests/writer` for the built-in VMM or for QEMU.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,33 +7,31 @@ use anyhow::{Context, ensure};
 
 use crate::loopback::Contents;
 
-/// Where the guest begins to write its memory.
+/// The lowest address that the guest writes.
 const FROM_BYTES: u64 = 32 << 20;
-/// RAM is in one piece below this, in either machine.
+/// RAM is contiguous below this address on both hypervisors.
 const END_MAX_BYTES: u64 = 3 << 30;
-/// What is left at the end of the memory: QEMU's firmware has tables there.
+/// Reserved at the end of memory for the tables of QEMU's firmware.
 const SPARE_BYTES: u64 = 1 << 20;
 const PAGE_BYTES: u64 = 4096;
 
-/// Who starts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Under {
-    /// As a kernel.
+    /// Loads the guest as a kernel.
     Baton,
-    /// As a boot sector.
+    /// Loads the guest as a boot sector.
     Qemu,
 }
 
-/// What it does.
+/// A guest that fills its memory and keeps rewriting part of it.
 #[derive(Clone, Copy, Debug)]
 pub struct Writer {
-    /// Memory of its machine, MiB.
     pub memory_mib: u64,
-    /// What it fills that with; nothing: it stays zero.
+    /// `None` leaves the memory zeroed.
     pub contents: Option<Contents>,
-    /// How fast it writes on, MiB/s; 0: it rests.
+    /// 0 makes the guest idle after filling its memory.
     pub dirty_mib_s: u64,
-    /// Where: so much of its memory, MiB.
+    /// The part of memory that is rewritten.
     pub working_set_mib: u64,
 }
 
@@ -45,10 +43,7 @@ impl Writer {
         ((self.memory_mib << 20) - SPARE_BYTES).min(END_MAX_BYTES)
     }
 
-    /// Builds it; answers its file.
-    ///
-    /// # Errors
-    /// Without a compiler, or a KVM that says how fast its clock runs.
+    /// Builds the guest and returns its path. Needs a C compiler, and KVM to calibrate a nonzero dirty rate.
     pub fn build(&self, folder: &Path, under: Under) -> anyhow::Result<PathBuf> {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("guests/writer/writer.S");
         let (object, program) = match under {

@@ -99,25 +99,29 @@ fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
         "isolation" => vec![
             all("cluster::isolation", 24),
             some("cluster::balance", &["dry_run", "without_failback"], 16),
-            some("cluster::balance", &["room_there_is", "automatic_mode"], 16),
+            some(
+                "cluster::balance",
+                &["respects_capacity", "automatic_mode"],
+                16,
+            ),
         ],
         "field" => vec![
             some("field", &["guests::"], 25),
             some(
                 "field",
                 &[
-                    "one_of_three",
-                    "nothing_is_left_but",
-                    "no_backup_knows",
-                    "machines_of_a_cluster",
+                    "sole_survivor_runs",
+                    "restored_cluster_runs",
+                    "scan_recovers",
+                    "successor_runs",
                 ],
                 26,
             ),
             some(
                 "field",
                 &[
-                    "stands_still",
-                    "storage_is_away",
+                    "hung_storage",
+                    "deletion_outlasts",
                     "power_cut",
                     "full_volume",
                 ],
@@ -132,13 +136,13 @@ fn part(name: &str) -> anyhow::Result<Vec<Trial>> {
             ),
             some(
                 "cluster::bad_input",
-                &["garbage_on", "cannot_be_are_refused"],
+                &["garbage_on", "bad_input::invalid_"],
                 12,
             ),
             some("cluster::bad_volumes", &["loses_nothing"], 8),
             some(
                 "cluster::observability",
-                &["one_trace", "collector", "served_and_move"],
+                &["one_trace", "collector", "metrics_reflect"],
                 16,
             ),
         ],

@@ -55,7 +55,7 @@ struct Args {
     programs: PathBuf,
 }
 
-/// Where backups go.
+/// A backup destination.
 #[derive(Clone, Copy, PartialEq)]
 enum Target {
     Volume,

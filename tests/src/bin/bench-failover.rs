@@ -1,4 +1,4 @@
-//! From the kill of a node (daemon, broker, monitors) to its machine running elsewhere.
+//! Measures the time from killing all of a node's processes until its VM runs elsewhere.
 
 use std::time::Instant;
 
@@ -31,7 +31,7 @@ async fn main() -> anyhow::Result<()> {
         ..Setup::default()
     })
     .await?;
-    // A node that this bench kills again and again is not to be quarantined.
+    // Repeated kills must not quarantine a node.
     let mut api = cluster.api().await?;
     let request = proto::admin::SettingsSetRequest {
         change: Some(clusterctl::client::change(None, "bench")),
@@ -70,7 +70,7 @@ async fn kill_once(cluster: &mut TestCluster, leader_dies: bool) -> anyhow::Resu
             .find(|name| *name != leader)
             .unwrap_or_default()
     };
-    // A node that has just come back may still show where the machine was before.
+    // A restarted node may still report the VM's previous owner.
     cluster
         .wait("the machine on the node to kill", async || {
             if cluster.vm("vm-a").await?.node == victim {
@@ -84,7 +84,7 @@ async fn kill_once(cluster: &mut TestCluster, leader_dies: bool) -> anyhow::Resu
     let at = cluster.local.index_of(&victim)?;
     let killed = Instant::now();
     cluster.local.kill_node(at);
-    // Nobody is left who could promise more.
+    // The monitor is dead, so this number is final.
     let promised = cluster.witness("vm-a")?;
     cluster
         .wait("a restart elsewhere", async || {

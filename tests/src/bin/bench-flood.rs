@@ -1,4 +1,4 @@
-//! What a flood of strangers costs the cluster's own work: commits and heartbeats with and without it, in one run.
+//! Measures commit and heartbeat latency with and without a flood of unauthenticated connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,14 +14,13 @@ use tokio::net::TcpStream;
 
 /// Half-open connections kept at a time.
 const HALF_OPEN: usize = 1_000;
-/// The pause between two of a stranger's tries.
+/// The pause between two connection attempts.
 const PAUSE: Duration = Duration::from_millis(2);
-/// The pause between two commits: this measures how long one takes, not how many fit.
+/// The pause between two commits, because this measures latency and not throughput.
 const BREATH: Duration = Duration::from_millis(10);
 
-/// How often nodes renew their leases here, ms: so that a run has enough of them for a p99.
+/// Short, so that a run has enough lease renewals for a p99.
 const HEARTBEAT_MS: u32 = 100;
-/// How long a renewal takes, as every node counts it.
 const RENEWALS: &str = "clusterd_lease_renew_duration_seconds";
 
 #[derive(Parser)]
@@ -97,7 +96,7 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What the cluster's own work took.
+/// The measurements under one condition.
 #[derive(Default)]
 struct Work {
     commits_ms: Vec<f64>,
@@ -140,7 +139,7 @@ impl Work {
     }
 }
 
-/// The renewals of all nodes until now.
+/// Sums the lease renewal histograms of all nodes.
 async fn renewals(cluster: &TestCluster) -> anyhow::Result<Buckets> {
     let mut all = Buckets::new();
     for node in &cluster.local.nodes {
@@ -150,7 +149,7 @@ async fn renewals(cluster: &TestCluster) -> anyhow::Result<Buckets> {
     Ok(all)
 }
 
-/// Strangers at every node's port: some say nothing, some say nonsense.
+/// Unauthenticated clients of every node, which stay silent or send garbage.
 struct Flood {
     stop: Arc<AtomicBool>,
 }
@@ -178,7 +177,7 @@ impl Flood {
                 while !stop.load(Ordering::Relaxed) {
                     if let Ok(mut stream) = TcpStream::connect(address).await {
                         tries.fetch_add(1, Ordering::Relaxed);
-                        // Whether anybody listens any more does not matter.
+                        // The node may have closed the connection.
                         let _ = stream.write_all(&[0x16; 2_048]).await;
                     }
                     tokio::time::sleep(PAUSE).await;

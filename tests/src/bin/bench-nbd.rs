@@ -1,8 +1,7 @@
-//! `cargo xtask bench nbd`: what NBD costs a disk, beside the same disk without it and beside `qemu-nbd`.
+//! `cargo xtask bench nbd`: compares Baton's NBD server with direct disk access and with `qemu-nbd`.
 //!
-//! The server is a process of its own, on a Unix socket, and all three use one file. They take turns, round by round, so
-//! that what else the machine does meets all. Reads begin with nothing of the file in the host's memory, and writes end
-//! with a flush, as when a disk is copied.
+//! Each server is a separate process on a Unix socket. All three use one file and alternate, so that background load
+//! affects them equally. As in a disk copy, reads begin with a cold page cache and writes end with a flush.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -28,10 +27,9 @@ const NAME: &str = "disk.raw";
 const FILE_BYTES: u64 = 512 << 20;
 const SMALL: u64 = 4 << 10;
 const LARGE: u64 = 1 << 20;
-/// Requests at once, as a bulk copy has them.
+/// The queue depth of a bulk copy.
 const DEPTH: usize = 32;
 
-/// A server that is slower to begin than this does not.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Parser)]
@@ -64,7 +62,7 @@ fn main() -> anyhow::Result<()> {
         .build()?;
     match args.serve.clone() {
         Some(folder) => runtime.block_on(serve(&folder)),
-        // On its own threads, as a monitor's tasks are.
+        // Run on the worker threads, like a monitor's tasks.
         None => runtime.block_on(runtime.spawn(async move { measure(&args).await }))?,
     }
 }
@@ -104,7 +102,6 @@ async fn connect(command: &mut Command, socket: &Path) -> anyhow::Result<(Proces
     Ok((server, disk.context("the server does not begin")??))
 }
 
-/// One of the ways to the file.
 enum Way {
     Direct(Arc<dyn Disk>),
     Nbd(NbdDisk),
@@ -129,14 +126,14 @@ impl Way {
         Ok(())
     }
 
-    /// So many requests, [`DEPTH`] at once; how many a second.
+    /// Issues `count` requests at [`DEPTH`], and returns requests per second.
     async fn rate(&self, file: &File, kind: Kind, count: u64) -> anyhow::Result<f64> {
         file.sync_all()?;
         posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
         let data = Bytes::from(vec![7; kind.bytes as usize]);
         let write = kind.writes.then_some(&data);
         let blocks = FILE_BYTES / kind.bytes;
-        // A prime apart: all blocks come, and no two neighbours.
+        // A prime stride visits every block, and never two neighbors in a row.
         let step = if kind.bytes == SMALL { 7919 } else { 1 };
         let request = |number: u64| self.go(write, number * step % blocks * kind.bytes, kind.bytes);
         let begun = Instant::now();
@@ -227,7 +224,7 @@ async fn measure(args: &Args) -> anyhow::Result<()> {
                 _ => args.requests,
             };
             for turn in 0..ways.len() {
-                // Whoever goes first in one round does not in the next.
+                // Rotate the order in each round.
                 let way = (turn + round) % ways.len();
                 rates[way][number].push(ways[way].1.rate(&file, kind, count).await?);
             }

@@ -1,4 +1,4 @@
-//! `cargo xtask bench network`: how long a TCP peer of a Linux guest is left without an answer by a live migration.
+//! `cargo xtask bench network`: measures how long a live migration interrupts a TCP connection to a Linux guest.
 //!
 //! Needs root: the cluster runs in a network namespace of its own, with a bridge for each node.
 
@@ -13,7 +13,7 @@ use tests::lab::{self, EchoPeer};
 use tests::linux::{LinuxGuest, Terminal};
 
 const VM: &str = "linux-1";
-/// How long the peer is watched without a migration, for comparison.
+/// The duration of the baseline without a migration.
 const QUIET: Duration = Duration::from_secs(10);
 
 #[derive(Parser)]
@@ -29,7 +29,7 @@ struct Args {
 fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     let guest = LinuxGuest::find()?;
-    // Before any other thread is started: threads and processes inherit their starter's network.
+    // Must precede the runtime, because threads inherit their creator's network namespace.
     lab::enter()?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

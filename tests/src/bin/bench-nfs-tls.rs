@@ -1,8 +1,7 @@
-//! `cargo xtask bench nfs-tls`: what TLS costs the data path of a disk, and what another node on the way does, against the
-//! embedded NFS server.
+//! `cargo xtask bench nfs-tls`: measures the cost of TLS and of redirected I/O with the embedded NFS server.
 //!
-//! Client, server and the broker that relays are processes on this machine, over loopback. The ways take turns, round by
-//! round, against the same server and the same file, so that what else the machine does meets all.
+//! The client, server and relaying broker communicate over loopback. The paths alternate on the same file, so that
+//! background load affects them equally.
 
 use std::path::Path;
 use std::process::Command;
@@ -30,7 +29,7 @@ const TOKEN: Token = Token(1);
 const FILE_BYTES: u64 = 64 << 20;
 const BLOCK: usize = 4096;
 const PIECE: usize = 1 << 20;
-/// 1 MiB calls in flight in the sequential runs: enough that the wire never rests.
+/// The queue depth of the sequential runs, which keeps the link busy.
 const PIECES_IN_FLIGHT: usize = 8;
 const DEPTHS: [usize; 3] = [1, 8, 32];
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -60,16 +59,15 @@ fn main() -> anyhow::Result<()> {
         .worker_threads(2)
         .enable_all()
         .build()?;
-    // On its own threads, as a monitor's tasks are.
+    // Run on the worker threads, like a monitor's tasks.
     runtime.block_on(runtime.spawn(async move { measure(&args).await }))?
 }
 
-/// How a client gets to the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
     Plain,
     Tls,
-    /// In clear, through another node: what is between the two nodes is under TLS.
+    /// TLS to another node, and plaintext from there to the server.
     Redirected,
 }
 
@@ -82,7 +80,7 @@ struct Server {
     relay: Relay,
 }
 
-/// `storage-broker serve`, which lets this program through to the server.
+/// Starts a broker that relays to the server.
 async fn relay(folder: &Path, url: &str) -> anyhow::Result<(Process, Relay)> {
     let socket = folder.join("broker.sock");
     let broker = Command::new(program("storage-broker")?)
@@ -142,7 +140,7 @@ impl Server {
     }
 }
 
-/// The rounds' values of one measurement, by way.
+/// One measurement's samples, by path.
 #[derive(Default)]
 struct Values([Vec<f64>; WAYS.len()]);
 
@@ -176,7 +174,7 @@ async fn measure(args: &Args) -> anyhow::Result<()> {
     let mut reads = Values::default();
     let (mut sequential_writes, mut sequential_reads) = (Values::default(), Values::default());
     for round in 0..args.rounds {
-        // Whoever goes first in one round does not in the next.
+        // Rotate the order in each round.
         let mut order = WAYS;
         order.rotate_left(round % WAYS.len());
         for way in order {
@@ -213,7 +211,7 @@ async fn measure(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A disk under a token, written once to its end.
+/// Creates a fully written disk file under a fencing token.
 async fn prepare(client: &NfsClient) -> anyhow::Result<FileHandle> {
     let attributes = SetAttributes {
         mode: Some(DISK_MODE),
@@ -230,7 +228,7 @@ async fn prepare(client: &NfsClient) -> anyhow::Result<FileHandle> {
     Ok(file)
 }
 
-/// Random 4 KiB WRITEs, FILE_SYNC, or READs, that many at once: a second.
+/// Returns the IOPS of random 4 KiB reads or FILE_SYNC writes.
 async fn small(
     client: &NfsClient,
     file: &FileHandle,
@@ -259,7 +257,7 @@ async fn small(
     Ok(count as f64 / took.as_secs_f64())
 }
 
-/// 1 MiB WRITEs (UNSTABLE: the wire, not the disk) or READs in a row: MB/s.
+/// Returns the MB/s of sequential 1 MiB reads or writes. Writes are UNSTABLE, to measure the link and not the disk.
 async fn sequential(
     client: &NfsClient,
     file: &FileHandle,

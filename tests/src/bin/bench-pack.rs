@@ -1,8 +1,7 @@
-//! `cargo xtask bench pack`: what packing gives the memory stream, on a quick link and on slow ones.
+//! `cargo xtask bench pack`: measures the benefit of compressing the migration stream on fast and slow links.
 //!
-//! The engine moves the same memory over the same loopback sockets, under TLS, in turns as it is and packed where the engine
-//! finds that quicker. A slow link is a cap on bandwidth here, which the engine cannot tell from one. Both sides run here, so a
-//! host's cores share what two hosts would do apart.
+//! Runs with and without adaptive compression alternate over loopback TLS. A bandwidth cap simulates a slow link, which
+//! looks the same to the engine. Source and destination share this host's cores.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +29,7 @@ struct Args {
     runs: u32,
 }
 
-/// A link: its name, and bytes a second, 0 for as quick as can be.
+/// Each link's name and bytes per second; 0 is unlimited.
 const LINKS: [(&str, u64); 3] = [
     ("loopback", 0),
     ("10_gbit", 1_180_000_000),

@@ -1,8 +1,7 @@
-//! `cargo xtask bench tls`: what sealing costs the memory stream, and how fast this processor could seal at best.
+//! `cargo xtask bench tls`: measures the cost of TLS for the migration stream, and the CPU's raw encryption speed.
 //!
-//! The same engine moves the same memory over the same loopback sockets, in turns without TLS (which no monitor
-//! can do) and with it. Both sides run here, so a host's cores share what two hosts would do apart: the processor
-//! time of a GiB says more than the rate.
+//! Runs with and without TLS alternate over loopback; real monitors always use TLS. Source and destination share this
+//! host's cores, so CPU time per GiB is more meaningful than the rate.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +18,7 @@ use vmm::clock::process_cpu_ns;
 
 /// Plaintext of a full TLS record (RFC 8446, section 5.1).
 const RECORD_BYTES: usize = 16 << 10;
-/// How long one thread seals with each algorithm.
+/// The duration of each cipher's measurement.
 const SEALING: Duration = Duration::from_millis(300);
 
 #[derive(Parser)]
@@ -90,7 +89,7 @@ async fn measure(args: &Args, result: &mut figures::Result) -> anyhow::Result<()
             let begun_ns = process_cpu_ns();
             let options = SendOptions {
                 channels: args.channels,
-                // As it is: packed there would be less to seal.
+                // Compression would leave less to encrypt.
                 capabilities: Capabilities::NONE,
                 ..SendOptions::default()
             };
@@ -124,7 +123,7 @@ async fn measure(args: &Args, result: &mut figures::Result) -> anyhow::Result<()
     Ok(())
 }
 
-/// The engine without TLS beside a copy that looks at nothing, in turns, into memory that is there already.
+/// Compares the engine without TLS with an unchecked copy, both into resident memory.
 async fn beside_a_bare_copy(args: &Args, result: &mut figures::Result) -> anyhow::Result<()> {
     let mib = usize::try_from(args.mib / 2 * 2)?;
     let gib = mib as f64 / 1024.0;
@@ -157,7 +156,7 @@ async fn beside_a_bare_copy(args: &Args, result: &mut figures::Result) -> anyhow
     Ok(())
 }
 
-/// GiB a second that one thread seals, in records, in its cache: what no TLS here can beat.
+/// Returns the GiB/s at which one thread encrypts cached records, an upper bound for TLS.
 fn seal(algorithm: &'static Algorithm) -> anyhow::Result<f64> {
     let failed = |_| anyhow!("sealing failed");
     let key = UnboundKey::new(algorithm, &vec![7; algorithm.key_len()]).map_err(failed)?;
@@ -169,7 +168,7 @@ fn seal(algorithm: &'static Algorithm) -> anyhow::Result<f64> {
             let mut nonce = [0; NONCE_LEN];
             nonce[4..].copy_from_slice(&records.to_be_bytes());
             let nonce = Nonce::assume_unique_for_key(nonce);
-            // The tag goes nowhere here.
+            // The tag is unused.
             let _ = key
                 .seal_in_place_separate_tag(nonce, Aad::empty(), &mut record)
                 .map_err(failed)?;

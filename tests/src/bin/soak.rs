@@ -1,6 +1,6 @@
-//! Migrates and fails over again and again, and lets the guests check themselves.
+//! Repeats migrations and failovers with self-checking guests.
 //!
-//! Succeeds only if every guest's own checks stood from beginning to end and no flushed block was lost.
+//! Fails if a guest reports an error or loses a flushed block.
 
 use std::time::Instant;
 
@@ -23,7 +23,7 @@ struct Args {
     default_timing: bool,
 }
 
-/// The machines: one dirties much, one writes much.
+/// Each VM's name, memory (MiB), working set (MiB) and dirty rate (MiB/s).
 const MACHINES: [(&str, u64, u32, u32); 2] = [("vm-a", 256, 128, 60), ("vm-b", 128, 32, 10)];
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
@@ -97,7 +97,7 @@ async fn soak(cluster: &mut TestCluster, args: &Args) -> anyhow::Result<String> 
                 guest.disk_checks
             );
         }
-        // Spread the deaths evenly.
+        // Spread the failovers evenly.
         let due =
             u64::from(number + 1) * u64::from(args.failovers) / u64::from(args.migrations.max(1));
         while failovers < due {

@@ -1,6 +1,5 @@
-//! Decides whether anything was lost: from every node's journal of events, every guest's report, what the
-//! guests' witnesses wrote down, the storage server's own view of the disks, when which monitor's guest executed, and
-//! what no log may say.
+//! Checks a chaos run's invariants, using every node's events, the guests' reports and witness files, the disks on the
+//! storage server, the monitors' execution intervals, and the process logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -23,23 +22,22 @@ use super::logs::Logs;
 use super::qemu_guest;
 use crate::counter::Counted;
 
-/// Blocks of a disk that the guest writes, if the disk has as many.
+/// The guest writes at most this many blocks of a disk.
 const BLOCKS_MAX: u64 = vmm::builtin::guest::DISK_BLOCKS;
 const BLOCK_BYTES: usize = PAGE_WORDS * 8;
 
-/// What is known so far.
+/// State that carries over between checks.
 #[derive(Default)]
 pub struct Checker {
     /// Every event, by log index and sequence.
     events: BTreeMap<(u64, u32), EventView>,
-    /// Migrations that have begun, and those that ended, with how.
+    /// Started migrations. `ended` maps the finished ones to their final event type.
     begun: BTreeSet<String>,
     ended: BTreeMap<String, String>,
-    /// The newest token seen of each machine.
+    /// The newest fencing token of each VM.
     tokens: BTreeMap<String, u32>,
     /// Disks read from the server's side.
     pub disks_read: u64,
-    /// When guests executed.
     pub copies: Copies,
     logs: Logs,
     /// The QEMU guest's disk at the last check.
@@ -47,7 +45,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// How often each kind of event was seen.
+    /// Counts the events by type.
     pub fn kinds(&self) -> BTreeMap<String, u64> {
         let mut kinds = BTreeMap::new();
         for event in self.events.values() {
@@ -56,10 +54,7 @@ impl Checker {
         kinds
     }
 
-    /// Checks a cluster that is calm: every node is up, every machine runs or is stopped, nothing is moving.
-    ///
-    /// # Errors
-    /// With the violation.
+    /// Checks a settled cluster: all nodes are up, every VM is running or stopped, and no migration is active.
     pub async fn check(&mut self, world: &World, vms: &[VmView]) -> anyhow::Result<()> {
         self.copies.look(
             &world.cluster.local.nodes,
@@ -99,7 +94,7 @@ impl Checker {
         self.check_journals(world).await
     }
 
-    /// No boot found less than had been flushed before it, whoever told of it late.
+    /// Checks that no boot found less than was flushed before it, even if the flush was recorded late.
     fn check_witness(&self, path: &Path) -> anyhow::Result<()> {
         if !path.exists() {
             return Ok(());
@@ -112,7 +107,7 @@ impl Checker {
         for event in events {
             match event {
                 WitnessEvent::Found { number, life } => boots.push((number, life)),
-                // A monitor that stood still tells late of a flush that was whole before its successor booted.
+                // A suspended monitor may record a completed flush after its successor has booted.
                 WitnessEvent::Flushed { number, life } => {
                     let later = boots.iter().find(|boot| boot.1 > life && boot.0 < number);
                     if let Some((found, successor)) = later {
@@ -127,7 +122,7 @@ impl Checker {
         Ok(())
     }
 
-    /// Every node tells the same events, and each migration ends once.
+    /// Checks that all nodes report the same events, and that each migration ends once.
     async fn check_journals(&mut self, world: &World) -> anyhow::Result<()> {
         let after = self.events.keys().next_back().copied().unwrap_or_default();
         let first = events_after(world, 0, after).await?;
@@ -183,10 +178,7 @@ impl Checker {
         Ok(())
     }
 
-    /// Reads the disks of stopped machines as the storage server has them: what was flushed is there.
-    ///
-    /// # Errors
-    /// With the violation.
+    /// Checks on the storage server that the stopped VMs' disks hold every flushed block.
     pub async fn check_disks(&mut self, world: &World, vms: &[VmView]) -> anyhow::Result<()> {
         for vm in vms.iter().filter(|vm| vm.name != qemu_guest::NAME) {
             for disk in &vm.disks {
@@ -204,9 +196,6 @@ impl Checker {
 }
 
 /// Checks a disk of the self-checking guest: every slot holds the number that was last flushed to it, or a later one.
-///
-/// # Errors
-/// Names the first that does not.
 pub fn check_blocks(content: &[u8], vm: u64, flushed: u64) -> anyhow::Result<()> {
     let blocks = (content.len() / BLOCK_BYTES) as u64;
     let blocks = blocks.min(BLOCKS_MAX);
@@ -220,8 +209,8 @@ pub fn check_blocks(content: &[u8], vm: u64, flushed: u64) -> anyhow::Result<()>
         }
         match read_block(&words, vm) {
             BlockContents::Whole { number: found, .. } if found >= number => {}
-            // Written over when its machine was stopped by force or its host died: nothing was promised of
-            // the number that was being written, and the one before is gone with it.
+            // A forced stop or a host failure tore this write. The new block was never flushed, and it replaced the old
+            // one.
             BlockContents::Damaged(found) if found > flushed => {}
             other => {
                 let message =
@@ -233,10 +222,7 @@ pub fn check_blocks(content: &[u8], vm: u64, flushed: u64) -> anyhow::Result<()>
     Ok(())
 }
 
-/// The highest number of a machine's blocks in a disk's content.
-///
-/// # Errors
-/// When the content is no whole number of blocks.
+/// Returns the highest block number that the VM wrote to the disk.
 pub fn newest_block(content: &[u8], vm: u64) -> anyhow::Result<u64> {
     let mut newest = 0;
     for block in content.chunks_exact(BLOCK_BYTES) {
@@ -270,7 +256,7 @@ async fn events_after(
     Ok(events)
 }
 
-/// A file's group, as the storage server tells it to a stranger who asks.
+/// Reads a disk file's group ID, which encodes its fencing token, with an independent NFS client.
 async fn group_of(world: &World, disk: &LeaseView) -> anyhow::Result<u32> {
     let path = &disk.path;
     let mount_point = world.server.mount_point(&world.cluster.local, &disk.volume);

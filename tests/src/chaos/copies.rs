@@ -1,10 +1,13 @@
-//! Whether one copy of each machine executes at a time, and how late freezes come: from what every monitor wrote
-//! down of its guest (see [`vmm::run_log`]) and what the harness did to it meanwhile.
+//! Checks that two copies of a VM never execute at once, and measures how late guests freeze after their lease
+//! deadline.
+//!
+//! Each monitor records when its vCPUs ran (see [`vmm::run_log`]). The checker subtracts the periods in which the
+//! harness had suspended or killed that monitor.
 //!
 //! ```text
-//!   spell       ├───────────────────────┤      as the monitor wrote it down
-//!   stopped              ├────────────┤        SIGSTOP to SIGCONT, as the harness wrote it down
-//!   executed    ├────────┤                     KVM_RUN answers a stop with EINTR: it was the last entry
+//!   interval    ├───────────────────────┤      recorded by the monitor
+//!   stopped              ├────────────┤        SIGSTOP to SIGCONT, recorded by the harness
+//!   executed    ├────────┤                     the stop made the last KVM_RUN return EINTR
 //!   deadline          ↑
 //!   late              ├──┤
 //! ```
@@ -19,16 +22,16 @@ use nix::unistd::Pid;
 use vmm::clock;
 use vmm::run_log::{self, RunInterval};
 
-/// What the harness did, by the run log of the monitor that it was done to; times are CLOCK_MONOTONIC.
+/// The faults that the harness injected, keyed by each monitor's run log. Times are CLOCK_MONOTONIC.
 #[derive(Debug, Default)]
 pub struct Ledger {
     kills: BTreeMap<PathBuf, u64>,
     stops: BTreeMap<PathBuf, Vec<(u64, u64)>>,
-    /// For each node when its boot clock stepped, and how far it is ahead from then on.
+    /// For each node, the time of each boot clock step and the total offset after it.
     steps: BTreeMap<String, Vec<(u64, i64)>>,
 }
 
-/// The run log of the monitor that this process is, if it is one.
+/// Returns the path of a process's run log, or `None` if the process is not a monitor.
 pub fn run_log_of(pid: Pid) -> Option<PathBuf> {
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let mut arguments = line.split(|byte| *byte == 0);
@@ -38,7 +41,7 @@ pub fn run_log_of(pid: Pid) -> Option<PathBuf> {
 }
 
 impl Ledger {
-    /// These monitors have just been killed.
+    /// Call this just after SIGKILL.
     pub fn killed(&mut self, monitors: impl IntoIterator<Item = PathBuf>) {
         let now_ns = clock::monotonic_ns();
         for monitor in monitors {
@@ -46,13 +49,13 @@ impl Ledger {
         }
     }
 
-    /// That monitor has just been stopped.
+    /// Call this just after SIGSTOP.
     pub fn stopped(&mut self, monitor: PathBuf) {
         let stops = self.stops.entry(monitor).or_default();
         stops.push((clock::monotonic_ns(), u64::MAX));
     }
 
-    /// That monitor is about to go on.
+    /// Call this just before SIGCONT.
     pub fn goes_on(&mut self, monitor: &Path) {
         if let Some((_, until_ns)) = self
             .stops
@@ -63,29 +66,29 @@ impl Ledger {
         }
     }
 
-    /// A node's boot clock has just been put that far ahead.
+    /// Call this just after setting a node's boot clock offset.
     pub fn stepped(&mut self, node: &str, ahead_ns: i64) {
         let steps = self.steps.entry(node.to_owned()).or_default();
         steps.push((clock::monotonic_ns(), ahead_ns));
     }
 }
 
-/// What is known of one monitor.
+/// The faults that affected one monitor.
 #[derive(Clone, Debug, Default)]
 struct Monitor {
-    /// Its node and folder, for people.
+    /// The node and directory, for messages.
     who: String,
     vm: u64,
-    /// When its process ended: known where the harness killed it.
+    /// Set only if the harness killed the process.
     killed_ns: Option<u64>,
-    /// Whether its process is there no more.
+    /// Whether the process has exited.
     gone: bool,
     stops: Vec<(u64, u64)>,
-    /// How its clock went: see [`Ledger`].
+    /// The node's clock steps; see [`Ledger`].
     steps: Vec<(u64, i64)>,
 }
 
-/// A stretch of execution.
+/// A period in which a guest executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Stretch {
     vm: u64,
@@ -94,16 +97,13 @@ struct Stretch {
     who: String,
 }
 
-/// Two copies of one machine executed at once.
+/// Two copies of one VM executed at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Overlap {
-    /// Which machine.
     pub vm: u64,
-    /// For how long.
     pub length_ns: u64,
-    /// The copy that was there first.
+    /// The copy that started first.
     pub first: String,
-    /// The other.
     pub second: String,
 }
 
@@ -119,7 +119,7 @@ impl fmt::Display for Overlap {
 }
 
 impl Monitor {
-    /// The stretches in which a spell's guest executed, as seen at `now_ns`.
+    /// Returns the parts of a recorded interval in which the guest executed, up to `now_ns`.
     fn executed(&self, spell: &RunInterval, now_ns: u64) -> Vec<(u64, u64)> {
         let end_ns = if !spell.is_inside() {
             let stopped = |(from_ns, _): &&(u64, u64)| {
@@ -130,7 +130,7 @@ impl Monitor {
         } else {
             match self.killed_ns {
                 Some(killed_ns) => killed_ns.max(spell.entered_ns),
-                // It ended by itself, or its own node killed it: it executed this long at least.
+                // The exit time is unknown, so use the last time at which the guest certainly ran.
                 None if self.gone => spell.entered_ns,
                 None => now_ns,
             }
@@ -152,7 +152,8 @@ impl Monitor {
         pieces
     }
 
-    /// When its clock read `deadline_ns`, on CLOCK_MONOTONIC, which is `apart_ns` behind the kernel's CLOCK_BOOTTIME.
+    /// Returns the monotonic time at which the node's shifted clock reached `deadline_ns`. `apart_ns` is CLOCK_BOOTTIME
+    /// minus CLOCK_MONOTONIC.
     fn passed_at(&self, deadline_ns: u64, apart_ns: u64) -> u64 {
         let mut begins_ns = 0;
         let mut ahead_ns = 0_i64;
@@ -166,7 +167,7 @@ impl Monitor {
         unshifted(deadline_ns, ahead_ns, apart_ns).max(begins_ns)
     }
 
-    /// How long a spell went on after its deadline; `None` if it did not end for it.
+    /// Returns how long the guest executed past its deadline, or `None` if the deadline did not affect this interval.
     fn late_ns(&self, spell: &RunInterval, now_ns: u64, apart_ns: u64) -> Option<u64> {
         if spell.deadline_ns == u64::MAX {
             return None;
@@ -184,7 +185,7 @@ fn unshifted(deadline_ns: u64, ahead_ns: i64, apart_ns: u64) -> u64 {
         .saturating_sub(apart_ns)
 }
 
-/// Every overlap of two copies, the longest first. Stretches that touch do not overlap.
+/// Returns every overlap of two copies, longest first. Periods that only touch do not overlap.
 fn overlaps(mut stretches: Vec<Stretch>) -> Vec<Overlap> {
     stretches.sort_by_key(|stretch| (stretch.vm, stretch.from_ns));
     let mut found = Vec::new();
@@ -208,25 +209,22 @@ fn overlaps(mut stretches: Vec<Stretch>) -> Vec<Overlap> {
     found
 }
 
-/// What has been read so far.
+/// The progress of the check through the run logs.
 #[derive(Debug, Default)]
 pub struct Copies {
-    /// For each vCPU of each run log the first spell that was not complete.
+    /// The first interval that may still be open, by run log and vCPU.
     next: BTreeMap<(PathBuf, usize), u64>,
-    /// For each vCPU of each run log the first spell of whose lateness nothing is known.
+    /// The first interval whose lateness is not counted yet, by run log and vCPU.
     uncounted: BTreeMap<(PathBuf, usize), u64>,
-    /// The stretches of the last look: what is read then may overlap what is read now.
+    /// The previous check's periods, which may overlap new ones.
     before: Vec<Stretch>,
     late_ns: Vec<u64>,
     monitors: BTreeSet<PathBuf>,
 }
 
 impl Copies {
-    /// Reads what every monitor of these nodes has written since the last look.
-    ///
-    /// # Errors
-    /// With the longest overlap, or a freeze that came later than `margin_ms`; or when a run log cannot be read or has
-    /// lost what was not read.
+    /// Reads the new intervals of all monitors. Fails on an overlap, on a freeze that was at least `margin_ms` late, or
+    /// if unread intervals were overwritten.
     pub fn look(
         &mut self,
         nodes: &[Member],
@@ -310,17 +308,17 @@ impl Copies {
                 *uncounted = spell.number + 1;
             }
         }
-        // The last one may go on.
+        // The last interval may still be open.
         *next = spells.last().map_or(0, |spell| spell.number);
         Ok(())
     }
 
-    /// Monitors whose guests' execution was read.
+    /// Returns the number of monitors checked.
     pub fn monitors(&self) -> u64 {
         self.monitors.len() as u64
     }
 
-    /// Freezes by a deadline, and how late they came, ms: the 99th of a hundred, and the latest.
+    /// Returns the number of deadline freezes, and the p99 and maximum of their lateness.
     pub fn lateness_ms(&self) -> (u64, f64, f64) {
         let mut late_ns = self.late_ns.clone();
         late_ns.sort_unstable();
@@ -334,7 +332,7 @@ impl Copies {
     }
 }
 
-/// The run logs of a node's monitors, of those that ended too.
+/// Lists the run logs of a node's monitors, including exited ones.
 fn run_logs(node: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let folder = node.join("vms");
     let mut found = Vec::new();
@@ -385,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn two_copies_at_once_are_found_with_who_and_for_how_long() {
+    fn overlap_names_both_copies() {
         let found = overlaps(vec![
             stretch("n2 b", 15, 40),
             stretch("n1 a", 10, 20),
@@ -412,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_stretch_is_held_against_every_later_one() {
+    fn long_period_overlaps_all_later_ones() {
         let found = overlaps(vec![
             stretch("n1 a", 0, 100),
             stretch("n2 b", 10, 20),
@@ -423,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn stretches_that_touch_and_one_monitors_own_vcpus_are_no_overlap() {
+    fn adjacent_periods_and_own_vcpus_do_not_overlap() {
         let found = overlaps(vec![
             stretch("n1 a", 0, 10),
             stretch("n1 a", 5, 20),
@@ -433,21 +431,21 @@ mod tests {
     }
 
     #[test]
-    fn what_a_process_stood_stopped_for_it_did_not_execute() {
-        // It went on within the same spell.
+    fn suspended_time_is_not_execution() {
+        // The monitor resumed within the same interval.
         let monitor = stopped(&[(20, 60)]);
         let on = spell(10, 80, 90, 100);
         assert_eq!(
             monitor.executed(&on, 0),
             [(10 * MS, 20 * MS), (60 * MS, 90 * MS)]
         );
-        // The stop was what ended the last entry, which returned only after it.
+        // The stop interrupted the last KVM_RUN, which returned only after the resumption.
         let over = RunInterval {
             interrupted: true,
             ..spell(10, 15, 65, 30)
         };
         assert_eq!(monitor.executed(&over, 0), [(10 * MS, 20 * MS)]);
-        // It has not been let go on.
+        // The monitor is still suspended.
         let still = stopped(&[(20, u64::MAX)]);
         assert_eq!(
             still.executed(&spell(10, 15, 0, 30), 500 * MS),
@@ -456,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_monitor_executed_until_its_kill_and_another_until_it_was_seen_last() {
+    fn open_interval_ends_with_its_monitor() {
         let inside = spell(10, 30, 20, 100);
         let killed = Monitor {
             killed_ns: Some(50 * MS),
@@ -474,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn a_freeze_is_as_late_as_the_guest_executed_past_its_deadline() {
+    fn lateness_is_execution_past_the_deadline() {
         let late = |monitor: &Monitor, spell: &RunInterval| monitor.late_ns(spell, 0, 0);
         let monitor = Monitor::default();
         assert_eq!(late(&monitor, &spell(10, 20, 30, 40)), None);
@@ -484,13 +482,13 @@ mod tests {
             ..spell(10, 20, 30, 40)
         };
         assert_eq!(late(&monitor, &stood), Some(0), "a freeze in time");
-        // Stopped across its deadline, it was late by nothing if the stop ended its last entry.
+        // A stop that interrupts the last KVM_RUN before the deadline causes no lateness.
         let interrupted = RunInterval {
             interrupted: true,
             ..spell(10, 20, 95, 40)
         };
         assert_eq!(late(&stopped(&[(30, 90)]), &interrupted), None);
-        // One that entered again after the stop was.
+        // Entering the guest again after the stop is late.
         assert_eq!(
             late(&stopped(&[(30, 90)]), &spell(10, 92, 95, 40)),
             Some(5 * MS)
@@ -504,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_passes_by_the_nodes_own_clock_and_its_steps() {
+    fn deadline_follows_clock_steps() {
         let monitor = Monitor {
             steps: vec![(100 * MS, 50 * MS as i64), (300 * MS, 400 * MS as i64)],
             ..Monitor::default()

@@ -1,4 +1,4 @@
-//! What goes wrong, when, and how it is mended.
+//! Chooses, injects and heals the faults of a chaos run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,61 +13,56 @@ use rand::seq::IndexedRandom;
 use super::World;
 use super::copies::run_log_of;
 
-/// Which processes of a host.
+/// The processes of a node that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// The node daemon.
     Daemon,
     /// One monitor.
     Monitor,
-    /// The storage daemon.
     Broker,
-    /// All of them.
     All,
 }
 
 /// A fault, by node number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// SIGKILL; what the node does not start again by itself is started when the fault is healed.
+    /// SIGKILL. Healing restarts the processes that the node does not restart itself.
     Kill(usize, Part),
     /// SIGSTOP, and SIGCONT when it is healed.
     Stop(usize, Part),
-    /// The first loses what the second sends; with `true` both lose everything.
+    /// Drops packets from the second node to the first; with `true`, in both directions.
     Cut(usize, usize, bool),
-    /// A node loses every other node.
+    /// Cuts a node off from the other nodes.
     Isolate(usize),
-    /// A node and the storage server lose each other.
+    /// Cuts a node off from the storage server.
     CutStorage(usize),
-    /// A node's link takes so many Mbit/s.
+    /// Limits a node's outgoing bandwidth, in Mbit/s.
     Slow(usize, u32),
-    /// The storage server dies.
+    /// Kills the storage server.
     KillServer,
-    /// The storage server stands still.
+    /// Suspends the storage server.
     StopServer,
     /// A node's clocks step: boot time by ms, wall time by s.
     Clock(usize, i64, i64),
 }
 
-/// How far a boot clock may step: less than the margin between freezing and being declared lost.
+/// Boot clock steps stay below the margin between a freeze and the node's loss.
 const BOOT_STEP_MS: std::ops::RangeInclusive<i64> = 50..=400;
-/// How far a wall clock may step, seconds.
 const WALL_STEP_S: std::ops::RangeInclusive<i64> = -86_400..=86_400;
 
-/// A fault that has been put in and not been healed.
+/// An injected fault that is not healed yet.
 pub struct Active {
-    /// Which.
     pub fault: Fault,
-    /// The name of its firewall table.
+    /// The name of the fault's nftables table.
     table: String,
-    /// What was stopped.
+    /// The suspended processes.
     stopped: Vec<Pid>,
-    /// When it is healed.
+    /// The time at which to heal the fault.
     pub until: tokio::time::Instant,
 }
 
 impl Fault {
-    /// Draws one, and how long it lasts.
+    /// Chooses a random fault and its duration.
     pub fn draw(rng: &mut StdRng, nodes: usize) -> (Fault, Duration) {
         let node = rng.random_range(0..nodes);
         let other = (node + rng.random_range(1..nodes)) % nodes;
@@ -112,7 +107,7 @@ impl Fault {
         }
     }
 
-    /// Whether this one cannot be put in while that one is.
+    /// Whether the two faults cannot be active together.
     fn collides(&self, other: &Fault) -> bool {
         let node = |fault: &Fault| match fault {
             Fault::Kill(node, _) | Fault::Stop(node, _) => Some(*node),
@@ -129,7 +124,7 @@ impl Fault {
     }
 }
 
-/// The faults that are in.
+/// The active faults.
 #[derive(Default)]
 pub struct Faults {
     active: Vec<Active>,
@@ -139,20 +134,16 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// When the next one is to be healed.
+    /// Returns the time at which the next fault must be healed.
     pub fn next_end(&self) -> Option<tokio::time::Instant> {
         self.active.iter().map(|active| active.until).min()
     }
 
-    /// How many are in.
     pub fn active(&self) -> usize {
         self.active.len()
     }
 
-    /// Puts one in, unless it collides with one that is in.
-    ///
-    /// # Errors
-    /// When a tool refuses.
+    /// Injects a fault, unless it conflicts with an active one.
     pub fn put_in(
         &mut self,
         world: &mut World,
@@ -189,7 +180,7 @@ impl Faults {
             Fault::Kill(node, part) => {
                 for pid in world.processes(*node, *part, rng) {
                     let monitor = run_log_of(pid);
-                    // It may have ended already.
+                    // The process may have exited already.
                     let _ = kill(pid, Signal::SIGKILL);
                     world.ledger.killed(monitor);
                 }
@@ -223,7 +214,7 @@ impl Faults {
             }
         }
         for pid in &stopped {
-            // It may have ended already.
+            // The process may have exited already.
             let _ = kill(*pid, Signal::SIGSTOP);
             if let Some(monitor) = run_log_of(*pid) {
                 world.ledger.stopped(monitor);
@@ -238,10 +229,7 @@ impl Faults {
         Ok(())
     }
 
-    /// Heals those whose time is over, or all.
-    ///
-    /// # Errors
-    /// When a tool refuses, or a process does not start again.
+    /// Heals the expired faults, or all faults.
     pub fn heal(&mut self, world: &mut World, all: bool) -> anyhow::Result<()> {
         let now = tokio::time::Instant::now();
         let due = self
@@ -264,7 +252,7 @@ impl Faults {
                         if let Some(monitor) = run_log_of(*pid) {
                             world.ledger.goes_on(&monitor);
                         }
-                        // It may have been killed meanwhile.
+                        // The process may have exited already.
                         let _ = kill(*pid, Signal::SIGCONT);
                     }
                 }

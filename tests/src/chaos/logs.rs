@@ -1,5 +1,5 @@
-//! What no process of the cluster may say in its log: that it panicked, or that a guest found something wrong. A guest's
-//! own count of errors begins anew with each boot; its monitor's log stays.
+//! Searches the cluster's logs for panics and failed guest checks. A reboot resets a guest's error count, but its
+//! monitor's log remains.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -8,30 +8,25 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 
-/// What is looked for, and who says it.
 const FORBIDDEN: [&str; 4] = [
-    // Every Rust program here.
     "panicked at",
-    // A monitor, of its guest's first failed check in this boot.
+    // A monitor logs the first failed check of each boot.
     "a check of the guest failed",
     "the guest's report record does not match its checksum",
     "cannot write the witness file",
 ];
 
-/// Logs lie at most so deep in the cluster's folder: `n1/vms/vm-1-t5/log`.
+/// The depth of the deepest log in the cluster's directory: `n1/vms/vm-1-t5/log`.
 const DEPTH_MAX: usize = 4;
 
-/// How far each log has been read.
+/// The read offset in each log.
 #[derive(Debug, Default)]
 pub struct Logs {
     read: BTreeMap<PathBuf, u64>,
 }
 
 impl Logs {
-    /// Reads on in every log below `folder`.
-    ///
-    /// # Errors
-    /// With the first line that says what none may say.
+    /// Checks the new lines of every log below `folder`.
     pub fn look(&mut self, folder: &Path) -> anyhow::Result<()> {
         let mut logs = Vec::new();
         find(folder, DEPTH_MAX, &mut logs)?;
@@ -46,7 +41,7 @@ impl Logs {
 fn find(folder: &Path, depth: usize, logs: &mut Vec<PathBuf>) -> anyhow::Result<()> {
     let entries = match std::fs::read_dir(folder) {
         Ok(entries) => entries,
-        // The folder of an ended monitor, removed meanwhile.
+        // An exited monitor's directory was removed.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error).with_context(|| folder.display().to_string()),
     };
@@ -66,7 +61,7 @@ fn find(folder: &Path, depth: usize, logs: &mut Vec<PathBuf>) -> anyhow::Result<
     Ok(())
 }
 
-/// Reads whole lines from `known` on, and moves it.
+/// Checks the complete lines after the offset `known`, and advances it.
 fn read_on(path: &Path, known: &mut u64) -> anyhow::Result<()> {
     let file = match File::open(path) {
         Ok(file) => file,
@@ -93,7 +88,7 @@ mod tests {
     use std::io::Write;
 
     #[test]
-    fn an_error_of_a_guest_is_found_though_it_was_rebooted_since_and_a_panic_wherever_it_was() {
+    fn errors_are_found_after_a_reboot() {
         for said in FORBIDDEN {
             let folder = tempfile::tempdir().unwrap();
             let monitor = folder.path().join("n1/vms/vm-1-t5");
@@ -102,7 +97,7 @@ mod tests {
             writeln!(log, "INFO ready").unwrap();
             let mut logs = Logs::default();
             logs.look(folder.path()).unwrap();
-            // A line that is being written is read when it is whole.
+            // A partial line is checked once it is complete.
             write!(log, "ERROR {said}").unwrap();
             logs.look(folder.path()).unwrap();
             writeln!(log, ": page 7\nINFO booted again").unwrap();
@@ -112,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn brokers_daemons_and_storage_servers_are_looked_at_and_disks_are_not() {
+    fn all_logs_but_no_disks_are_searched() {
         let folder = tempfile::tempdir().unwrap();
         for name in ["n1/broker.log", "n2/clusterd.log", "nfs/nfs.log"] {
             let path = folder.path().join(name);

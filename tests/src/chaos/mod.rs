@@ -1,11 +1,11 @@
-//! Faults on real processes: a cluster in network namespaces, guests that check themselves, administrators who
-//! work on, and a checker that decides.
+//! The chaos test: injects random faults into a real cluster in network namespaces, while simulated administrators keep
+//! working. Periods of faults (*storms*) alternate with checks of the healed cluster (*calms*).
 //!
 //! ```text
 //!  operators ──► clusterd n1…n5, monitors, brokers ──► storage server
 //!                   ▲ kill, stop, cut, slow, clock       ▲ kill, stop
 //!                 faults (from the seed)
-//!  calm: everything healed ─► every machine runs ─► checker: copies, logs, journals, guests, witnesses, disks, groups
+//!  calm: heal all ─► every VM runs ─► check copies, logs, events, guests, witnesses, disks, groups
 //! ```
 
 pub mod checker;
@@ -71,14 +71,13 @@ fn minutes(text: &str) -> Result<f64, String> {
         .ok_or_else(|| "from 0.1 to 10080 (a week)".into())
 }
 
-/// What came of it.
+/// The statistics of a successful run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Report {
-    /// What drew the faults.
     pub seed: u64,
-    /// Seconds of faults and calm together.
+    /// The total duration.
     pub seconds: u64,
-    /// Times that everything was healed and checked.
+    /// The number of checks of the healed cluster.
     pub calms: u64,
     /// Faults by kind.
     pub faults: BTreeMap<String, u64>,
@@ -86,22 +85,20 @@ pub struct Report {
     pub events: BTreeMap<String, u64>,
     /// Disks read from the server's side.
     pub disks_read: u64,
-    /// Requests that administrators made, and that were refused or not answered.
+    /// All requests by the administrators.
     pub requests: u64,
-    /// See `requests`.
+    /// The requests that were refused or timed out.
     pub refused: u64,
-    /// Monitors whose guests' execution was compared; never two copies of one machine at a time, or there is no report.
+    /// The monitors whose execution intervals were checked for overlaps.
     pub monitors: u64,
-    /// Freezes by a deadline.
+    /// Freezes at a lease deadline.
     pub freezes: u64,
-    /// How long guests executed past their deadlines, ms: 99 of 100 freezes came no later.
+    /// The time for which guests executed past their deadlines.
     pub freeze_late_p99_ms: f64,
-    /// The latest.
     pub freeze_late_max_ms: f64,
 }
 
 impl Report {
-    /// Faults in all.
     pub fn faults_total(&self) -> u64 {
         self.faults.values().sum()
     }
@@ -110,7 +107,6 @@ impl Report {
         self.events.get(kind).copied().unwrap_or(0)
     }
 
-    /// One line.
     pub fn summary(&self) -> String {
         format!(
             "{} s of chaos, seed {}: {} faults, {} migrations cut over ({} before all memory had come, which then came, and {} where it never did) and {} aborted, {} failovers, {} checks in calm, {} disks read at the server; one copy at a time in {} monitors, {} freezes late by {:.3} ms (p99) and {:.3} ms at most; nothing lost",
@@ -131,13 +127,13 @@ impl Report {
         )
     }
 
-    /// Machines that were placed anew because their node was lost or their monitor died.
+    /// Counts VM placements, which include restarts after a node loss or a monitor crash.
     pub fn failovers(&self) -> u64 {
         self.event("vm.placed")
     }
 }
 
-/// Everything that runs.
+/// The cluster with its networks and storage server.
 pub struct World {
     cluster: TestCluster,
     networks: Vec<Namespace>,
@@ -145,25 +141,24 @@ pub struct World {
     server: Server,
     timeline: Arc<Timeline>,
     faults: BTreeMap<String, u64>,
-    /// What was done to monitors, for the checker.
     ledger: Ledger,
 }
 
-/// The machines: one dirties much, one writes much, one is stopped and started.
+/// Each VM's name, memory (MiB), working set (MiB) and dirty rate (MiB/s).
 const MACHINES: [(&str, u64, u32, u32); 3] = [
     ("vm-a", 192, 64, 40),
     ("vm-b", 128, 32, 10),
     ("vm-c", 128, 16, 5),
 ];
-/// The machine that is stopped and started.
+/// The VM that the administrators stop and start.
 const RESTLESS: &str = "vm-c";
-/// Faults at a time.
+/// The limit of simultaneous faults.
 const ACTIVE_MAX: usize = 2;
-/// Between two faults, ms.
+/// The pause between two faults.
 const PAUSE_MS: std::ops::Range<u64> = 500..6_000;
-/// Faults between two calms, seconds.
+/// The length of a storm.
 const STORM_S: std::ops::Range<u64> = 25..60;
-/// The disks are read at the server after so many storms, and at the end.
+/// The number of storms between two checks of the disks. The disks are also checked at the end.
 const DISKS_EVERY: u64 = 6;
 
 /// The names of all VMs; a host without QEMU has no QEMU guest.
@@ -172,10 +167,7 @@ fn machine_names() -> impl Iterator<Item = &'static str> {
     MACHINES.iter().map(|machine| machine.0).chain(qemu)
 }
 
-/// Runs it. The caller has entered the network ([`network::enter`]) before its runtime began.
-///
-/// # Errors
-/// With the violation, and where logs and timeline are kept.
+/// Runs the test. Call [`network::enter`] before starting the runtime. An error names the directory with the logs.
 pub async fn run(options: &Options, mut tell: impl FnMut(&str)) -> anyhow::Result<Report> {
     let seed = options.seed.unwrap_or_else(rand::random);
     tell(&format!("seed {seed}"));
@@ -331,7 +323,7 @@ impl World {
         let cluster = TestCluster::around(local, folder).await?;
         let request = SettingsSetRequest {
             change: Some(change(None, "chaos")),
-            // What protects an operator from a broken host would end the run.
+            // Quarantines and restart limits would end the run.
             settings: Some(Settings {
                 losses_max: Some(250),
                 crashes_max: Some(250),
@@ -376,7 +368,7 @@ impl World {
         *self.faults.entry(kind.to_owned()).or_default() += 1;
     }
 
-    /// The processes of that kind on a node; of its monitors one.
+    /// Returns the selected processes of a node. `Part::Monitor` chooses one monitor at random.
     fn processes(&self, node: usize, part: Part, rng: &mut StdRng) -> Vec<Pid> {
         let wanted = match part {
             Part::Daemon => "clusterd",
@@ -398,7 +390,7 @@ impl World {
         pids.into_iter().map(Pid::from_raw).collect()
     }
 
-    /// Waits until everything that should be is: nodes up and in service, machines running, nothing moving.
+    /// Waits until all nodes are in service, all VMs run, and no migration is active.
     async fn calm(&self) -> anyhow::Result<Vec<VmView>> {
         for node in &self.cluster.local.nodes {
             ensure!(
@@ -435,7 +427,7 @@ impl World {
         self.start_all().await
     }
 
-    /// Starts what is stopped or held, and waits until every guest has worked and nothing moves.
+    /// Starts stopped and held VMs, then waits for every guest's progress and the end of all migrations.
     async fn start_all(&self) -> anyhow::Result<Vec<VmView>> {
         for name in machine_names() {
             self.cluster
@@ -493,8 +485,7 @@ impl World {
     }
 }
 
-/// Whether a process runs, and is not only waited for.
-/// The end of a log.
+/// Returns the last lines of a log.
 fn last_words(log: &Path) -> String {
     let text = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);

@@ -5,8 +5,8 @@
 //!                                  ├── eth0 of n2 10.78.0.12
 //!                                  └── eth0 of nfs 10.78.0.100
 //! ```
-//! Cuts are nftables rules inside the member that loses something, so that a link can be cut one way; a slow
-//! link is a token bucket at the member's end. Everything goes with the last process of its namespace.
+//! A cut is an nftables rule in one member's namespace, so it can be one-way. A slow link is a token bucket on the
+//! member's interface. The kernel removes a namespace when its last process exits.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -16,18 +16,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use nix::sched::{CloneFlags, unshare};
 
-/// The first three parts of every address.
+/// The first three octets of every address.
 pub const SUBNET: [u8; 3] = [10, 78, 0];
 /// The bridge that every member is on.
 const BRIDGE: &str = "chaos";
-/// How long a namespace may take to come.
+/// The timeout for creating a namespace.
 const PATIENCE: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(5);
 
-/// Moves this thread, and what it starts from now on, into a network of its own with the bridge.
-///
-/// # Errors
-/// Without root.
+/// Moves this thread and its future children into a new network namespace with the bridge. Needs root.
 pub fn enter() -> anyhow::Result<()> {
     unshare(CloneFlags::CLONE_NEWNET)
         .context("no network namespace; run this as root: sudo cargo xtask chaos")?;
@@ -36,10 +33,7 @@ pub fn enter() -> anyhow::Result<()> {
     add_bridge(BRIDGE, Some(IpAddr::from([a, b, c, 254])))
 }
 
-/// Adds a bridge, on which the harness has that address.
-///
-/// # Errors
-/// When iproute2 refuses.
+/// Adds a bridge, optionally with an address for the harness.
 pub fn add_bridge(name: &str, harness: Option<IpAddr>) -> anyhow::Result<()> {
     run("ip", &format!("link add {name} type bridge"))?;
     if let Some(address) = harness {
@@ -49,14 +43,11 @@ pub fn add_bridge(name: &str, harness: Option<IpAddr>) -> anyhow::Result<()> {
 }
 
 /// Gives the harness another address on the members' bridge.
-///
-/// # Errors
-/// When iproute2 refuses.
 pub fn add_address(address: IpAddr) -> anyhow::Result<()> {
     run("ip", &format!("addr add {} dev {BRIDGE}", held(address)))
 }
 
-/// As an interface holds it: usable at once, where IPv6 would first ask whether somebody else has it.
+/// Formats an address for `ip addr add`. IPv6 skips duplicate address detection, to be usable at once.
 fn held(address: IpAddr) -> String {
     match address {
         IpAddr::V4(address) => format!("{address}/24"),
@@ -73,17 +64,14 @@ pub struct Namespace {
 
 impl Drop for Namespace {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.holder.kill();
         let _ = self.holder.wait();
     }
 }
 
 impl Namespace {
-    /// Makes one, attached to the bridge under that address.
-    ///
-    /// # Errors
-    /// When the kernel or iproute2 refuses.
+    /// Creates a namespace that has `address` on the bridge.
     pub fn make(name: &str, address: IpAddr) -> anyhow::Result<Namespace> {
         let holder = Command::new("unshare")
             .args(["--net", "cat"])
@@ -110,9 +98,6 @@ impl Namespace {
     }
 
     /// Adds an interface with that address; `port` is its other end, on the bridge.
-    ///
-    /// # Errors
-    /// When iproute2 refuses.
     pub fn attach(
         &self,
         bridge: &str,
@@ -128,28 +113,18 @@ impl Namespace {
         self.run("ip", &format!("link set {interface} up"))
     }
 
-    /// Loses every packet of more than `bytes` that comes in by that interface, and tells nobody: as behind a link with a smaller MTU.
-    ///
-    /// # Errors
-    /// When nft refuses.
+    /// Silently drops incoming packets larger than `bytes`, like an MTU black hole.
     pub fn lose_larger(&self, interface: &str, bytes: u32) -> anyhow::Result<()> {
         self.nft(&format!(
             "table inet narrow {{ chain in {{ type filter hook input priority 0; iifname {interface} meta length > {bytes} drop; }}; }}"
         ))
     }
 
-    /// Has an interface send each packet by itself, as they go over a wire.
-    ///
-    /// # Errors
-    /// When iproute2 refuses.
+    /// Disables segmentation offload, so that packets have their size on a real link.
     pub fn send_packets_singly(&self, interface: &str) -> anyhow::Result<()> {
         self.run("ip", &format!("link set {interface} gso_max_segs 1"))
     }
 
-    /// What an interface has sent, bytes.
-    ///
-    /// # Errors
-    /// When it cannot be asked.
     pub fn sent_bytes(&self, interface: &str) -> anyhow::Result<u64> {
         let mut command = self.command("ip");
         let output = command
@@ -161,7 +136,7 @@ impl Namespace {
             .context("what the interface has sent")
     }
 
-    /// What stands before a program that runs inside.
+    /// Returns the command prefix that runs a program in this namespace.
     pub fn prefix(&self) -> Vec<String> {
         vec![
             "nsenter".into(),
@@ -170,10 +145,7 @@ impl Namespace {
         ]
     }
 
-    /// Takes away what comes from `other`, and with `both` also what goes there, under a name to heal it by.
-    ///
-    /// # Errors
-    /// When nft refuses.
+    /// Drops packets from `other`, and with `both` also packets to it. `fault` names the cut for healing.
     pub fn cut(&self, fault: &str, other: &Namespace, both: bool) -> anyhow::Result<()> {
         let peer = other.address;
         let mut rules = format!(
@@ -188,10 +160,7 @@ impl Namespace {
         self.nft(&rules)
     }
 
-    /// Heals that cut.
-    ///
-    /// # Errors
-    /// When nft refuses.
+    /// Removes the named cut.
     pub fn heal(&self, fault: &str) -> anyhow::Result<()> {
         self.nft(&format!("delete table inet {fault}"))
     }
@@ -201,10 +170,7 @@ impl Namespace {
         finish(command.arg(rules), rules)
     }
 
-    /// Lets no more than that out.
-    ///
-    /// # Errors
-    /// When tc refuses.
+    /// Limits the outgoing bandwidth.
     pub fn slow(&self, mbit: u32) -> anyhow::Result<()> {
         self.run(
             "tc",
@@ -212,10 +178,7 @@ impl Namespace {
         )
     }
 
-    /// Lets everything out again.
-    ///
-    /// # Errors
-    /// When tc refuses.
+    /// Removes the bandwidth limit.
     pub fn fast(&self) -> anyhow::Result<()> {
         self.run("tc", "qdisc del dev eth0 root")
     }
@@ -250,7 +213,7 @@ fn finish(command: &mut Command, what: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What this machine lacks for it.
+/// Describes a prerequisite that this host lacks.
 pub fn missing() -> Option<String> {
     if !nix::unistd::geteuid().is_root() {
         return Some("it needs root, for network namespaces: sudo cargo xtask chaos".into());

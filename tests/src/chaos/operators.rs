@@ -1,4 +1,4 @@
-//! Administrators who go on with their work whatever happens: migrations, drains, stops and starts, balance runs.
+//! Simulated administrators that migrate, drain, stop, start and balance during the faults.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,28 +19,26 @@ use tokio::task::JoinSet;
 use super::server::SECOND_VOLUME;
 use super::timeline::Timeline;
 
-/// How long an administrator waits for an answer.
+/// The connection timeout. A whole job may take twice as long.
 const PATIENCE: Duration = Duration::from_secs(8);
 
-/// Where they work.
+/// The state that the administrators share.
 pub struct Workplace {
     /// Every node's name and address.
     pub nodes: Vec<(String, SocketAddr)>,
-    /// An administrator's.
     pub token: AccessToken,
-    /// Machines that are moved.
+    /// The VMs to migrate.
     pub machines: Vec<String>,
-    /// The machine that is stopped and started.
+    /// The VM to stop and start.
     pub restless: String,
-    /// Whether disks can go from one volume to another.
+    /// Enables storage migrations.
     pub has_two_volumes: bool,
-    /// Held for reading by whoever works: whoever writes has them at rest.
+    /// Each job holds a read lock, so the write lock pauses all administrators.
     pub gate: RwLock<()>,
-    /// Where their doings are noted.
     pub timeline: Arc<Timeline>,
 }
 
-/// What an administrator does over and over.
+/// A task that one administrator repeats.
 #[derive(Clone, Copy, Debug)]
 enum Job {
     Migrate,
@@ -51,7 +49,7 @@ enum Job {
     MoveDisks,
 }
 
-/// Starts all of them; dropping the set ends them.
+/// Starts the administrators. Dropping the set stops them.
 pub fn start(workplace: &Arc<Workplace>, seed: u64) -> JoinSet<()> {
     let mut set = JoinSet::new();
     let jobs = [
@@ -72,7 +70,6 @@ pub fn start(workplace: &Arc<Workplace>, seed: u64) -> JoinSet<()> {
         let mut rng = StdRng::seed_from_u64(seed ^ (nth as u64 + 1) << 40);
         set.spawn(async move {
             loop {
-                // An administrator's pace.
                 tokio::time::sleep(Duration::from_millis(rng.random_range(pause_ms.clone()))).await;
                 let _working = workplace.gate.read().await;
                 let work = workplace.work(job, &mut rng);
@@ -113,7 +110,7 @@ impl Workplace {
             Job::Migrate => {
                 let name = self.machines.choose(rng).cloned().unwrap_or_default();
                 let to = self.node(rng);
-                // No blackout is that short, so that many of them go over before their memory.
+                // No migration meets a downtime limit of 1 ms, so many switch to post-copy.
                 let post_copy = rng.random_bool(0.3);
                 let said = match post_copy {
                     true => format!("migrate {name} to {to}, post-copy"),
@@ -186,7 +183,7 @@ impl Workplace {
                 };
                 api.node_drain(request).await?;
                 self.timeline.note("asked", format!("drain {node}"));
-                // As long as somebody works on the host.
+                // The simulated maintenance.
                 tokio::time::sleep(Duration::from_millis(rng.random_range(500..6_000))).await;
                 let request = NodeUncordonRequest {
                     change: change(),
@@ -200,7 +197,7 @@ impl Workplace {
             Job::MoveDisks => {
                 let name = self.machines.choose(rng).cloned().unwrap_or_default();
                 let volume = ["vol-a", SECOND_VOLUME][usize::from(rng.random_bool(0.5))];
-                // Where it runs, as far as it is known, or along with it.
+                // If this is the VM's current node, only the disks move.
                 let to = self.node(rng);
                 let request = VmMigrateRequest {
                     change: change(),

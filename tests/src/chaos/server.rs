@@ -22,23 +22,23 @@ pub enum ServerKind {
     Ganesha,
 }
 
-/// What a Ganesha exports, in one folder; the local cluster knows of the first.
+/// Ganesha's exported subdirectories. `LocalCluster` knows only the first.
 const EXPORTS: [&str; 2] = ["export", "second"];
-/// The volume on the second.
+/// The volume on the second export.
 pub const SECOND_VOLUME: &str = "vol-b";
 const NFS_PORT: u16 = 2049;
 const MOUNT_PORT: u16 = 20048;
-/// A server takes two seconds to get ready on a quiet machine.
+/// The startup timeout. Startup takes two seconds on an idle host.
 const READY: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(20);
 
-/// An nfs-ganesha, in the storage member's network and mounts of its own.
+/// An nfs-ganesha process in the storage network namespace and its own mount namespace.
 pub struct Ganesha {
     folder: PathBuf,
     enter: Vec<String>,
     address: SocketAddr,
     running: Option<Child>,
-    /// The last second in which its present life may have begun.
+    /// The latest Unix second in which the current process may have started.
     began_in: u64,
 }
 
@@ -49,16 +49,13 @@ impl Drop for Ganesha {
 }
 
 impl Ganesha {
-    /// Prepares one whose files are in `folder`; [`Ganesha::start`] starts it.
-    ///
-    /// # Errors
-    /// When the folder cannot be written.
+    /// Writes the configuration and creates the exports in `folder`.
     pub fn prepare(
         folder: &Path,
         enter: Vec<String>,
         address: SocketAddr,
     ) -> anyhow::Result<Ganesha> {
-        // The server reaches the exports as whoever calls.
+        // The server accesses the exports with each caller's credentials.
         let open = std::fs::Permissions::from_mode(0o777);
         let mut exports = String::new();
         for (id, name) in (1..).zip(EXPORTS) {
@@ -109,13 +106,10 @@ impl Ganesha {
         )
     }
 
-    /// Starts it and waits until it answers.
+    /// Starts the server and waits until it accepts connections.
     ///
-    /// Its write verifier is the second at which it started: two lives within one second share it, and no
-    /// client of any kind could see such a crash.
-    ///
-    /// # Errors
-    /// When it does not come.
+    /// Ganesha's write verifier is its start time in seconds, so no client could detect a restart within the same
+    /// second. This function therefore waits for the next second.
     pub fn start(&mut self) -> anyhow::Result<()> {
         while second()? == self.began_in {
             std::thread::sleep(LOOK);
@@ -170,7 +164,7 @@ impl Ganesha {
     fn kill(&mut self) {
         if let Some(mut child) = self.running.take() {
             if let Ok(pid) = i32::try_from(child.id()) {
-                // It may have ended already.
+                // The process may have exited already.
                 let _ = killpg(Pid::from_raw(pid), Signal::SIGKILL);
             }
             let _ = child.wait();
@@ -182,21 +176,20 @@ fn second() -> anyhow::Result<u64> {
     Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs())
 }
 
-/// The cluster's storage server, whichever it is.
+/// The cluster's storage server.
 pub enum Server {
     /// Run by the local cluster.
     Embedded,
-    /// Run here.
+    /// Run by the harness.
     Ganesha(Ganesha),
 }
 
 impl Server {
-    /// Kills it as a crash does.
     pub fn kill(&mut self, local: &LocalCluster) {
         match self {
             Server::Embedded => {
                 for pid in self.processes(local) {
-                    // It may have ended already.
+                    // The process may have exited already.
                     let _ = kill(pid, Signal::SIGKILL);
                     let _ = nix::sys::wait::waitpid(pid, None);
                 }
@@ -205,10 +198,6 @@ impl Server {
         }
     }
 
-    /// Starts it again.
-    ///
-    /// # Errors
-    /// When it does not come.
     pub fn start(&mut self, local: &mut LocalCluster) -> anyhow::Result<()> {
         match self {
             Server::Embedded => Ok(local.start_nfs()?),
@@ -216,7 +205,6 @@ impl Server {
         }
     }
 
-    /// Its processes.
     pub fn processes(&self, local: &LocalCluster) -> Vec<Pid> {
         clusterctl::local::processes_of(&local.nfs.folder)
             .into_iter()
@@ -224,7 +212,7 @@ impl Server {
             .collect()
     }
 
-    /// The address of a second volume, where it has one.
+    /// Returns the second volume's URL, if the server has one.
     pub fn second(&self) -> Option<String> {
         match self {
             Server::Embedded => None,
@@ -232,7 +220,7 @@ impl Server {
         }
     }
 
-    /// The folder behind a volume.
+    /// Returns a volume's directory.
     pub fn root(&self, local: &LocalCluster, volume: &str) -> PathBuf {
         let first = local.nfs_root();
         match volume {
@@ -241,7 +229,7 @@ impl Server {
         }
     }
 
-    /// Where clients mount: the export's path, and the ports of NFS and MOUNT.
+    /// Returns the export path, the NFS port and the MOUNT port.
     pub fn mount_point(&self, local: &LocalCluster, volume: &str) -> (String, u16, u16) {
         let root = self.root(local, volume).display().to_string();
         match self {

@@ -1,4 +1,4 @@
-//! What was done when: one JSON object a line, in the cluster's folder, for whoever looks for a cause.
+//! Records a chaos run's faults and requests as JSON lines, for diagnosing a failure.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -22,10 +22,6 @@ struct Inner {
 }
 
 impl Timeline {
-    /// Begins one in `folder`.
-    ///
-    /// # Errors
-    /// When it cannot be written.
     pub fn create(folder: &Path) -> std::io::Result<Timeline> {
         let file = File::create(folder.join("timeline.jsonl"))?;
         Ok(Timeline {
@@ -36,7 +32,6 @@ impl Timeline {
         })
     }
 
-    /// Notes something.
     pub fn note(&self, kind: &str, detail: impl std::fmt::Display) {
         let at_ms = SystemTime::now()
             .duration_since(UNIX_EPOCH)
@@ -49,7 +44,7 @@ impl Timeline {
         }
     }
 
-    /// How often each kind was noted.
+    /// Returns the number of entries of each kind.
     pub fn counts(&self) -> BTreeMap<String, u64> {
         let inner = self.inner.locked();
         inner.counts.clone()

@@ -1,4 +1,4 @@
-//! The rows that only a machine on QEMU has: a child of its monitor dies, and the monitor lives.
+//! Cutover failures that only QEMU VMs have: a child process dies while its monitor survives.
 
 use super::Deed::{KillChild, Release};
 use super::Outcome::{Continues, ContinuesRekeyed, Moves, Restarts};
@@ -56,5 +56,4 @@ macro_rules! deaths_of {
     };
 }
 
-/// The rows.
 pub const ROWS: &[Row] = [deaths_of!("qemu"), deaths_of!("swtpm")].as_flattened();

@@ -1,12 +1,12 @@
-//! The crash matrix: every step of a migration by every fault, and the rows for those cells that the cutover's table
-//! does not have from elsewhere.
+//! The crash matrix combines every migration step with every fault. This file has the rows for the cells that the
+//! failure table does not cover.
 //!
 //! ```text
 //!  setup ─► rounds ─► quiet ─► claim ─► complete ─► proposed ─► applied ─► cleanup
-//!  └ nothing stopped ┘└── the source stands still ──────────┘└ the destination's ┘
+//!  └─ source runs ─┘  └─────────── source is paused ────────┘   └ destination owns ┘
 //! ```
-//! A step is where the migration is held when the fault comes; the claim is held while the source has not sent
-//! everything, so that *claim* and *complete* differ.
+//! The migration is held at the step when the fault occurs. To distinguish *claim* from *complete*, the claim is held
+//! before the source has sent everything.
 
 use super::Deed::{
     Applied as AppliedBy, Cut, CutOneWay, Heal, IsolateFromNodes, KillHost, Lost, Reached, Release,
@@ -25,45 +25,43 @@ use Fault::{
 };
 use Step::{Applied, Claim, Cleanup, Complete, Proposed, Quiet, Rounds, Setup};
 
-/// How far a migration is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
-    /// Started, the destination is ready, nothing is sent yet.
+    /// The destination is ready, and nothing has been sent.
     Setup,
-    /// Memory is on its way while the machine runs.
+    /// Memory is copied while the VM runs.
     Rounds,
-    /// The source stops, drains its disks, and has said *quiet*; its state is not sent.
+    /// The source pauses the guest, drains its disks and reports *quiet*, but has not sent the final state.
     Quiet,
-    /// The destination claims, and has not everything.
+    /// The destination claims the disks and still lacks some state.
     Claim,
-    /// Everything has arrived; that is not said, or not every claim acknowledged.
+    /// All state has arrived, but *complete* is not reported or a claim is unacknowledged.
     Complete,
     /// In doubt: the destination may propose the cutover, and the log has not decided.
     Proposed,
     /// The log has the cutover; the destination does not run yet.
     Applied,
-    /// The destination runs; the source's monitor is ended, and the network told.
+    /// The destination runs the VM and announces it on the network; the source's monitor is stopped.
     Cleanup,
 }
 
-/// What goes wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// Everything on the source's host.
+    /// All processes of the source are killed.
     SourceDies,
-    /// Everything on the destination's host.
+    /// All processes of the destination are killed.
     DestinationDies,
-    /// Everything on the leader's host, which has no other part in it.
+    /// All processes of the leader are killed. The leader is otherwise uninvolved.
     LeaderDies,
-    /// Nothing passes between source and destination.
+    /// The link between source and destination is cut.
     LinkCut,
-    /// What one of them sends does not reach the other; the other way is whole.
+    /// One direction of the link is cut.
     LinkCutOneWay,
-    /// The source reaches no other node, but the storage.
+    /// The source reaches only the storage.
     SourceWithoutQuorum,
-    /// The destination reaches no other node, but the storage.
+    /// The destination reaches only the storage.
     DestinationWithoutQuorum,
-    /// The NFS server dies and comes back.
+    /// The NFS server is killed and restarted.
     StorageRestarts,
 }
 
@@ -71,7 +69,6 @@ pub enum Fault {
 pub const STEPS: [Step; 8] = [
     Setup, Rounds, Quiet, Claim, Complete, Proposed, Applied, Cleanup,
 ];
-/// Every fault.
 pub const FAULTS: [Fault; 8] = [
     SourceDies,
     DestinationDies,
@@ -83,11 +80,11 @@ pub const FAULTS: [Fault; 8] = [
     StorageRestarts,
 ];
 
-/// Cells that no row plays, each with the reason.
+/// Cells without a row, each with its reason.
 pub const UNPLAYED: &[(Step, Fault, &str)] = &[];
 
 const SENDING: Point = Held(&[(Source, "agent.before_send")]);
-/// Its vCPUs stand still and its disks are drained; *quiet* is not said.
+/// The guest is paused and its disks are drained, but the source has not reported *quiet*.
 const STOPPED: Point = Held(&[(Source, "source.before_quiet")]);
 const QUIET: Point = Held(&[(Source, "source.after_quiet")]);
 /// The destination is about to claim, the source has not sent everything.
@@ -98,7 +95,6 @@ const EARLY_CLAIM: Point = HeldThen(
 const CLAIM_REACHED: super::Deed = Reached(Destination, "agent.before_claim");
 const ARRIVED: Point = Held(&[(Destination, "sink.before_complete")]);
 
-/// The matrix's own rows.
 pub(super) const ROWS: &[Row] = &[
     // Nothing is sent yet.
     row(
@@ -157,12 +153,12 @@ pub(super) const ROWS: &[Row] = &[
         Third,
         SENDING,
         &[StopStorage, StartStorage, Release],
-        // A write of that moment may be in doubt: then the machine is re-keyed, and not stopped for a cutover meanwhile.
+        // A concurrent write may have an unknown outcome. The VM is then re-keyed instead of cutting over.
         &[Moves, ContinuesRekeyed],
     )
     .at(Setup, StorageRestarts)
     .decided(Hears),
-    // Memory is on its way.
+    // Memory is being copied.
     row(
         "what the source sends does not arrive any more while memory is copied",
         Third,
@@ -181,7 +177,7 @@ pub(super) const ROWS: &[Row] = &[
     )
     .at(Rounds, StorageRestarts)
     .decided(Hears),
-    // The source stands still.
+    // The source has paused the guest.
     row(
         "the source dies after quiet, before its state is sent",
         Third,

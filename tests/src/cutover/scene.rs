@@ -1,4 +1,6 @@
-//! A row on a cluster: who is who, where the migration is held, what is done, what came of it.
+//! Runs rows of the cutover failure table: assigns roles to three nodes and holds a migration at the row's point.
+//!
+//! `actions` then injects the faults, and `outcome` checks that one copy of the VM runs, with intact data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -20,24 +22,22 @@ use crate::cluster::{Machine, Setup, TestCluster};
 use crate::counter::{self, counted, counts_beyond};
 use crate::ensure_data;
 
-/// The machine of every row.
 const VM: &str = "vm-a";
-/// A row without a failpoint begins after this much of the copy, as a fraction of a second.
+/// A row without a failpoint begins once `1 / UNDER_WAY_DIVISOR` seconds' worth of data has been sent.
 const UNDER_WAY_DIVISOR: u64 = 12;
-/// Everybody of a row.
 const PARTIES: [Party; 3] = [Party::Source, Party::Destination, Party::Third];
 
-/// A cluster on which rows are played.
+/// A cluster with one VM, reused for consecutive rows.
 pub(super) struct Stage {
     pub(super) cluster: TestCluster,
     guest: Guest,
     slow_bytes_s: u64,
 }
 
-/// What the machine of the rows runs, and so how it is told what has become of it.
+/// The guest under test, which determines how progress and reboots are observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Guest {
-    /// The guest that checks itself, with its witness.
+    /// The built-in self-checking guest.
     SelfChecking,
     /// A boot record that counts on its disk, on QEMU.
     Counting,
@@ -52,7 +52,6 @@ impl Guest {
         }
     }
 
-    /// How often it was booted.
     async fn boots(self, cluster: &TestCluster) -> anyhow::Result<usize> {
         Ok(match self {
             Guest::SelfChecking => boots(&cluster.witness_path(VM))?,
@@ -60,7 +59,7 @@ impl Guest {
         })
     }
 
-    /// Waits until it has done something more.
+    /// Waits until the guest makes progress.
     async fn progress(self, cluster: &TestCluster) -> anyhow::Result<()> {
         match self {
             Guest::SelfChecking => cluster.wait_progress(VM).await.map(drop),
@@ -72,15 +71,15 @@ impl Guest {
     }
 }
 
-/// How often a process was held, by the log that says so.
+/// The number of holds at one failpoint, by log file.
 type Holds = BTreeMap<PathBuf, usize>;
 
-/// A row being played.
+/// The state of one row in progress.
 struct Scene<'a> {
     cluster: &'a mut TestCluster,
     guest: Guest,
     slow_bytes_s: u64,
-    /// The last number that was seen on the disk of a guest that counts.
+    /// The counting guest's counter before the row.
     number: u32,
     source: String,
     destination: String,
@@ -88,15 +87,15 @@ struct Scene<'a> {
     before: VmView,
     boots: usize,
     migration: String,
-    /// How often each failpoint of the row had held somebody before the row.
+    /// The hold counts of the row's failpoints before the row began.
     held: Vec<(Party, &'static str, Holds)>,
-    /// Who is cut off from the others: it is not asked what they have decided.
+    /// The isolated node, whose view of the migration is stale.
     away: Option<Party>,
-    /// When the last deed was done after which the log has to decide.
+    /// The time of the last action that can delay the log's decision.
     doubt_since: Instant,
 }
 
-/// What became of a row, and how long after the last deed the log had decided.
+/// A row's outcome, and the time that the log took to decide.
 #[derive(Debug)]
 pub(super) struct Played {
     outcome: Outcome,
@@ -110,7 +109,7 @@ impl std::fmt::Display for Played {
 }
 
 impl Stage {
-    /// A cluster with the machine; a patient one counts nobody as lost for some seconds.
+    /// Starts the cluster and its VM. `patient` selects the default leases instead of the fast ones.
     pub(super) async fn set(
         guest: Guest,
         patient: bool,
@@ -121,7 +120,7 @@ impl Stage {
             ..Setup::default()
         };
         let cluster = TestCluster::start(setup).await?;
-        // Nodes and monitors that die again and again are the subject here.
+        // Repeated kills must not quarantine a node or hold the VM.
         let request = SettingsSetRequest {
             change: Some(clusterctl::client::change(None, "test")),
             settings: Some(Settings {
@@ -136,7 +135,7 @@ impl Stage {
             Guest::SelfChecking => drop(cluster.create(&Machine::small(VM)).await?),
             Guest::Counting => {
                 counter::start(&cluster, VM, "n1").await?;
-                // It boots again when it has counted to 20.
+                // The guest reboots itself when it has counted to 20.
                 counts_beyond(&cluster, VM, 25).await?;
             }
         }
@@ -196,7 +195,7 @@ impl Stage {
         Ok(Played { outcome, doubt })
     }
 
-    /// Everybody is there again, nothing is armed or cut.
+    /// Undoes the previous row's faults and waits for a healthy cluster.
     async fn recover(&mut self) -> anyhow::Result<()> {
         self.cluster.relay.heal_all();
         if self.cluster.local.nfs.pid == 0 {
@@ -209,7 +208,7 @@ impl Stage {
                 self.cluster.local.start_node(at)?;
             }
         }
-        // A node that has just come back answers from what it has applied so far.
+        // A restarted node may still be catching up with the log.
         self.cluster
             .wait("every node knowing where the machine runs", async || {
                 let mut seen = BTreeSet::new();
@@ -237,7 +236,7 @@ impl Stage {
             .await
     }
 
-    /// Gives the roles: whoever leads is what the row wants, and the machine is moved where it must be for that.
+    /// Returns the source, destination and third node so that the leader has the given role. May migrate the VM.
     async fn cast(&mut self, leader: Party) -> anyhow::Result<(String, String, String)> {
         let leads = self.cluster.leader().await?;
         let here = self.cluster.wait_running(VM).await?.node;
@@ -293,7 +292,7 @@ impl Scene<'_> {
         Ok(())
     }
 
-    /// Arms, migrates, and waits until the migration is where the row wants it.
+    /// Arms the failpoints, starts the migration, and waits until it reaches the row's point.
     async fn begin(&mut self, row: &Row) -> anyhow::Result<()> {
         let (first, later): (&[_], &[_]) = match &row.point {
             Point::Copying => (&[], &[]),
@@ -338,7 +337,7 @@ impl Scene<'_> {
         Ok(())
     }
 
-    /// How often each process of that node has been held there so far, by its own log.
+    /// Counts the holds at a failpoint in the log of each of the node's processes.
     fn holds(&self, party: Party, failpoint: &str) -> anyhow::Result<Holds> {
         let folder = self.folder(party)?;
         let mut logs = vec![folder.join("clusterd.log")];
@@ -347,7 +346,7 @@ impl Scene<'_> {
         let quoted = format!("\"{failpoint}\"");
         let held = |line: &&str| line.contains("failpoint holds") && line.contains(&quoted);
         let count = |log: PathBuf| {
-            // A monitor's folder may go away at any time.
+            // A monitor's directory may disappear at any time.
             let text = std::fs::read(&log).unwrap_or_default();
             let text = String::from_utf8_lossy(&text);
             (log, text.lines().filter(held).count())
@@ -392,7 +391,7 @@ impl Scene<'_> {
 
     async fn act(&mut self, deed: Deed) -> anyhow::Result<()> {
         self.carry_out(deed).await?;
-        // What is only looked at, or healed, gives nobody more time.
+        // Waiting and healing do not extend the time limit.
         match deed {
             Deed::KillHost(_)
             | Deed::KillDaemon(_)
@@ -517,12 +516,12 @@ impl Scene<'_> {
         Ok(())
     }
 
-    /// Cuts what one sends to the other: between the nodes, and on the memory channel.
+    /// Cuts one direction of both the daemons' link and the migration channel.
     fn cut_one_way(&self, from: Party, to: Party) {
         let relay = &self.cluster.relay;
         let ip = |party| self.cluster.ip(self.name(party));
         relay.cut_one_way(ip(from), ip(to));
-        // A monitor binds no address when it calls the destination: to the relay it comes from the first one.
+        // A monitor binds no source address, so the relay sees 127.0.0.1.
         let monitor = IpAddr::from([127, 0, 0, 1]);
         match (from, to) {
             (Party::Source, Party::Destination) => relay.cut_one_way(monitor, ip(to)),
@@ -547,7 +546,7 @@ impl Scene<'_> {
         }
     }
 
-    /// A connection to a node that is not that one, and lives.
+    /// Connects to a running node other than `party`.
     async fn api_without(&self, party: Party) -> anyhow::Result<clusterctl::client::Connection> {
         let nodes = &self.cluster.local.nodes;
         let other = nodes
@@ -557,7 +556,7 @@ impl Scene<'_> {
         Ok(self.cluster.local.connect(other).await?)
     }
 
-    /// Every monitor of that node as it describes itself, on its own socket.
+    /// Queries each of the node's monitors on its control socket.
     async fn monitors_of(&self, party: Party) -> anyhow::Result<Vec<wire::MonitorStatus>> {
         let mut all = Vec::new();
         for folder in monitors(self.folder(party)?) {
@@ -565,7 +564,7 @@ impl Scene<'_> {
             let asked = MonitorClient::new(channel)
                 .describe(wire::DescribeRequest {})
                 .await;
-            // One that is gone has left its folder, or not yet.
+            // The directory of an exited monitor may remain.
             if let Ok(status) = asked {
                 all.push(status.into_inner());
             }
@@ -573,7 +572,7 @@ impl Scene<'_> {
         Ok(all)
     }
 
-    /// Waits for something while no guest of that node takes a step.
+    /// Waits for a condition, and fails if a guest runs on the node in the meantime.
     async fn stopped_until(
         &self,
         party: Party,
@@ -595,7 +594,7 @@ impl Scene<'_> {
         looked.map_err(anyhow::Error::msg)
     }
 
-    /// Waits until its monitor has heard of it too.
+    /// Kills a monitor's child process and waits until the monitor has noticed.
     async fn kill_child(&self, party: Party, program: &str) -> anyhow::Result<()> {
         let children = counter::children(self.cluster, self.name(party), program)?;
         let child = *children.first().context("it has no such child")?;
@@ -603,7 +602,7 @@ impl Scene<'_> {
         nix::sys::signal::kill(child, nix::sys::signal::Signal::SIGKILL)?;
         let heard = async || {
             let now = self.monitors_of(party).await?;
-            // What a quiet source has sent is none the worse for it.
+            // After *quiet*, the child's death does not affect the state that was sent.
             let unaware = |it: &wire::MonitorStatus| {
                 before.iter().any(|was| was.nonce == it.nonce)
                     && !matches!(it.phase(), wire::Phase::Failed | wire::Phase::Quiet)
@@ -613,7 +612,7 @@ impl Scene<'_> {
         self.cluster.wait("its monitor to hear of it", heard).await
     }
 
-    /// The logs of the monitors that there are now; they can be read when those have gone.
+    /// Opens the current monitors' logs, so that they stay readable after their deletion.
     fn logs(&self) -> Vec<File> {
         let all = self
             .cluster
@@ -630,20 +629,20 @@ impl Scene<'_> {
         let killed = clusterctl::local::processes_of(&folder);
         for &pid in &killed {
             let pid = nix::unistd::Pid::from_raw(pid);
-            // It may have ended already.
+            // The process may have exited already.
             let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
         }
         self.cluster
             .wait("the monitor's end", async || {
                 let left = clusterctl::local::processes_of(&folder);
-                // Its successor may be there by now.
+                // A new monitor may have started already.
                 let ended = !left.iter().any(|pid| killed.contains(pid));
                 Ok(ended.then_some(()))
             })
             .await
     }
 
-    /// Waits until the log has decided; says how long that took since the last deed that it hangs on.
+    /// Waits for the cutover or abort, and returns the time since the last action that could delay it.
     async fn decided(&self) -> anyhow::Result<Duration> {
         self.cluster
             .wait("the log's decision", async || {
@@ -656,15 +655,15 @@ impl Scene<'_> {
         Ok(self.doubt_since.elapsed())
     }
 
-    /// Waits until the machine runs and works and one monitor of it is left; then says what became of it.
+    /// Waits until one monitor runs the VM and the guest makes progress, then classifies the outcome.
     async fn outcome(&mut self, allowed: &[Outcome]) -> anyhow::Result<Outcome> {
-        // Whoever was cut off learns of the end when it can: until then its image waits, stopped.
+        // An isolated node keeps its paused copy until it learns of the decision.
         self.heal();
         let decided = self.view().await?;
         let cut_over = decided.state() == MigrationState::CutOver;
         let restarts = allowed.contains(&Outcome::Restarts);
         let guest = self.guest;
-        // Where only a restart is allowed, running again is not enough: its old image may still run for a moment.
+        // If a restart is required, wait for the boot: the old copy may still run for a moment.
         let vm = self
             .cluster
             .wait(&format!("one of {allowed:?}"), async || {
@@ -717,7 +716,7 @@ impl Scene<'_> {
         Ok(outcome)
     }
 
-    /// Exactly one monitor process of the machine is left in the whole cluster, where the log says that it runs.
+    /// Waits until the cluster has exactly one monitor, on the VM's owner.
     async fn one_monitor_left(&self, vm: VmView) -> anyhow::Result<VmView> {
         self.cluster
             .wait(&format!("one monitor, on {}", vm.node), async || {
@@ -733,7 +732,7 @@ impl Scene<'_> {
     }
 }
 
-/// Whether a monitor's QEMU has let its guest go. It does when it is told to give up before *quiet*, and must at no other time.
+/// Whether QEMU resumed the guest on its own, which is allowed only when a cutover is abandoned before *quiet*.
 fn has_run_by_itself(log: &str) -> bool {
     log.match_indices("resumed the guest unexpectedly")
         .any(|(at, _)| {
@@ -742,19 +741,17 @@ fn has_run_by_itself(log: &str) -> bool {
         })
 }
 
-/// Whether a monitor's guest takes steps.
 fn runs(status: &wire::MonitorStatus) -> bool {
     status.phase() == wire::Phase::Running
 }
 
-/// Whether a monitor has stopped its guest for a cutover, drained or not.
+/// Whether a monitor has paused its guest for a cutover. The disks need not be drained yet.
 fn stands_still(status: &wire::MonitorStatus) -> bool {
     let progress = status.migration.as_ref();
     let timings = progress.and_then(|progress| progress.timings.as_ref());
     timings.is_some_and(|timings| timings.vcpus_stopped_ns != 0)
 }
 
-/// The folders of a node's monitors.
 fn monitors(node: &Path) -> Vec<PathBuf> {
     let Ok(entries) = std::fs::read_dir(node.join("vms")) else {
         return Vec::new();
@@ -762,7 +759,6 @@ fn monitors(node: &Path) -> Vec<PathBuf> {
     entries.flatten().map(|entry| entry.path()).collect()
 }
 
-/// How often the machine was booted, by its witness.
 fn boots(witness: &Path) -> anyhow::Result<usize> {
     let events = witness::read(witness)?;
     let boots = events

@@ -1,4 +1,5 @@
-//! The rows. In the order of ARCHITECTURE.md's table: who fails, when; each with the moments of the cutover at which it differs.
+//! The rows of ARCHITECTURE.md's cutover failure table, in its order. Each failure is tested at every point of the
+//! migration where its effect differs. The parent module defines the terms.
 
 use super::Deed::{
     Applied, Cut, CutOneWay, Heal, Isolate, IsolateFromNodes, KillDaemon, KillHost, KillMonitor,
@@ -16,7 +17,7 @@ use Fault::{
 };
 use Step::{Claim, Cleanup, Complete, Proposed, Rounds, Setup};
 
-/// A row that every landing plays.
+/// Marks a row for pre-merge CI.
 const fn landing(row: Row) -> Row {
     Row {
         landing: true,
@@ -26,16 +27,15 @@ const fn landing(row: Row) -> Row {
 
 pub(super) const CLAIMING: Point = Held(&[(Destination, "agent.before_claim")]);
 const CLAIMED: Point = Held(&[(Destination, "agent.after_claim")]);
-/// In doubt: the source is quiet, the destination has everything and every claim, and the log knows nothing of it.
+/// The source is quiet and the destination has all state and claims, but the cutover is not proposed yet.
 pub(super) const IN_DOUBT: Point = Held(&[(Destination, "agent.before_cutover")]);
 pub(super) const COMMITTED: Point = Held(&[(Destination, "agent.after_cutover")]);
 const PERMITTING: Point = Held(&[(Destination, "agent.before_permit")]);
 pub(super) const PERMITTED: Point = Held(&[(Destination, "agent.after_permit")]);
 const REBORN: &[Deed] = &[KillDaemon(Destination), Release, StartDaemon(Destination)];
 
-/// The rows.
 pub(super) const ROWS: &[Row] = &[
-    // The destination, or the link, before the cutover commits: abort, the source continues.
+    // The destination or the link fails before the commit: the migration aborts and the source continues.
     landing(row(
         "the destination's monitor dies while memory arrives",
         Third,
@@ -182,7 +182,7 @@ pub(super) const ROWS: &[Row] = &[
         &[ContinuesRekeyed],
     )
     .decided(Hears),
-    // Its daemon alone dies and comes back: the image is there, and the log decides.
+    // Only the destination's daemon restarts: its monitor keeps the received state, and the log decides.
     row(
         "the destination's daemon dies before it claims and comes back",
         Third,
@@ -207,7 +207,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Moves, ContinuesRekeyed],
     )
     .decided(Hears),
-    // The source before the cutover commits, the destination complete: the cutover stands.
+    // The source fails before the commit, and the destination is complete: the cutover proceeds.
     landing(
         row(
             "the source dies in doubt and the machine survives it",
@@ -249,7 +249,7 @@ pub(super) const ROWS: &[Row] = &[
     )
     .at(Proposed, SourceDies)
     .decided(Loses),
-    // The source before the cutover commits, the destination incomplete: failover.
+    // The source fails before the commit, and the destination is incomplete: failover restarts the VM.
     row(
         "the source dies while memory is copied",
         Third,
@@ -316,7 +316,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Restarts],
     )
     .decided(Loses),
-    // The leader, any time: the new one has the log; proposals are made again.
+    // The leader fails: the new leader has the log, and proposals are repeated.
     row(
         "the leader dies while memory is copied",
         Third,
@@ -413,7 +413,7 @@ pub(super) const ROWS: &[Row] = &[
     )
     .at(Rounds, LeaderDies)
     .decided(Elects),
-    // The destination after the cutover commits: it was lost as the owner.
+    // The destination fails after the commit, when it already owns the VM.
     row(
         "the destination dies after the cutover",
         Third,
@@ -482,7 +482,7 @@ pub(super) const ROWS: &[Row] = &[
         REBORN,
         &[Moves],
     ),
-    // Either side cut off from the quorum: it stays stopped, the other side's command decides.
+    // One side loses the quorum: its guest stays paused, and the other side's command decides.
     landing(
         row(
             "a source cut off in doubt stays stopped while the destination cuts over",

@@ -17,7 +17,7 @@ use super::world::World;
 /// One kind of step.
 pub struct Action {
     pub name: &'static str,
-    /// How often it is in the deck.
+    /// The number of copies in the deck.
     copies: usize,
     pub perform: fn(&mut World) -> anyhow::Result<()>,
 }
@@ -34,7 +34,6 @@ const fn action(
     }
 }
 
-/// All actions.
 pub const ACTIONS: &[Action] = &[
     action("write", 3, World::write),
     action("discard", 2, World::discard),

@@ -34,11 +34,10 @@ pub struct Client {
 /// A command that exited with an error.
 #[derive(Debug)]
 pub struct CommandError {
-    /// Its arguments.
     pub line: String,
-    /// Its exit code, unless a signal ended it.
+    /// The exit code, or `None` after a signal.
     pub code: Option<i32>,
-    /// Its standard error.
+    /// The standard error, followed by the standard output.
     pub message: String,
 }
 
@@ -54,7 +53,6 @@ impl std::error::Error for CommandError {}
 /// A command in progress, which is killed when dropped.
 #[derive(Debug)]
 pub struct Invocation {
-    /// Its process.
     pub child: Child,
     line: String,
     stdout: File,

@@ -21,7 +21,6 @@ pub const NFS_VOLUME: &str = "vol-a";
 /// A `clusterctl dev up` cluster, whose processes are killed when it is dropped.
 #[derive(Debug)]
 pub struct Cluster {
-    /// The client for it.
     pub client: Client,
     /// Holds the nodes' data, the volumes and local backups.
     pub folder: PathBuf,
@@ -170,7 +169,7 @@ impl Cluster {
         let mut join = join
             .arg("--data-dir")
             .arg(&node.folder)
-            // The host check judges this machine, which need not be fit for production.
+            // The test host need not pass the production host check.
             .args(["join", "--skip-check"])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -25,14 +25,14 @@ const PROCESSES: [Victim; 4] = [
     Victim::NfsServer,
 ];
 
-/// What the manual promises for a command that a fault interrupts.
+/// The documented behavior of a command that a fault interrupts.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Recovery {
-    /// It may be given up, and can be repeated.
+    /// The command may fail, and can be repeated.
     Repeat,
-    /// Its operation continues on the server, and succeeds.
+    /// The operation continues on the server, and succeeds.
     Continues,
-    /// Its operation stays open until the command is repeated or the operation is cancelled.
+    /// The operation stays open until the command is repeated or the operation is cancelled.
     WaitsForClient,
 }
 
@@ -358,7 +358,7 @@ impl World {
         if was_running {
             self.vm(&vm).started();
         }
-        // The manual says that snapshots do not survive, and that recovery deletes no files.
+        // As documented, snapshots do not survive, and recovery deletes no files.
         for vm in self.model.vms.values_mut() {
             vm.snapshots.clear();
             if !vm.running {

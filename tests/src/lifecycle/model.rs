@@ -1,4 +1,4 @@
-//! What the cluster should hold: VMs, snapshots, images and backups, with all their bytes.
+//! The cluster's expected contents: VMs, snapshots, images and backups, with all their bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,7 +16,6 @@ pub struct Model {
     pub backups: Vec<Backup>,
 }
 
-/// A VM.
 pub struct Vm {
     pub contents: Contents,
     /// The volume of each disk.
@@ -39,7 +38,7 @@ pub enum Pending {
     Recovery,
 }
 
-/// Where backups are stored.
+/// A backup destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     Directory(&'static str),
@@ -68,7 +67,7 @@ pub struct Backup {
 pub struct Contents {
     /// The bytes of each disk. The guest's area of disk 0 is ignored.
     pub disks: Vec<Rc<Vec<u8>>>,
-    /// How many writes the guest has made. A comparison narrows this to one number.
+    /// The possible number of guest writes. A comparison narrows this to one number.
     pub guest_writes: RangeInclusive<u64>,
 }
 

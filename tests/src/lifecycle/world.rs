@@ -37,7 +37,7 @@ pub struct Features {
     pub merges: bool,
 }
 
-/// What a fault kills.
+/// The target of a kill.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Victim {
     Client,
@@ -106,7 +106,7 @@ impl World {
         })
     }
 
-    /// Runs a command on `vm`. Returns false if the command was refused as the manual says.
+    /// Runs a command on `vm`. Returns false after a documented refusal.
     pub fn request(&mut self, vm: &str, line: &str) -> anyhow::Result<bool> {
         let Err(error) = self.cluster.client.run(line) else {
             return Ok(true);

@@ -14,9 +14,7 @@ const VM: &str = "vm-a";
 /// A cluster's role in the move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// It has the VM.
     Source,
-    /// It is to receive the VM.
     Destination,
 }
 
@@ -36,7 +34,6 @@ pub const STEPS: [(Side, &str); 10] = [
 /// The index of the first step after the commit.
 const COMMITTED: usize = 6;
 
-/// What goes wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The VM's monitor is killed.
@@ -49,7 +46,6 @@ pub enum Fault {
     Partition,
 }
 
-/// Every fault.
 pub const FAULTS: [Fault; 7] = [
     Fault::Monitor(Side::Source),
     Fault::Monitor(Side::Destination),
@@ -60,10 +56,9 @@ pub const FAULTS: [Fault; 7] = [
     Fault::Partition,
 ];
 
-/// Plays rows of a step's index and a fault, on clusters of `nodes` nodes.
+/// Checks that each row ends with one running VM, an intact disk and one file.
 ///
-/// # Errors
-/// If a row ends with anything but one running VM with an intact disk, and one file.
+/// Runs rows of a step's index and a fault, on clusters of `nodes` nodes.
 pub async fn play(nodes: u8, is_shared: bool, rows: &[(usize, Fault)]) -> anyhow::Result<()> {
     let setup = Setup {
         nodes,
@@ -116,7 +111,7 @@ fn arm_all(cluster: &TestCluster, failpoints: &str) -> anyhow::Result<()> {
     nodes.try_for_each(|node| cluster.arm(&node.name, failpoints))
 }
 
-/// How often a cluster's daemons have logged that they are held at this failpoint.
+/// Counts the holds at this failpoint in the daemons' logs.
 fn times_held(cluster: &TestCluster, failpoint: &str) -> usize {
     let logs = cluster.local.nodes.iter();
     let logs =
@@ -201,7 +196,7 @@ fn kill_monitors(cluster: &TestCluster, node: &str) -> anyhow::Result<()> {
         let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let first = command.split(|byte| *byte == 0).next().unwrap_or_default();
         if program.is_ok_and(|path| path.ends_with("vmm")) || first.ends_with(b"vmm") {
-            // It may have exited since it was listed.
+            // The process may have exited since it was listed.
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
     }

@@ -1,5 +1,5 @@
-//! A planned stop of `clusterd` whose successor is gone again: what the monitors were given for the absence must not
-//! outlast what the cluster waits for.
+//! A planned stop of `clusterd` extends its monitors' lease deadlines. These tests check that the extension ends with
+//! the absence, so that a later failure cannot leave two copies of a VM running.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,10 +14,9 @@ use proto::monitor::{DescribeRequest, MonitorStatus, Phase};
 use tests::cluster::faults::kill;
 use tests::cluster::{Machine, PATIENCE, Setup, TestCluster};
 
-/// How long a monitor may take to describe itself.
 const DESCRIBE: Duration = Duration::from_secs(2);
 
-/// What the monitors of a node say of themselves, asked of each over its own socket: nobody stands between.
+/// Queries a node's monitors directly, on their control sockets.
 async fn monitors(node: &Path) -> Vec<MonitorStatus> {
     let mut statuses = Vec::new();
     let Ok(folders) = std::fs::read_dir(node.join("vms")) else {
@@ -30,7 +29,7 @@ async fn monitors(node: &Path) -> Vec<MonitorStatus> {
         }
         let mut client = MonitorClient::new(proto::unix::channel(socket));
         let asked = tokio::time::timeout(DESCRIBE, client.describe(DescribeRequest {})).await;
-        // One that has ended leaves its folder behind for a while.
+        // An exited monitor's directory remains for a while.
         if let Ok(Ok(status)) = asked {
             statuses.push(status.into_inner());
         }
@@ -44,7 +43,7 @@ async fn runs(node: &Path, vm: &str) -> bool {
     of_vm.any(|status| status.phase() == Phase::Running)
 }
 
-/// A node as another one sees it: the stopped one cannot be asked.
+/// Returns node `name` as node `by` sees it, because a stopped node cannot reply.
 async fn node_by(cluster: &TestCluster, by: &str, name: &str) -> anyhow::Result<NodeView> {
     let mut api = cluster.api_of(by).await?;
     let nodes = api.api.node_list(NodeListRequest {}).await?.into_inner();
@@ -66,14 +65,13 @@ async fn wait_for_end(pid: i32) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_gone_again_after_a_planned_restart_never_runs_a_second_copy()
--> anyhow::Result<()> {
+async fn no_second_copy_after_a_planned_restart() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::default()).await?;
     let leader = cluster.leader().await?;
     let nodes = cluster.nodes().await?;
     let away = nodes.iter().find(|node| node.name != leader);
     let away = away.context("three nodes")?.name.clone();
-    // Without a disk nothing but the leases keeps the copies apart.
+    // Without a disk, only the leases prevent a second copy.
     let machine = Machine {
         disk_bytes: 0,
         ..Machine::small("vm-a")
@@ -116,7 +114,7 @@ async fn a_node_that_is_gone_again_after_a_planned_restart_never_runs_a_second_c
     let pid = cluster.local.nodes[at].pid;
     kill(Pid::from_raw(pid), Signal::SIGSTOP)?;
 
-    // Somebody else runs it soon, and from then on nobody does there.
+    // Once another node runs the VM, the old monitor must not.
     let begun = Instant::now();
     let others = || folders.iter().enumerate().filter(|(other, _)| *other != at);
     let moved = loop {
@@ -124,7 +122,7 @@ async fn a_node_that_is_gone_again_after_a_planned_restart_never_runs_a_second_c
         for (_, folder) in others() {
             elsewhere |= runs(folder, "vm-a").await;
         }
-        // Asked after the new one: it runs on while the old one answers.
+        // Query the old monitor last: the new one keeps running, so two positive replies prove an overlap.
         let here = runs(&folders[at], "vm-a").await;
         ensure!(
             !(elsewhere && here),

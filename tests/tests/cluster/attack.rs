@@ -1,5 +1,4 @@
-//! A real cluster, looked at by somebody who wishes it ill: what is on the wire, what leaks, what may be
-//! impersonated with what lies around.
+//! Security tests of a real cluster: encryption on the wire, leaked secrets and stolen credentials.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,18 +19,17 @@ fn setup() -> Setup {
     }
 }
 
-/// The project's own ports: the API and peers, memory streams, the embedded storage server.
+/// Whether Baton uses the port: for the API and peers, the embedded NFS server, or migrations.
 fn ours(port: u16) -> bool {
     port == 7440 || port == 2049 || (7450..=7481).contains(&port)
 }
 
 #[test]
-fn everything_between_nodes_monitors_and_people_is_tls_13() -> anyhow::Result<()> {
+fn all_traffic_is_tls_13() -> anyhow::Result<()> {
     if !all_or_skip("attack (wire)") {
         return Ok(());
     }
-    // Whoever else speaks NFS on this host is none of ours. Before any other thread is started: threads and processes
-    // inherit their starter's network.
+    // Excludes the host's other traffic. Must precede the runtime, because threads inherit their creator's namespace.
     wire::enter_network_of_its_own()?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -94,7 +92,7 @@ async fn everything_is_tls_13() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Every file below a folder.
+/// Lists the files below a directory, recursively.
 fn files(folder: &Path) -> Vec<PathBuf> {
     let Ok(entries) = std::fs::read_dir(folder) else {
         return Vec::new();
@@ -110,7 +108,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_secret_is_in_any_log_argument_environment_or_file_but_its_own() -> anyhow::Result<()> {
+async fn no_secret_leaks_into_files_or_processes() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let mut secrets = vec![(
         "the administrator's token",
@@ -150,14 +148,14 @@ async fn no_secret_is_in_any_log_argument_environment_or_file_but_its_own() -> a
         let body = pem.lines().nth(1).context("a key")?.to_owned();
         secrets.push(("a node's key", body));
     }
-    // A whole life of a machine, and a death.
+    // Exercise a VM's whole lifecycle.
     cluster.create(&Machine::small("vm-a")).await?;
     let from = cluster.vm("vm-a").await?.node;
     let to = if from == "n1" { "n2" } else { "n1" };
     cluster.migrate("vm-a", to).await?;
     cluster.stop("vm-a").await?;
 
-    // What is theirs to keep, and room that is kept for the log.
+    // Skip the files that must hold secrets, and the Raft log's space reserve.
     let own = |path: &Path| {
         let own = ["trust/node.key", "cluster.json", "reserve"];
         own.iter().any(|name| path.ends_with(name))
@@ -175,7 +173,7 @@ async fn no_secret_is_in_any_log_argument_environment_or_file_but_its_own() -> a
             let path = format!("/proc/{pid}/{file}");
             find(&secrets, &std::fs::read(&path).unwrap_or_default(), &path);
         }
-        // A core dump would hold them all.
+        // A core dump would contain the secrets.
         let limits = std::fs::read_to_string(format!("/proc/{pid}/limits")).unwrap_or_default();
         let core = limits
             .lines()
@@ -198,8 +196,7 @@ fn find(secrets: &[(&str, String)], content: &[u8], place: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_stolen_disk_holds_is_worth_nothing_once_its_node_is_removed() -> anyhow::Result<()>
-{
+async fn stolen_disk_is_useless_after_node_removal() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let at = cluster.local.index_of("n3")?;
     let folder = cluster.local.nodes[at].folder.join("trust");
@@ -215,7 +212,7 @@ async fn what_a_stolen_disk_holds_is_worth_nothing_once_its_node_is_removed() ->
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{address}"))?
         .connect_with_connector_lazy(tower_connector(address.clone(), config));
     let mut peer = PeerClient::new(channel);
-    // While its node belongs to the cluster it is that node, and no other.
+    // Until the node is removed, its key authenticates as that node and no other.
     peer.read_index(ReadIndexRequest {}).await?;
     let other = HeartbeatRequest {
         node_id: 1,

@@ -1,5 +1,4 @@
-//! Bad input gets a clear error that says what to try, and loses nothing: flags and files, machines that
-//! cannot be, moves that cannot be, garbage on every port. Volumes have a file of their own.
+//! Invalid flags, files, VMs and migrations produce a clear error and change nothing. `bad_volumes` covers volumes.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,7 +18,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, UnixStream};
 use tonic::Status;
 
-/// The request must be refused, in these words.
+/// Checks that a request failed with all of `words`.
 fn refused_status<T>(what: &str, result: Result<T, Status>, words: &[&str]) -> anyhow::Result<()> {
     let Err(status) = result else {
         anyhow::bail!("{what} should be refused");
@@ -33,7 +32,7 @@ fn refused_status<T>(what: &str, result: Result<T, Status>, words: &[&str]) -> a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn flags_and_files_that_cannot_be_are_refused_at_once() -> anyhow::Result<()> {
+async fn invalid_flags_and_files_are_refused() -> anyhow::Result<()> {
     let cases: [(&[&str], &[&str]); 11] = [
         (&["--frobnicate"], &["--frobnicate", "--help"]),
         (&["migrte", "vm-a"], &["migrte", "migrate"]),
@@ -160,7 +159,7 @@ fn spec() -> VmSpec {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn machines_and_moves_that_cannot_be_are_refused_and_nothing_is_lost() -> anyhow::Result<()> {
+async fn invalid_vms_and_migrations_are_refused() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
         memory_mib: 512,
         ..Setup::default()
@@ -297,7 +296,7 @@ async fn moves_that_cannot_be(
         .filter(|name| *name != vm.node)
         .collect();
     let (full, free) = (&others[0], &others[1]);
-    // One of the others is filled: a machine that only fits there once its neighbour takes nothing.
+    // Drain one node, so that the large VM fills the other.
     let said = cluster.ctl(&["drain", free, "--yes"]).await?;
     ensure!(said.code == 0, "{}", said.err);
     let big = Machine {
@@ -332,7 +331,7 @@ async fn moves_that_cannot_be(
     let said = cluster.ctl(&["uncordon", free]).await?;
     ensure!(said.code == 0, "{}", said.err);
 
-    // A machine whose volume the other node does not have.
+    // The destination lacks this VM's volume.
     let folder = tempfile::tempdir()?;
     let url = format!("dir:{}", folder.path().display());
     let said = cluster
@@ -365,7 +364,7 @@ async fn moves_that_cannot_be(
     refused("a stopped machine", &said, &["E-STOPPED", "vm start"])?;
     unhurt(cluster, vm).await?;
 
-    // A second migration while one is under way; then the first goes through.
+    // A second migration is refused, and the first still completes.
     let request = VmMigrateRequest {
         change: change(),
         name: "vm-a".into(),
@@ -391,7 +390,7 @@ async fn moves_that_cannot_be(
     Ok(())
 }
 
-/// What arrives at ports that are open to a network: noise, other protocols, halves, lies about lengths.
+/// Returns malformed input: noise, other protocols, truncated messages and false lengths.
 fn garbage() -> Vec<Vec<u8>> {
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
@@ -419,7 +418,7 @@ fn garbage() -> Vec<Vec<u8>> {
         1,
     ]);
     call.extend(headers);
-    // DATA that begins a message of 4 GiB and brings 3 bytes of it.
+    // A DATA frame with the first 3 bytes of a 4 GiB message.
     call.extend([0, 0, 8, 0, 0, 0, 0, 0, 1]);
     call.extend([0, 0xff, 0xff, 0xff, 0xff, 1, 2, 3]);
     let noise: Vec<u8> = (0..64 << 10).map(|_| rand::random()).collect();
@@ -437,14 +436,14 @@ fn garbage() -> Vec<Vec<u8>> {
         [preface.as_slice(), &[0, 0, 30, 4]].concat(),
         frame_header,
         call,
-        // A record of ONC RPC of 2 GiB that never comes, one of no call, one in endless pieces.
+        // ONC RPC records: a truncated one of 2 GiB, one that is not a call, and one of endless fragments.
         [[0xff, 0xff, 0xff, 0xff].as_slice(), &noise[..1024]].concat(),
         [[0x80, 0, 4, 0].as_slice(), &noise[..1024]].concat(),
         [0, 0, 0, 1, 0].repeat(4096),
     ]
 }
 
-/// Sends everything to that place, some connections being left half done; gives those that still stand.
+/// Sends each input twice, and returns the half of the connections that it leaves open.
 async fn pelt(address: SocketAddr) -> Vec<TcpStream> {
     let mut open = Vec::new();
     for bytes in garbage() {
@@ -454,7 +453,7 @@ async fn pelt(address: SocketAddr) -> Vec<TcpStream> {
             else {
                 continue;
             };
-            // The other side may hang up in the middle: that is its right.
+            // The server may close the connection at any point.
             let _ = tokio::time::timeout(Duration::from_secs(1), stream.write_all(&bytes)).await;
             if keep {
                 open.push(stream);
@@ -475,7 +474,7 @@ async fn pelt_socket(path: &Path) -> Vec<UnixStream> {
     open
 }
 
-/// Memory of each process of these folders, KiB.
+/// Returns the anonymous resident memory in KiB of each process in these directories.
 fn memory(folders: &[PathBuf]) -> BTreeMap<i32, u64> {
     let resident = |pid: i32| -> Option<u64> {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
@@ -489,7 +488,7 @@ fn memory(folders: &[PathBuf]) -> BTreeMap<i32, u64> {
         .collect()
 }
 
-/// The Unix sockets below a folder.
+/// Lists the Unix sockets below a directory.
 fn sockets(folder: &Path) -> Vec<PathBuf> {
     use std::os::unix::fs::FileTypeExt;
     let mut found = Vec::new();
@@ -506,11 +505,11 @@ fn sockets(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// A process may hold this much more after the garbage, KiB: buffers of the connections still open.
+/// The allowed memory growth per process, for the buffers of open connections.
 const GROWTH_KIB_MAX: u64 = 96 << 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_on_every_port_harms_neither_process_nor_guest() -> anyhow::Result<()> {
+async fn garbage_on_any_port_is_harmless() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     let vm = cluster.create(&Machine::small("vm-a")).await?;
     let mut folders: Vec<PathBuf> = cluster
@@ -545,7 +544,7 @@ async fn garbage_on_every_port_harms_neither_process_nor_guest() -> anyhow::Resu
     }
     unhurt(&cluster, &vm).await?;
 
-    // The port of a migration under way: its ticket is not spent, its stream not disturbed.
+    // Garbage on an active migration's port must not consume its ticket or disturb its stream.
     let to = cluster
         .local
         .nodes
@@ -585,7 +584,7 @@ async fn garbage_on_every_port_harms_neither_process_nor_guest() -> anyhow::Resu
     );
     ensure!(cluster.wait_progress("vm-a").await?.found_at_boot == 0);
     for node in cluster.nodes().await? {
-        // One that missed two heartbeats is back within a second.
+        // A node that missed two heartbeats is suspect for up to a second.
         ensure!(
             matches!(node.state(), NodeState::Up | NodeState::Suspect),
             "{} is {}",

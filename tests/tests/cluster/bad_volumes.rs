@@ -1,5 +1,4 @@
-//! Volumes that cannot be used are refused with what to try; a full one loses nothing; a file that is somebody
-//! else's is left alone.
+//! Unusable volumes are refused with advice, a full volume loses no data, and foreign files are not touched.
 
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
@@ -13,7 +12,7 @@ use tests::bad_input::{change, refused, unhurt};
 use tests::cluster::{Machine, Setup, TestCluster};
 use tests::ensure_data;
 
-/// An NFS server of its own on a small file system of its own, in namespaces of its own (no root needed).
+/// An NFS server on a small tmpfs, in user and mount namespaces so that it needs no root.
 struct SmallServer {
     child: Child,
     url: String,
@@ -22,7 +21,7 @@ struct SmallServer {
 }
 
 impl SmallServer {
-    /// Of that many MiB; `None` where this host gives ordinary users no namespaces.
+    /// Returns `None` if the host forbids unprivileged namespaces.
     async fn start(
         address: IpAddr,
         mib: u32,
@@ -64,7 +63,6 @@ impl SmallServer {
         Ok(Some(server))
     }
 
-    /// Leaves no room on it.
     fn fill(&self) -> anyhow::Result<()> {
         let mut file = std::fs::File::create(self.root.join("filler"))?;
         let chunk = vec![1; 64 << 10];
@@ -90,8 +88,7 @@ impl Drop for SmallServer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn volumes_that_cannot_be_used_are_refused_and_a_full_one_loses_nothing() -> anyhow::Result<()>
-{
+async fn unusable_or_full_volume_loses_nothing() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     let vm = cluster.create(&Machine::small("vm-a")).await?;
     let foreign = tempfile::tempdir()?;
@@ -138,7 +135,7 @@ async fn volumes_that_cannot_be_used_are_refused_and_a_full_one_loses_nothing() 
         "the other cluster's volume was changed"
     );
 
-    // A machine whose disks were never made leaves alone what has their names, and is deleted all the same.
+    // Deleting a VM whose disks were never created keeps an existing file of the same name.
     let somebodys = cluster.local.nfs_root().join("taken-0.raw");
     std::fs::write(&somebodys, b"mine")?;
     let create = [
@@ -184,7 +181,7 @@ async fn volumes_that_cannot_be_used_are_refused_and_a_full_one_loses_nothing() 
     unhurt(&cluster, &vm).await
 }
 
-/// A guest whose volume fills up waits, and goes on by itself when there is room again.
+/// Checks that a guest waits while its volume is full, and resumes when space is freed.
 async fn full_while_running(cluster: &TestCluster, server: &SmallServer) -> anyhow::Result<()> {
     let request = VolumeAddRequest {
         change: change(),
@@ -235,7 +232,7 @@ async fn full_while_running(cluster: &TestCluster, server: &SmallServer) -> anyh
     ensure!(said.code == 0, "{}", said.err);
     cluster.wait_progress("writer").await?;
     server.fill()?;
-    // Its disk is sparse and it writes ever new blocks: with no room it comes to wait.
+    // The guest keeps writing new blocks of its sparse disk, so it soon stalls.
     let stalled = cluster
         .wait("the guest to wait for room", async || {
             let flushed = async || -> anyhow::Result<u64> {
@@ -260,7 +257,7 @@ async fn full_while_running(cluster: &TestCluster, server: &SmallServer) -> anyh
         guest.flushed > stalled && guest.found_at_boot == 0,
         "{guest:?}"
     );
-    // Full again: its disk can still be passed to another token, and nothing that was flushed is lost.
+    // A disk on a full volume can still be claimed for a new token, and keeps its flushed blocks.
     server.fill()?;
     let said = cluster.ctl(&["vm", "stop", "writer", "--force"]).await?;
     ensure!(said.code == 0, "{}", said.err);

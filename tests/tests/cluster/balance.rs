@@ -1,5 +1,4 @@
-//! Evening out load: what a plan says and why, that it moves live, never past the room there is, never
-//! a machine that has just moved; and that nothing comes back to a node without being asked to.
+//! Load balancing: plans give their reasons, migrate live, and respect capacity and cooldowns. Failback is opt-in.
 
 use std::time::{Duration, Instant};
 
@@ -10,12 +9,12 @@ use proto::admin::{
 };
 use tests::cluster::{Machine, Setup, TestCluster};
 
-/// Three machines of 128 MiB fill a node of this size to 96 %, over the threshold of 80 %.
+/// Three VMs of 128 MiB fill a node of this size to 96 %, over the threshold of 80 %.
 const NODE_MIB: u64 = 400;
 const HOT: &str = "n1";
 const SMALL: [&str; 3] = ["vm-a", "vm-b", "vm-c"];
 
-/// The command must succeed.
+/// Runs a command that must succeed.
 async fn done(cluster: &TestCluster, arguments: &[&str]) -> anyhow::Result<String> {
     let said = cluster.ctl(arguments).await?;
     ensure!(
@@ -27,7 +26,7 @@ async fn done(cluster: &TestCluster, arguments: &[&str]) -> anyhow::Result<Strin
     Ok(said.out)
 }
 
-/// A cluster whose `n1` alone takes machines until `released`.
+/// Starts a cluster in which only `n1` accepts VMs, until `release` is called.
 async fn only_n1_takes_machines() -> anyhow::Result<TestCluster> {
     let cluster = TestCluster::start(Setup {
         memory_mib: NODE_MIB,
@@ -47,7 +46,7 @@ async fn release(cluster: &TestCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `n1` is 96 % full, the others are empty, and no machine has moved yet.
+/// Starts a cluster in which `n1` is 96 % full, the other nodes are empty, and no VM has migrated.
 async fn overloaded() -> anyhow::Result<TestCluster> {
     let cluster = only_n1_takes_machines().await?;
     for name in SMALL {
@@ -97,7 +96,7 @@ async fn migrations(cluster: &TestCluster) -> anyhow::Result<Vec<MigrationView>>
         .migrations)
 }
 
-/// The small machines on the node that is too full.
+/// Returns the small VMs on the overloaded node.
 async fn on_the_hot_node(cluster: &TestCluster) -> anyhow::Result<Vec<VmView>> {
     let mut there = Vec::new();
     for name in SMALL {
@@ -109,7 +108,7 @@ async fn on_the_hot_node(cluster: &TestCluster) -> anyhow::Result<Vec<VmView>> {
     Ok(there)
 }
 
-/// Waits for a migration, and that its guest lives on, not booted again.
+/// Waits for a migration, and checks that its guest did not reboot.
 async fn the_move(cluster: &TestCluster) -> anyhow::Result<MigrationView> {
     let id = cluster
         .wait("a migration", async || {
@@ -130,7 +129,7 @@ async fn the_move(cluster: &TestCluster) -> anyhow::Result<MigrationView> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dry_run_says_what_and_why_and_a_run_moves_it_live() -> anyhow::Result<()> {
+async fn dry_run_explains_and_run_migrates_live() -> anyhow::Result<()> {
     let cluster = overloaded().await?;
     let plan = balance(&cluster, true).await?;
     ensure!(
@@ -203,13 +202,13 @@ async fn a_dry_run_says_what_and_why_and_a_run_moves_it_live() -> anyhow::Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_moves_past_the_room_there_is_nor_before_it_has_rested() -> anyhow::Result<()> {
+async fn balancing_respects_capacity_and_cooldown() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
         memory_mib: NODE_MIB,
         ..Setup::default()
     })
     .await?;
-    // Where n1 takes nothing, each of these finds room on one of the others; then only n1 has room.
+    // With n1 drained, the large VMs fill the other nodes. Afterwards only n1 has capacity.
     done(&cluster, &["drain", HOT, "--yes"]).await?;
     for name in ["big-1", "big-2"] {
         let big = Machine {
@@ -274,7 +273,7 @@ async fn nothing_moves_past_the_room_there_is_nor_before_it_has_rested() -> anyh
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_automatic_mode_moves_by_itself_and_then_rests() -> anyhow::Result<()> {
+async fn automatic_mode_migrates_each_vm_once() -> anyhow::Result<()> {
     let cluster = overloaded().await?;
     ensure!(status(&cluster).await?.automatic);
     done(&cluster, &["cluster", "set", "balance_hold_s=1"]).await?;
@@ -298,7 +297,7 @@ async fn the_automatic_mode_moves_by_itself_and_then_rests() -> anyhow::Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_taken_back_without_failback_gets_nothing_back() -> anyhow::Result<()> {
+async fn uncordon_without_failback_moves_nothing() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     let mut drained = String::new();
     for name in ["vm-a", "vm-b"] {
@@ -315,7 +314,7 @@ async fn a_node_taken_back_without_failback_gets_nothing_back() -> anyhow::Resul
             .context("the node is gone")
     };
     ensure!(node(cluster.nodes().await?)?.state() == NodeState::Up);
-    // The planners have looked again when a machine created after the uncordon runs; it may run there.
+    // Once a new VM runs, the planners have run since the uncordon. That VM may be on the uncordoned node.
     cluster.create(&Machine::small("vm-c")).await?;
     ensure!(
         migrations(&cluster).await?.len() == moved,

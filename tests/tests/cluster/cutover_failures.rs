@@ -1,5 +1,4 @@
-//! The cutover's failure table on real processes: hold it at that point, kill or cut, then ask who runs, what the guest
-//! says, and whether the log agrees. A landing plays the rows that are marked so, the long tier every row.
+//! Runs the cutover failure table of `tests::cutover`: the marked rows in pre-merge CI, and all in the long tier.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +6,10 @@ use anyhow::ensure;
 use tests::cutover::matrix::{FAULTS, STEPS, UNPLAYED};
 use tests::cutover::{Guest, Outcome, Row, play, play_over, rows};
 
-/// Plays those rows alone, of either tier, whose titles contain one of these words, parted by commas.
+/// Selects rows of either tier by comma-separated parts of their titles.
 const ONLY: &str = "BATON_ROWS";
 
-/// Plays every row of this tier that the part takes.
+/// Runs the rows of this tier that satisfy `takes`.
 async fn part(takes: impl Fn(&Row) -> bool) -> anyhow::Result<()> {
     let mine: Vec<&Row> = rows().filter(|row| takes(row)).collect();
     ensure!(!mine.is_empty(), "no row of the table");
@@ -34,23 +33,21 @@ fn restarts(row: &Row) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_fails_on_the_way_to_the_destination_leaves_the_machine_on_its_source()
--> anyhow::Result<()> {
+async fn aborted_migration_stays_on_the_source() -> anyhow::Result<()> {
     part(stays).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cutover_that_the_log_has_or_gets_stands_whoever_dies() -> anyhow::Result<()> {
+async fn committed_cutover_survives_failures() -> anyhow::Result<()> {
     part(|row| !stays(row) && !restarts(row)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_whose_memory_died_is_restarted_once_with_all_that_it_flushed()
--> anyhow::Result<()> {
+async fn lost_memory_restarts_the_vm_once() -> anyhow::Result<()> {
     part(restarts).await
 }
 
-/// Rounds are QEMU's own, and no failpoint is in them.
+/// QEMU runs the copy rounds itself, so they have no failpoints.
 fn is_known_to_qemu(row: &Row) -> bool {
     let rounds = ["source.round", "sink.round"];
     !row.failpoints().iter().any(|name| rounds.contains(name))
@@ -120,7 +117,7 @@ fn failpoints(program: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_failpoint_of_a_cutover_is_armed_by_a_row_and_every_row_arms_one_that_is_there() {
+fn rows_cover_exactly_the_cutover_failpoints() {
     let there: BTreeSet<String> = ["clusterd", "monitor-core", "vmm"]
         .into_iter()
         .flat_map(failpoints)
@@ -134,7 +131,7 @@ fn every_failpoint_of_a_cutover_is_armed_by_a_row_and_every_row_arms_one_that_is
 }
 
 #[test]
-fn rows_are_told_apart_by_their_names_and_a_landing_plays_one_of_each_outcome() {
+fn rows_are_unique_and_ci_covers_each_outcome() {
     let names: BTreeSet<&str> = rows().map(|row| row.name).collect();
     assert_eq!(names.len(), rows().count());
     for outcome in [
@@ -149,7 +146,7 @@ fn rows_are_told_apart_by_their_names_and_a_landing_plays_one_of_each_outcome() 
 }
 
 #[test]
-fn every_cell_of_the_crash_matrix_has_a_row_or_a_reason() {
+fn every_matrix_cell_has_a_row_or_reason() {
     let mut empty = Vec::new();
     for step in STEPS {
         for fault in FAULTS {

@@ -1,4 +1,4 @@
-//! Nodes that are cut off and come back without a restart.
+//! Network partitions that heal without a node restart.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use proto::admin::{
 };
 use tests::cluster::{Machine, Setup, TestCluster};
 
-/// What a machine that does other work may add to a bound of the protocol's.
+/// The allowance for a busy host, added to the protocol's time bounds.
 const BUSY_MS: u64 = 15_000;
 
 async fn losses(cluster: &TestCluster) -> anyhow::Result<Vec<String>> {
@@ -20,7 +20,7 @@ async fn losses(cluster: &TestCluster) -> anyhow::Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_lost_comes_back_by_itself_and_is_lost_once() -> anyhow::Result<()> {
+async fn isolated_node_is_lost_once_and_returns() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     let leader = cluster.leader().await?;
     let nodes = cluster.nodes().await?;
@@ -60,8 +60,7 @@ async fn a_node_that_was_lost_comes_back_by_itself_and_is_lost_once() -> anyhow:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_network_that_fails_everywhere_for_a_while_costs_a_pause_and_no_restart()
--> anyhow::Result<()> {
+async fn total_partition_pauses_without_restart() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     let mut before = Vec::new();
     for (name, node) in [("vm-a", "n1"), ("vm-b", "n2")] {
@@ -76,7 +75,7 @@ async fn a_network_that_fails_everywhere_for_a_while_costs_a_pause_and_no_restar
     for vm in &before {
         cluster.wait_frozen(&vm.name, &vm.node).await?;
     }
-    // Longer than any leader waits for a node, counted from the last word that got through: what passes here is the subject.
+    // The partition must last longer than any leader's timeout for a node.
     let settings = Settings::fast();
     let lost = Duration::from_millis(u64::from(settings.lost_ms)) * 2;
     tokio::time::sleep(lost.saturating_sub(cut.elapsed())).await;
@@ -119,10 +118,9 @@ async fn rest(cluster: &TestCluster) -> anyhow::Result<()> {
         .await
 }
 
-/// The log rests meanwhile: what a node has applied says nothing of whether anything reaches it.
+/// The log is idle during the test, so the node's applied index cannot reveal that the leader's messages are lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_hears_nothing_from_its_leader_is_lost_though_its_heartbeats_arrive()
--> anyhow::Result<()> {
+async fn one_way_partition_loses_the_node() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     let leader = cluster.leader().await?;
     let nodes = cluster.nodes().await?;
@@ -146,7 +144,7 @@ async fn a_node_that_hears_nothing_from_its_leader_is_lost_though_its_heartbeats
         .await?;
     let took = cut.elapsed();
     println!("elsewhere after {took:.1?}");
-    // One lease's length until the leader grants no more, the lost-time, and the start.
+    // The leader stops granting after one lease period. The loss timeout and the VM's start follow.
     let settings = Settings::fast();
     let bound = u64::from(settings.freeze_ms + settings.lost_ms) + BUSY_MS;
     ensure!(took <= Duration::from_millis(bound), "{took:?}");
@@ -169,10 +167,10 @@ async fn a_node_that_hears_nothing_from_its_leader_is_lost_though_its_heartbeats
     Ok(())
 }
 
-/// Only the network for migrations fails: both nodes keep their leases. And what may be sent over it is changed meanwhile.
+/// Only the migration link fails, so both nodes keep their leases. The bandwidth limit also changes during the copy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_link_that_is_lost_while_memory_is_copied_costs_no_migration() -> anyhow::Result<()> {
-    /// At a MiB a second that would take longer than anybody waits here.
+async fn migration_survives_a_link_failure() -> anyhow::Result<()> {
+    /// At 1 MiB/s, the copy would outlast the test's timeout.
     const WORKING_SET_MIB: u32 = 96;
     let cluster = TestCluster::start(Setup::default()).await?;
     let leader = cluster.leader().await?;
@@ -221,7 +219,7 @@ async fn a_link_that_is_lost_while_memory_is_copied_costs_no_migration() -> anyh
         anyhow::bail!("not {what}: {last:?}")
     };
     until("on its way", |view| view.sent_bytes > 1 << 20).await?;
-    // A monitor binds no address when it calls the destination.
+    // A monitor binds no source address, so the relay sees 127.0.0.1.
     cluster
         .relay
         .cut(Ipv4Addr::LOCALHOST.into(), cluster.ip(&to));

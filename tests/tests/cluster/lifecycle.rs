@@ -1,4 +1,4 @@
-//! A machine's life and a cluster's day: create, move, drain, lose a node, restart the daemons.
+//! Basic VM and node operations: creation, migration, drains, failover and daemon restarts.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ fn change() -> Option<proto::admin::Change> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_moves_back_and_forth_and_its_guest_finds_nothing_wrong() -> anyhow::Result<()> {
+async fn vm_migrates_back_and_forth_intact() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     let mut vm = cluster.create(&Machine::small("vm-a")).await?;
     let mut token = vm.token;
@@ -67,7 +67,7 @@ async fn a_machine_moves_back_and_forth_and_its_guest_finds_nothing_wrong() -> a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drain_empties_a_node_and_uncordon_takes_it_back() -> anyhow::Result<()> {
+async fn drain_empties_a_node_and_failback_refills_it() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     for name in ["vm-a", "vm-b", "vm-c"] {
         cluster.create(&Machine::small(name)).await?;
@@ -176,7 +176,7 @@ async fn failover_of(leader_dies: bool) -> anyhow::Result<()> {
         guest.found_at_boot,
         vm.node
     );
-    // The dead come back and find that they own nothing.
+    // The restarted node must not disturb the VM that it used to own.
     cluster.local.start_node(at)?;
     cluster
         .wait("the node's return", async || {
@@ -193,19 +193,17 @@ async fn failover_of(leader_dies: bool) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_machines_of_a_dead_follower_restart_elsewhere_with_all_they_flushed()
--> anyhow::Result<()> {
+async fn dead_follower_fails_over_without_loss() -> anyhow::Result<()> {
     failover_of(false).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_machines_of_a_dead_leader_restart_elsewhere_with_all_they_flushed()
--> anyhow::Result<()> {
+async fn dead_leader_fails_over_without_loss() -> anyhow::Result<()> {
     failover_of(true).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_short_isolation_costs_a_pause_and_nothing_else() -> anyhow::Result<()> {
+async fn short_isolation_only_pauses_the_vm() -> anyhow::Result<()> {
     // The link must heal between the freeze and the loss. The default gap of 1.5 s is too short for a busy host.
     let cluster = TestCluster::start(Setup {
         fast: false,
@@ -238,10 +236,9 @@ async fn a_short_isolation_costs_a_pause_and_nothing_else() -> anyhow::Result<()
     Ok(())
 }
 
-/// Clients write through every node; then every daemon is killed, in the middle of it, with its real log on a real file
-/// system.
+/// Kills all daemons while clients write through every node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_is_there_after_every_daemon_was_killed() -> anyhow::Result<()> {
+async fn acknowledged_writes_survive_daemon_kills() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::default()).await?;
     let mut acknowledged = BTreeSet::new();
     for round in 0..3 {
@@ -273,14 +270,14 @@ async fn what_was_acknowledged_is_there_after_every_daemon_was_killed() -> anyho
             cluster.local.kill_clusterd(at);
         }
         clients.shutdown().await;
-        // Answers that were under way count too.
+        // Replies that were in flight count too.
         while let Some(name) = told.recv().await {
             acknowledged.insert(name);
         }
         for at in 0..cluster.local.nodes.len() {
             cluster.local.start_node(at)?;
         }
-        // The node that is asked may be behind for a moment.
+        // The queried node may lag briefly.
         cluster
             .wait("everything that was acknowledged", async || {
                 let all = VmListRequest::default();
@@ -302,11 +299,11 @@ async fn what_was_acknowledged_is_there_after_every_daemon_was_killed() -> anyho
     Ok(())
 }
 
-/// A machine that is only written down.
+/// A VM that is never started.
 const SPEC: &str = r#"{"vcpus": 1, "memory_mib": 64, "boot": {"self-check": {"working_set_mib": 16, "dirty_mib_s": 1}}, "disks": []}"#;
 
-/// The guest never waited for a daemon that was away so long. Measured by that time, for on a busy machine every guest
-/// waits for a processor now and then.
+/// Checks that the guest did not wait for the daemon. The limit is relative to the absence, because a busy host delays
+/// every guest occasionally.
 fn worked_on(guest: &GuestView, away: Duration) -> anyhow::Result<()> {
     let gap = Duration::from_micros(guest.longest_gap_us);
     ensure!(
@@ -317,7 +314,7 @@ fn worked_on(guest: &GuestView, away: Duration) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_daemon_restarted_within_the_freeze_time_touches_no_guest() -> anyhow::Result<()> {
+async fn killed_daemon_touches_no_guest() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup {
         fast: false,
         ..Setup::default()
@@ -326,7 +323,7 @@ async fn a_killed_daemon_restarted_within_the_freeze_time_touches_no_guest() -> 
     let vm = cluster.create(&Machine::small("vm-a")).await?;
     let at = cluster.local.index_of(&vm.node)?;
     cluster.local.kill_clusterd(at);
-    // What passes here is the subject.
+    // The length of the absence is what is tested.
     let away = Duration::from_secs(2);
     tokio::time::sleep(away).await;
     cluster.local.start_node(at)?;
@@ -354,7 +351,7 @@ async fn a_killed_daemon_restarted_within_the_freeze_time_touches_no_guest() -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_planned_absence_of_twenty_seconds_touches_no_guest() -> anyhow::Result<()> {
+async fn planned_absence_touches_no_guest() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup {
         fast: false,
         ..Setup::default()
@@ -370,7 +367,7 @@ async fn a_planned_absence_of_twenty_seconds_touches_no_guest() -> anyhow::Resul
             Ok((!matches!(alive, Ok(nix::sys::wait::WaitStatus::StillAlive))).then_some(()))
         })
         .await?;
-    // What passes here is the subject.
+    // The length of the absence is what is tested.
     let away = Duration::from_secs(20);
     tokio::time::sleep(away).await;
     cluster.local.start_node(at)?;

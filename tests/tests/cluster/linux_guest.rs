@@ -1,4 +1,4 @@
-//! A real Linux on a cluster: it boots to a shell on the serial console and works on through live migrations.
+//! A Linux guest boots to a serial shell and keeps working through live migrations.
 
 use std::time::Instant;
 
@@ -8,18 +8,18 @@ use tests::cluster::{Setup, TestCluster};
 use tests::ensure_data;
 use tests::linux::{LinuxGuest, PROMPT, Status, Terminal};
 
-/// What a migration may cost one turn of the worker beyond the blackout that was reported, µs: its pages are mapped
-/// anew, and where kernel mode is emulated, a page fault alone takes milliseconds.
+/// The worker's allowed pause beyond the reported downtime. Its pages must be mapped again, and with emulated kernel
+/// mode each page fault takes milliseconds.
 const EMULATION_ALLOWANCE_US: u64 = 1_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn linux_boots_to_a_shell_and_works_on_through_live_migrations() -> anyhow::Result<()> {
-    let test = "linux_boots_to_a_shell_and_works_on_through_live_migrations";
+async fn linux_guest_survives_live_migrations() -> anyhow::Result<()> {
+    let test = "linux_guest_survives_live_migrations";
     if !tests::all_or_skip(test) || !tests::kvm_or_skip(test) {
         return Ok(());
     }
     let guest = LinuxGuest::find()?;
-    // Default timing: an emulated boot keeps a processor busy for long.
+    // Use the default leases, because an emulated boot occupies a CPU for a long time.
     let mut cluster = TestCluster::start(Setup {
         fast: false,
         ..Setup::default()
@@ -34,7 +34,7 @@ async fn linux_boots_to_a_shell_and_works_on_through_live_migrations() -> anyhow
     outcome
 }
 
-/// What the guest used and uses no more is the host's again soon.
+/// Checks that memory freed by the guest returns to the host.
 async fn gives_memory_back(cluster: &TestCluster, terminal: &mut Terminal) -> anyhow::Result<()> {
     let monitor = cluster.vm("linux-1").await?.monitor_pid;
     let resident_mib = || {
@@ -42,11 +42,11 @@ async fn gives_memory_back(cluster: &TestCluster, terminal: &mut Terminal) -> an
         let pages = counts.split(' ').nth(1).context("a count")?;
         anyhow::Ok(pages.parse::<usize>()? >> 8)
     };
-    // A program that uses some memory, and ends.
+    // Allocates memory and exits.
     let uses = "dd if=/dev/zero of=/dev/null bs=16M count=1";
     terminal.run(uses).await?;
     let before_mib = resident_mib()?;
-    // Linux reports free memory only where 32 pieces of it are free, by itself of 4 MiB each: so small a guest never has that many.
+    // Linux reports free memory in batches of 32 blocks, by default of 4 MiB each. This guest is too small for that.
     let smaller = "mount -t sysfs sysfs /proc/fs && echo 6 > /proc/fs/module/page_reporting/parameters/page_reporting_order";
     terminal.run(smaller).await?;
     terminal.run(uses).await?;
@@ -66,13 +66,13 @@ async fn scenario(cluster: &TestCluster, guest: &LinuxGuest) -> anyhow::Result<(
     terminal.wait_for("baton guest ready").await?;
     terminal.wait_for(PROMPT).await?;
     println!("a shell after {:.1} s", begun.elapsed().as_secs_f64());
-    // Where kernel mode is emulated it takes more than a minute.
+    // With emulated kernel mode, this takes more than a minute.
     if host_util::testing::by_tier(false, true) {
         gives_memory_back(cluster, &mut terminal).await?;
     }
     terminal.run("kept=41").await?;
     let mut status = terminal.wait_progress(Status::default()).await?;
-    // The worker says its longest turn ever: emulated, that of its boot may be the longest.
+    // The worker reports its longest pause ever, which under emulation may date from the boot.
     let mut allowed_us = status.gap_us;
     for round in 0..3 {
         let vm = cluster.vm("linux-1").await?;
@@ -87,7 +87,7 @@ async fn scenario(cluster: &TestCluster, guest: &LinuxGuest) -> anyhow::Result<(
             end.reason
         );
         allowed_us = allowed_us.max(end.blackout_us + EMULATION_ALLOWANCE_US);
-        // The console of the new monitor; the shell and its variables came along.
+        // The shell and its variables must have survived on the new monitor.
         terminal = Terminal::open(cluster, "linux-1").await?;
         let answer = terminal.run("echo $((kept+1))").await?;
         ensure_data!(
@@ -106,7 +106,7 @@ async fn scenario(cluster: &TestCluster, guest: &LinuxGuest) -> anyhow::Result<(
             end.blackout_us
         );
     }
-    // Its driver takes what it is told while it runs, and can give room back.
+    // The guest's driver sees an online resize, and supports discard.
     let resize = ["vm", "resize", "linux-1", "96MiB"];
     cluster.ctl(&resize).await?.ended(0)?;
     let says = "mkdir -p /sys; mount -t sysfs sysfs /sys; \

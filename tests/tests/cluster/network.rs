@@ -1,4 +1,4 @@
-//! A machine on a network: the bridges learn where it went, and a TCP connection to it lives through migrations.
+//! Networking during migrations: bridges learn the VM's new location, and TCP connections survive.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,21 +13,21 @@ use tests::lab::{self, EchoPeer, RarpEar, SWITCH};
 use tests::linux::{LinuxGuest, Terminal};
 use tests::pair::Pair;
 
-/// How many migrations one connection has to live through: in a landing, and in the long tier.
+/// The number of migrations in pre-merge CI and in the long tier.
 const MIGRATIONS: [usize; 2] = [5, 100];
-/// How much longer than the blackout a connection may stand still: what was sent into it is sent again after TCP's 200, 400
-/// and 800 ms, and the guest's kernel is emulated where this machine is itself a guest (1.2 s was seen beside other work).
+/// A connection's allowed pause beyond the downtime. TCP retransmits after 200, 400 and 800 ms, and a nested host
+/// emulates the guest's kernel mode (1.2 s was measured under load).
 const PAUSE_ALLOWANCE: Duration = Duration::from_secs(3);
 const VM: &str = "linux-1";
 
 #[test]
-fn a_tcp_connection_to_a_machine_lives_through_many_migrations() -> anyhow::Result<()> {
-    let test = "a_tcp_connection_to_a_machine_lives_through_many_migrations";
+fn tcp_connection_survives_migrations() -> anyhow::Result<()> {
+    let test = "tcp_connection_survives_migrations";
     if !tests::all_or_skip(test) || !tests::kvm_or_skip(test) {
         return Ok(());
     }
     let guest = LinuxGuest::find()?;
-    // Before any other thread is started: threads and processes inherit their starter's network.
+    // Must precede the runtime, because threads inherit their creator's network namespace.
     lab::enter()?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -45,16 +45,15 @@ fn a_tcp_connection_to_a_machine_lives_through_many_migrations() -> anyhow::Resu
     })
 }
 
-/// What of a machine's memory the guest below fills with contents that nothing packs.
+/// The amount of incompressible guest memory.
 const CONTENTS_BYTES: u64 = 64 << 20;
-/// The first parts of the members' addresses, and of those on the network for migrations.
+/// The address prefixes of the cluster network and the migration network.
 const CLUSTER: [u8; 3] = [10, 78, 6];
 const MOVES: &str = "fd00:79::";
 
 #[test]
-fn memory_moves_over_the_networks_that_are_set_for_it_in_a_cluster_without_ipv4()
--> anyhow::Result<()> {
-    let test = "memory_moves_over_the_networks_that_are_set_for_it_in_a_cluster_without_ipv4";
+fn ipv6_cluster_uses_its_migration_networks() -> anyhow::Result<()> {
+    let test = "ipv6_cluster_uses_its_migration_networks";
     if !tests::all_or_skip(test) {
         return Ok(());
     }
@@ -73,7 +72,7 @@ fn memory_moves_over_the_networks_that_are_set_for_it_in_a_cluster_without_ipv4(
     network::add_address(plan.ip(240))?;
     for (name, number) in [("n1", 1), ("n2", 2), ("n3", 3), ("nfs", 0)] {
         let member = Namespace::make(name, plan.ip(number))?;
-        // The third node is not on the network for migrations.
+        // The third node is not on the migration network.
         if ["n1", "n2"].contains(&name) {
             let address = format!("{MOVES}{number}").parse()?;
             member.attach("moves", &format!("moves-{name}"), "eth1", address)?;
@@ -148,7 +147,7 @@ async fn over_its_networks(
         "{there} bytes went over the network for migrations, {elsewhere} over the other"
     );
 
-    // Back, while what is larger than a tunnel's packets is lost on the way.
+    // Migrate back through an MTU black hole.
     members["n2"].send_packets_singly("eth1")?;
     members["n1"].lose_larger("eth1", 1_400)?;
     let end = cluster.migrate("vm-a", "n1").await?;
@@ -158,7 +157,7 @@ async fn over_its_networks(
         "{end:?}"
     );
 
-    // Before anybody has said that no node is there: it is told at once, and not after the time that a destination has.
+    // No node has reported yet that it lacks this network. The migration must abort without waiting for a timeout.
     set("10.99.0.0/24").await?.ended(0)?;
     let end = cluster.migrate("vm-a", "n2").await?;
     ensure!(
@@ -214,7 +213,7 @@ async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
         .await
 }
 
-/// Nobody talks to the guest and it does not talk by itself: only the announcement can move the switch's entry.
+/// The guest has no traffic, so only the RARP announcement can update the switch.
 async fn a_silent_guest_is_found_by_its_announcement(cluster: &TestCluster) -> anyhow::Result<()> {
     let mut ear = RarpEar::open()?;
     for round in 0..3 {
@@ -235,7 +234,7 @@ async fn a_silent_guest_is_found_by_its_announcement(cluster: &TestCluster) -> a
                 Ok((moved && heard).then_some(()))
             })
             .await?;
-        // Of the migration's two taps one is left, on the new node's bridge, and its link is up.
+        // Only the destination's tap remains, and its link is up.
         cluster
             .wait("one tap", async || {
                 let taps = lab::taps()?;
@@ -248,14 +247,14 @@ async fn a_silent_guest_is_found_by_its_announcement(cluster: &TestCluster) -> a
     Ok(())
 }
 
-/// The round trips between two clusters that one connection has to live through: in a landing, and in the long tier.
+/// The number of round trips in pre-merge CI and in the long tier.
 const ROUND_TRIPS: [usize; 2] = [1, 100];
 /// The moves between two readings of the guest's own checks. It checks continuously, but takes seconds to report progress.
 const CHECK_EVERY: usize = 50;
 
 #[test]
-fn a_tcp_connection_lives_through_round_trips_between_clusters() -> anyhow::Result<()> {
-    let test = "a_tcp_connection_lives_through_round_trips_between_clusters";
+fn tcp_survives_round_trips_between_clusters() -> anyhow::Result<()> {
+    let test = "tcp_survives_round_trips_between_clusters";
     if !tests::all_or_skip(test) || !tests::kvm_or_skip(test) {
         return Ok(());
     }

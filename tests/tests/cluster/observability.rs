@@ -1,5 +1,4 @@
-//! What can be seen from outside: figures for Prometheus that move with a migration, one trace of it from
-//! both nodes where a collector is configured and nothing sent where none is, logs that programs read.
+//! Prometheus metrics, OpenTelemetry traces and JSON logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -28,9 +27,8 @@ use tests::scrape::{Figures, at, figures};
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
 
-/// Where OpenTelemetry sends to when it is not told where.
+/// OpenTelemetry's default endpoint.
 const USUAL_COLLECTOR: &str = "127.0.0.1:4317";
-/// Says where a collector is.
 const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 
 async fn of_all(cluster: &TestCluster) -> anyhow::Result<BTreeMap<String, Figures>> {
@@ -45,7 +43,6 @@ fn sum(all: &BTreeMap<String, Figures>, series: &str) -> f64 {
     all.values().map(|figures| at(figures, series)).sum()
 }
 
-/// Another node than that.
 fn other(cluster: &TestCluster, node: &str) -> String {
     cluster
         .local
@@ -64,11 +61,11 @@ async fn migrated(cluster: &TestCluster, vm: &str, to: &str) -> anyhow::Result<M
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_figures_of_raft_leases_and_migrations_are_served_and_move() -> anyhow::Result<()> {
+async fn metrics_reflect_a_migration() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     let vm = cluster.create(&Machine::small("vm-a")).await?;
     let to = other(&cluster, &vm.node);
-    // A lease's slack is what was left of it when it was renewed: the first renewal has none to tell.
+    // Slack is the time left on a lease at its renewal, so the first grant has none.
     let before = cluster
         .wait("every node to have renewed its lease", async || {
             let all = of_all(&cluster).await?;
@@ -160,7 +157,7 @@ async fn the_figures_of_raft_leases_and_migrations_are_served_and_move() -> anyh
     }
     ensure!(moved(&to, "clusterd_lease_held") > 0.5);
     ensure!(moved(&vm.node, "clusterd_lease_held") < -0.5);
-    // Each machine is told of by the node that runs it, in one phase, and by nobody else.
+    // Only a VM's owner exports its series, with exactly one phase.
     cluster
         .wait("the machine's series to follow it", async || {
             let all = of_all(&cluster).await?;
@@ -177,7 +174,7 @@ async fn the_figures_of_raft_leases_and_migrations_are_served_and_move() -> anyh
         .await
 }
 
-/// Takes spans over OTLP.
+/// Receives spans over OTLP.
 #[derive(Clone, Default)]
 struct Collector {
     spans: Arc<Mutex<Vec<(String, Span)>>>,
@@ -234,7 +231,7 @@ impl Collector {
         Some((root.clone(), child.clone()))
     }
 
-    /// The trace whose root is that migration's, root first; `None` until the root has come.
+    /// Returns a migration's root span and other spans, once the root has arrived.
     fn trace_of(&self, migration: &str) -> Option<(Span, Vec<Span>)> {
         let spans = self.spans("clusterd");
         let root = spans.iter().find(|span| {
@@ -285,7 +282,7 @@ fn error(span: &Span) -> Option<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cancelled_migration_a_drain_and_a_failover_are_traced() -> anyhow::Result<()> {
+async fn cancel_drain_and_failover_are_traced() -> anyhow::Result<()> {
     let (mut cluster, collector) = traced_cluster().await?;
     let from = cluster.create(&Machine::small("vm-a")).await?.node;
     let to = other(&cluster, &from);
@@ -352,7 +349,7 @@ async fn a_cancelled_migration_a_drain_and_a_failover_are_traced() -> anyhow::Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_migration_is_one_trace_with_spans_of_both_nodes() -> anyhow::Result<()> {
+async fn migration_is_one_trace_across_nodes() -> anyhow::Result<()> {
     let (cluster, collector) = traced_cluster().await?;
     let vm = cluster.create(&Machine::small("vm-a")).await?;
     let to = other(&cluster, &vm.node);
@@ -431,8 +428,7 @@ async fn a_migration_is_one_trace_with_spans_of_both_nodes() -> anyhow::Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_sent_where_no_collector_is_configured_and_logs_are_json() -> anyhow::Result<()>
-{
+async fn no_default_collector_and_logs_are_json() -> anyhow::Result<()> {
     ensure!(
         std::env::var_os(ENDPOINT).is_none(),
         "{ENDPOINT} is set for this test: unset it"
@@ -447,7 +443,7 @@ async fn nothing_is_sent_where_no_collector_is_configured_and_logs_are_json() ->
     let to = other(&cluster, &vm.node);
     let end = migrated(&cluster, "vm-a", &to).await?;
     match usual {
-        // A batch would have gone out with the migration's end: its spans are sent when a process stops, too.
+        // Stopping the daemons would flush any pending spans.
         Ok(listener) => {
             for node in &cluster.local.nodes {
                 let pid = nix::unistd::Pid::from_raw(node.pid);

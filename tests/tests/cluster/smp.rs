@@ -1,18 +1,16 @@
-//! Machines with several virtual processors: let in within the limits, moved, and every processor goes on.
+//! VMs with several vCPUs: their limits, and migration.
 
 use anyhow::ensure;
 use proto::admin::MigrationState;
 use tests::cluster::{Setup, TestCluster};
 
-/// Moves of the machine: to each other node, and back.
 const MOVES: usize = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_with_four_vcpus_moves_about_and_its_guest_finds_nothing_wrong()
--> anyhow::Result<()> {
+async fn vm_with_four_vcpus_migrates_intact() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     let create = ["vm", "create", "vm-a", "--working-set", "32"];
-    // What no monitor can be is refused before any is asked to be it.
+    // Invalid specifications are refused before a monitor starts.
     for (wrong, words) in [
         (
             ["--cpu", "64"],
@@ -38,7 +36,7 @@ async fn a_machine_with_four_vcpus_moves_about_and_its_guest_finds_nothing_wrong
             end.state(),
             end.reason
         );
-        // A step is one that every vCPU has made; an error of any of them is the guest's.
+        // Progress requires a step on every vCPU, and an error on any vCPU fails the check.
         let guest = cluster.wait_progress("vm-a").await?;
         ensure!(
             guest.found_at_boot == 0,

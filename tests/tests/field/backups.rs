@@ -22,8 +22,7 @@ async fn back_up(cluster: &TestCluster) -> anyhow::Result<(String, bool)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_backup_is_refused_and_an_intact_one_restores_into_an_empty_cluster()
--> anyhow::Result<()> {
+async fn only_intact_backups_restore() -> anyhow::Result<()> {
     let cluster = one_node().await?;
     let expected = stopped_vm(&cluster, "db").await?;
     let ((full, _), (incremental, is_full)) = (back_up(&cluster).await?, back_up(&cluster).await?);
@@ -69,7 +68,7 @@ async fn a_damaged_backup_is_refused_and_an_intact_one_restores_into_an_empty_cl
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_schedule_backs_up_tagged_vms_and_raises_an_alert_when_it_cannot() -> anyhow::Result<()> {
+async fn schedule_backs_up_or_raises_an_alert() -> anyhow::Result<()> {
     let cluster = one_node().await?;
     stopped_vm(&cluster, "db").await?;
     let (manual, _) = back_up(&cluster).await?;

@@ -1,4 +1,4 @@
-//! What time does: certificates end, clocks are wrong.
+//! Certificate expiry and wrong clocks.
 
 use anyhow::{Context, ensure};
 use proto::admin::NodeState;
@@ -7,14 +7,14 @@ use tests::cluster::{Setup, TestCluster};
 
 use super::{followers, setup, wait_state};
 
-/// Days between two looks of this year: a certificate lasts seven.
+/// The size of each clock step. A certificate is valid for seven days.
 const STEP_DAYS: u64 = 5;
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
-/// Nobody does anything about certificates, and one node is off for a third of the time. The short run goes past the first
-/// issuing key's ninety days by itself; `clusterctl` asks on the nodes' sockets, since its own clock stays where it is.
+/// One node is off for a third of the time. Even the short run outlasts the first issuing key's 90 days. `clusterctl`
+/// uses the Unix sockets, because its own clock is not shifted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_renew_themselves_for_as_long_as_the_cluster_stands() -> anyhow::Result<()> {
+async fn certificates_renew_automatically() -> anyhow::Result<()> {
     let days = host_util::testing::by_tier(100, 400);
     let mut cluster = TestCluster::start(Setup {
         clocks: true,
@@ -35,7 +35,7 @@ async fn certificates_renew_themselves_for_as_long_as_the_cluster_stands() -> an
         if day * 3 / days == 2 && cluster.local.nodes[away].pid == 0 {
             cluster.local.start_node(away)?;
         }
-        // Every entry has every node look at its certificate; without one it does so within ten seconds.
+        // Any log entry makes the nodes check their certificates, which otherwise takes up to ten seconds.
         let poke = format!("balance_interval_s={}", 1_800 + day);
         cluster
             .ctl_at(&leader, &["cluster", "set", &poke])
@@ -48,7 +48,7 @@ async fn certificates_renew_themselves_for_as_long_as_the_cluster_stands() -> an
                     let shown = ["cluster", "ca", "show", "-o", "json"];
                     let shown = cluster.ctl_at(&node, &shown).await?.json()?;
                     let ends = shown["certificate_ends_at"].as_str().context("an end")?;
-                    // Text of RFC 3339 sorts as time does.
+                    // RFC 3339 timestamps sort chronologically.
                     let lasts = clusterctl::output::utc(begun_ms + (day + 2) * DAY_MS);
                     Ok((*ends > *lasts).then_some(()))
                 })
@@ -71,14 +71,14 @@ async fn certificates_renew_themselves_for_as_long_as_the_cluster_stands() -> an
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_clock_costs_a_node_nothing_for_good() -> anyhow::Result<()> {
+async fn wrong_clock_does_no_lasting_harm() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
         clocks: true,
         ..setup()
     })
     .await?;
     let (leader, others) = followers(&cluster).await?;
-    // The leader's writes times into the log, a follower's only says when its certificate ends.
+    // The leader's clock timestamps log entries; a follower's only affects certificate expiry.
     for node in [&others[0], &leader] {
         let clock = &cluster.local.nodes[cluster.local.index_of(node)?];
         let clock = clock.folder.join("clock");
@@ -97,7 +97,6 @@ async fn a_wrong_clock_costs_a_node_nothing_for_good() -> anyhow::Result<()> {
         }
         wait_state(&cluster, node, NodeState::Up).await?;
     }
-    // Nobody was lost on the way.
     let events = cluster.events().await?;
     let lost = events.iter().find(|event| event.kind == "node.lost");
     ensure!(lost.is_none(), "{lost:?}");

@@ -1,4 +1,4 @@
-//! A cloud image as distributions have them: brought in, told by cloud-init who may use it, and moved.
+//! Imports a distribution's cloud image, configures it with cloud-init, and migrates it.
 
 use anyhow::ensure;
 use tests::cluster::TestCluster;
@@ -6,15 +6,15 @@ use tests::{all_or_skip, pc};
 
 use super::setup;
 
-/// Nobody has its other half.
+/// A public key without a known private key.
 const KEY: &str =
     "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g ada@home";
-/// What cloud-init says first, and last.
+/// Parts of cloud-init's first and last messages.
 const BEGINS: &str = "Cloud-init v.";
 const FINISHED: &str = " finished at ";
 const PROMPT: &str = "ada@cloud:~$ ";
 
-/// A cluster in which the machine `cloud` boots, created with these options.
+/// Starts a cluster and creates the VM `cloud` with these options.
 async fn booting(options: &[&str]) -> anyhow::Result<TestCluster> {
     let image = pc::cloud_image()?.display().to_string();
     let cluster = TestCluster::start(setup()).await?;
@@ -27,8 +27,8 @@ async fn booting(options: &[&str]) -> anyhow::Result<TestCluster> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: .ci/long cloud-image"]
-async fn its_user_gets_the_key() -> anyhow::Result<()> {
-    if !all_or_skip("its_user_gets_the_key") {
+async fn cloud_init_installs_the_ssh_key() -> anyhow::Result<()> {
+    if !all_or_skip("cloud_init_installs_the_ssh_key") {
         return Ok(());
     }
     let cluster = booting(&["--firmware", "bios", "--user", "ada", "--ssh-key", KEY]).await?;
@@ -41,8 +41,8 @@ async fn its_user_gets_the_key() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: .ci/long cloud-image"]
-async fn it_does_what_its_user_data_says_and_a_login_outlasts_a_move() -> anyhow::Result<()> {
-    if !all_or_skip("it_does_what_its_user_data_says") {
+async fn user_data_applies_and_login_survives_migration() -> anyhow::Result<()> {
+    if !all_or_skip("user_data_applies_and_login_survives_migration") {
         return Ok(());
     }
     let file = tempfile::NamedTempFile::new()?;

@@ -62,7 +62,7 @@ fn lines(text: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn the_grpc_api_keeps_every_method_field_and_value() -> anyhow::Result<()> {
+fn grpc_api_stays_compatible() -> anyhow::Result<()> {
     let current = api::describe(proto::DESCRIPTORS)?;
     for release in Release::all()? {
         let old = api::describe(&fs::read(release.0.join("api.binpb"))?)?;
@@ -72,7 +72,7 @@ fn the_grpc_api_keeps_every_method_field_and_value() -> anyhow::Result<()> {
 }
 
 #[test]
-fn the_programs_keep_every_command_flag_and_config_key() -> anyhow::Result<()> {
+fn commands_flags_and_config_keys_remain() -> anyhow::Result<()> {
     let programs = command_line::Programs::current()?;
     let current = programs.describe()?;
     for release in Release::all()? {
@@ -83,7 +83,7 @@ fn the_programs_keep_every_command_flag_and_config_key() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_scripts_get_the_same_exit_codes_json_fields_and_metrics() -> anyhow::Result<()> {
+async fn old_scripts_get_compatible_output() -> anyhow::Result<()> {
     for release in Release::all()? {
         let mut session = Session::new(script::SCRATCH_SUBNET, None).await?;
         session.run(&release, "commands.txt").await?;
@@ -122,7 +122,7 @@ fn clusterd_keeps_the_names_of_event_metrics() -> anyhow::Result<()> {
 }
 
 #[test]
-fn old_logs_replay_to_the_state_that_their_release_computed() -> anyhow::Result<()> {
+fn old_logs_replay_to_the_same_state() -> anyhow::Result<()> {
     for release in Release::all()? {
         let folder = tempfile::tempdir()?;
         archive::unpack(&release, folder.path())?;
@@ -140,7 +140,7 @@ fn old_logs_replay_to_the_state_that_their_release_computed() -> anyhow::Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stored_clusters_open_with_their_disks_snapshots_and_backups() -> anyhow::Result<()> {
+async fn stored_clusters_open_with_their_data() -> anyhow::Result<()> {
     for release in Release::all()? {
         let mut session = Session::new(script::STORED_SUBNET, None).await?;
         session.variables = archive::unpack(&release, session.folder())?;

@@ -17,7 +17,7 @@ async fn ctl(home: &Path, line: &str) -> anyhow::Result<Said> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_context_made_from_one_node_survives_the_loss_of_that_node() -> anyhow::Result<()> {
+async fn context_survives_losing_its_first_node() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::default()).await?;
     let home = &cluster.local.plan.folder.join("home");
     let (leader, followers) = super::followers(&cluster).await?;

@@ -39,8 +39,7 @@ async fn firmware(cluster: &TestCluster, vm: &str) -> anyhow::Result<Firmware> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_test_guest_gets_no_disk_with_contents_and_an_empty_name_selects_no_vm()
--> anyhow::Result<()> {
+async fn test_guest_and_empty_names_destroy_nothing() -> anyhow::Result<()> {
     let cluster = one_node().await?;
     // The second disk has the size and the position of an NVRAM file.
     for (vm, more) in [("old", ""), ("efi", " --disk vol-a:4MiB")] {
@@ -109,7 +108,7 @@ async fn the_test_guest_gets_no_disk_with_contents_and_an_empty_name_selects_no_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_deletes_abandoned_temporary_snapshots_and_no_others() -> anyhow::Result<()> {
+async fn backup_deletes_only_abandoned_snapshots() -> anyhow::Result<()> {
     let cluster = one_node().await?;
     cluster.create(&Machine::small("db")).await?;
     let clock = cluster.local.nodes[0].folder.join("clock");

@@ -1,4 +1,4 @@
-//! A machine on a whole device of its hosts: here a loop device, which all nodes of this machine see.
+//! Pass-through block devices, tested with a loop device that all nodes share.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +10,7 @@ use tests::cluster::TestCluster;
 
 use super::setup;
 
-/// A loop device; dropped, it is gone.
+/// A loop device that is detached on drop.
 struct Loop(PathBuf);
 
 impl Loop {
@@ -31,14 +31,13 @@ impl Drop for Loop {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_device_moves_with_its_machine_between_nodes_that_reach_it_and_outlives_it()
--> anyhow::Result<()> {
+async fn device_migrates_with_its_vm_and_outlives_it() -> anyhow::Result<()> {
     let file = tempfile::NamedTempFile::new()?;
     file.as_file().set_len(16 << 20)?;
     let device = match Loop::over(file.path()) {
         Ok(device) => device,
         Err(why) => {
-            host_util::skip!("a_device_moves_with_its_machine", "{why:#}");
+            host_util::skip!("device_migrates_with_its_vm_and_outlives_it", "{why:#}");
             return Ok(());
         }
     };
@@ -95,7 +94,7 @@ async fn a_device_moves_with_its_machine_between_nodes_that_reach_it_and_outlive
     let promised = cluster.witness("db")?;
     ensure!(promised > 0, "it flushed nothing");
     check_blocks(&std::fs::read(file.path())?, machine, promised)?;
-    // The next one gets it at once: there is nothing to delete before.
+    // Another VM can use the device at once, because no deletion is pending.
     let next = [&create("web")[..], &["--no-start"]].concat();
     cluster.ctl(&next).await?.ended(0)?;
     Ok(())

@@ -1,4 +1,4 @@
-//! Programs that have a machine's disks, while the machine is off.
+//! NBD exports of a stopped VM's disks.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::process::Child;
 
 const BLOCK: usize = 4096;
 
-/// A machine with a second disk that its guest leaves alone.
+/// Starts a VM with a second disk that its guest does not use.
 async fn machine(cluster: &TestCluster) -> anyhow::Result<()> {
     let disks = ["--disk", "vol-a:16MiB", "--disk", "vol-a:16MiB"];
     let create = [&["vm", "create", "db", "--memory", "64"], &disks[..]].concat();
@@ -25,7 +25,7 @@ async fn machine(cluster: &TestCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `vm export` until its standard input is closed, and its second disk.
+/// Starts `vm export`, which runs until its standard input closes, and connects to the second disk.
 async fn export(cluster: &TestCluster, socket: &Path) -> anyhow::Result<(Child, NbdDisk)> {
     let path = socket.display().to_string();
     let until = ["--on", "n1", "--socket", &path, "--run", "cat"];
@@ -40,14 +40,14 @@ async fn export(cluster: &TestCluster, socket: &Path) -> anyhow::Result<(Child, 
     Ok((exports, disk))
 }
 
-/// Writes a number and has it put on stable storage.
+/// Writes and flushes a number.
 async fn write(disk: &NbdDisk, number: u64) -> anyhow::Result<()> {
     let block = number.to_le_bytes().repeat(BLOCK / 8);
     disk.write(0, Bytes::from(block)).await?;
     Ok(disk.flush().await?)
 }
 
-/// The number on its second disk, as the storage server has it.
+/// Reads the number on the second disk directly from the NFS server's directory.
 async fn written(cluster: &TestCluster, node: &str) -> anyhow::Result<u64> {
     let disk = cluster.seen_by("db", node).await?.disks[1].path.clone();
     let content = std::fs::read(cluster.local.nfs_root().join(disk))?;
@@ -56,8 +56,7 @@ async fn written(cluster: &TestCluster, node: &str) -> anyhow::Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn programs_have_the_disks_of_a_machine_that_is_off_and_it_stays_off_meanwhile()
--> anyhow::Result<()> {
+async fn exported_vm_stays_stopped() -> anyhow::Result<()> {
     let cluster = TestCluster::start(super::setup()).await?;
     let folder = tempfile::tempdir()?;
     machine(&cluster).await?;
@@ -79,7 +78,7 @@ async fn programs_have_the_disks_of_a_machine_that_is_off_and_it_stays_off_meanw
     let drain = ["node", "drain", "n1", "--dry-run"];
     let drain = cluster.ctl(&drain).await?;
     ensure!(drain.out.contains("are exported"), "{drain:?}");
-    // What is written last is not flushed by whoever writes it.
+    // The client does not flush its last write.
     let last = Bytes::from(8u64.to_le_bytes().repeat(BLOCK / 8));
     disk.write(0, last).await?;
     drop(exports.stdin.take());
@@ -114,8 +113,7 @@ async fn an_export_serves_the_size_of_a_pending_resize() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_cut_off_serves_no_write_to_disks_that_another_has_by_now()
--> anyhow::Result<()> {
+async fn isolated_export_cannot_write_after_takeover() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     let folder = tempfile::tempdir()?;
     machine(&cluster).await?;
@@ -158,7 +156,7 @@ async fn a_node_that_is_cut_off_serves_no_write_to_disks_that_another_has_by_now
     ensure_data!(guest.errors == 0, "{guest:?}");
     ensure_data!(written(&cluster, "n1").await? == on_disk);
     ensure_data!(answered.load(Ordering::SeqCst) <= on_disk);
-    // Whoever had them hears of it, and stops nothing.
+    // The export command fails, and does not stop the restarted VM.
     let ended = exports.wait().await?;
     ensure!(!ended.success());
     ensure!(cluster.vm("db").await?.state() == VmState::Running);

@@ -1,4 +1,4 @@
-//! Hosts that are lost while their storage keeps nobody out: a machine runs elsewhere once its host is off, not before.
+//! Power fencing: on storage that cannot reject a former owner, a VM fails over only once its host is known to be off.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use tokio::process::{Child, Command};
 
 use super::wait_state;
 
-/// The power of this machine's nodes, for `[fence.NODE]`: what a switched-off host ran is gone at once.
+/// A simulated power switch for `[fence.NODE]`, which kills all of a node's processes.
 const POWER: &str = r#"#!/bin/sh
 here=$(dirname "$0")
 host="$(cat "$here/cluster")/$1[ /]"
@@ -31,8 +31,8 @@ fn power_switch(folder: &Path) -> anyhow::Result<PathBuf> {
     Ok(program)
 }
 
-/// A cluster whose nodes are switched off as `agent` says of each, and a machine on storage that keeps nobody out. The first node
-/// is asked all the while, so it is another one that is lost.
+/// Starts a cluster with the fence configuration that `agent` returns, and a VM on unfenced storage. The VM runs on n2,
+/// because the test queries n1 throughout.
 async fn on_a_san(folder: &Path, agent: impl Fn(&str) -> String) -> anyhow::Result<TestCluster> {
     let hosts = ["n1", "n2", "n3"].map(|node| format!("[fence.{node}]\n{}\n", agent(node)));
     let config = folder.join("clusterd.toml");
@@ -61,13 +61,13 @@ async fn on_a_san(folder: &Path, agent: impl Fn(&str) -> String) -> anyhow::Resu
     Ok(cluster)
 }
 
-/// The only host that was switched off.
+/// Returns the hosts that were powered off, one per line.
 fn switched_off(folder: &Path) -> anyhow::Result<String> {
     let hosts = std::fs::read_to_string(folder.join("switched-off"));
     Ok(hosts.context("nothing was switched off")?.trim().to_owned())
 }
 
-/// Waits until the machine runs on another node than that one.
+/// Waits until the VM runs on a node other than `host`, with intact data.
 async fn runs_elsewhere(cluster: &TestCluster, host: &str) -> anyhow::Result<()> {
     cluster
         .wait("it runs elsewhere", async || {
@@ -81,8 +81,7 @@ async fn runs_elsewhere(cluster: &TestCluster, host: &str) -> anyhow::Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_on_storage_that_keeps_nobody_out_runs_elsewhere_once_its_host_is_off()
--> anyhow::Result<()> {
+async fn unfenced_failover_waits_for_power_off() -> anyhow::Result<()> {
     let pgrep = std::process::Command::new("pgrep").arg("-V").output();
     if pgrep.is_err() {
         host_util::skip!("a_machine_runs_elsewhere_once_its_host_is_off", "no pgrep");
@@ -93,7 +92,7 @@ async fn a_machine_on_storage_that_keeps_nobody_out_runs_elsewhere_once_its_host
     let command = |node: &str| format!("command = [\"{program}\", \"{node}\"]");
     let mut cluster = on_a_san(folder.path(), command).await?;
 
-    // No answer from the power switch: it waits for a person.
+    // If the power switch does not respond, failover waits for an administrator.
     let unplugged = folder.path().join("unplugged");
     std::fs::write(&unplugged, "")?;
     let host = cluster.vm("db").await?.node;
@@ -122,7 +121,7 @@ async fn a_machine_on_storage_that_keeps_nobody_out_runs_elsewhere_once_its_host
     cluster.local.start_node(at)?;
     wait_state(&cluster, &host, NodeState::Up).await?;
 
-    // Its host goes on, and nobody reaches it.
+    // An isolated host that is still running is powered off.
     std::fs::remove_file(&unplugged)?;
     if cluster.vm("db").await?.node == "n1" {
         cluster.migrate("db", "n3").await?;
@@ -134,7 +133,7 @@ async fn a_machine_on_storage_that_keeps_nobody_out_runs_elsewhere_once_its_host
     Ok(())
 }
 
-/// `redfish.py`, and its port.
+/// Starts `redfish.py` and returns its port.
 async fn redfish(folder: &Path) -> anyhow::Result<(Child, String)> {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     let files = ["redfish.py", "cert.pem", "key.pem"].map(|name| folder.join(name));
@@ -159,13 +158,13 @@ async fn redfish(folder: &Path) -> anyhow::Result<(Child, String)> {
 
 #[ignore = "takes Debian's fence-agents, which bring much along: .ci/long redfish"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_is_switched_off_by_redfish_and_read_back_as_off() -> anyhow::Result<()> {
+async fn host_is_powered_off_by_redfish() -> anyhow::Result<()> {
     let agent = std::process::Command::new("fence_redfish")
         .arg("-V")
         .output();
     if agent.is_err() {
         host_util::skip!(
-            "a_host_is_switched_off_by_redfish",
+            "host_is_powered_off_by_redfish",
             "no fence_redfish: apt-get install fence-agents"
         );
         return Ok(());

@@ -1,4 +1,4 @@
-//! Guests that end by themselves, and those that cannot leave.
+//! Guests that reboot, crash or cannot migrate.
 
 use std::cell::Cell;
 use std::fs::Permissions;
@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{alert, setup};
 
-/// How long a guest may take to say again what it was told, with a move between.
+/// The timeout for a console echo, including a migration.
 const ECHO_PATIENCE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -54,8 +54,7 @@ async fn a_guest_that_reboots_runs_on_where_it_is_and_one_that_only_crashes_is_h
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drain_ends_although_a_machine_cannot_move_and_says_which_and_why() -> anyhow::Result<()>
-{
+async fn drain_reports_a_vm_that_cannot_migrate() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     for (name, node) in [("a", "n1"), ("b", "n2"), ("c", "n3")] {
         cluster.create_on(&Machine::small(name), Some(node)).await?;
@@ -74,7 +73,7 @@ async fn a_drain_ends_although_a_machine_cannot_move_and_says_which_and_why() ->
     Ok(())
 }
 
-/// The programs of a node whose monitor says that its processor can do `features`.
+/// Creates a program directory whose monitor reports the given CPU features.
 fn programs(folder: &Path, features: &CpuFeatures) -> anyhow::Result<()> {
     std::fs::create_dir(folder)?;
     for name in ["clusterd", "storage-broker"] {
@@ -94,8 +93,7 @@ fn programs(folder: &Path, features: &CpuFeatures) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn machines_move_between_new_and_old_hosts_and_one_that_has_all_of_a_new_one_is_told_what_lacks()
--> anyhow::Result<()> {
+async fn migration_checks_cpu_features() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let (new, old) = (folder.path().join("new"), folder.path().join("old"));
     let all = CpuFeatures::read(|_| u32::MAX);
@@ -145,7 +143,7 @@ async fn machines_move_between_new_and_old_hosts_and_one_that_has_all_of_a_new_o
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
-async fn moves_between_hosts_whose_clocks_differ_shift_no_guests_time() -> anyhow::Result<()> {
+async fn host_clock_skew_does_not_shift_guest_time() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
         clocks: true,
         ..setup()
@@ -162,7 +160,7 @@ async fn moves_between_hosts_whose_clocks_differ_shift_no_guests_time() -> anyho
         cluster.migrate("ticks", to).await?;
     }
     let guest = cluster.wait_progress("ticks").await?;
-    // Of its own clock: one jump of thirty seconds would be its longest gap.
+    // A 30-second jump of the guest's clock would show as its longest gap.
     ensure_data!(
         guest.longest_gap_us < 15_000_000 && guest.errors == 0,
         "{guest:?}"
@@ -172,8 +170,7 @@ async fn moves_between_hosts_whose_clocks_differ_shift_no_guests_time() -> anyho
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
-async fn a_machine_whose_kernel_is_gone_is_held_with_its_path_and_starts_when_it_is_back()
--> anyhow::Result<()> {
+async fn missing_kernel_holds_the_vm() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let folder = tempfile::tempdir()?;
     let kernel = tiny::kernel(folder.path(), End::Reset)?;
@@ -195,8 +192,7 @@ async fn a_machine_whose_kernel_is_gone_is_held_with_its_path_and_starts_when_it
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
-async fn what_is_typed_on_a_console_is_there_once_however_often_its_machine_moves()
--> anyhow::Result<()> {
+async fn console_input_arrives_once_across_migrations() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let folder = tempfile::tempdir()?;
     let kernel = tiny::echo(folder.path())?.display().to_string();
@@ -218,7 +214,7 @@ async fn what_is_typed_on_a_console_is_there_once_however_often_its_machine_move
     };
     let talking = async {
         for number in 0..8 {
-            // More than the console and the port keep.
+            // More than the console and the serial port can buffer.
             let text: String = (0..1_000).map(|_| format!("{number:05} ")).collect();
             keys.write_all(text.as_bytes()).await?;
             let mut printed = vec![0; text.len()];
@@ -231,7 +227,7 @@ async fn what_is_typed_on_a_console_is_there_once_however_often_its_machine_move
         said.set(true);
         anyhow::Ok(())
     };
-    // Whichever fails ends both.
+    // A failure of either future cancels the other.
     let (moves, ()) = tokio::try_join!(moving, talking)?;
     println!("{moves} moves");
     Ok(())

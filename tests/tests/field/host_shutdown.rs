@@ -1,4 +1,4 @@
-//! What `baton-host.service` does with VMs when their host shuts down.
+//! The handling of VMs by `baton-host.service` when their host shuts down.
 
 use anyhow::ensure;
 use proto::admin::VmState;
@@ -8,8 +8,7 @@ use super::recovery::clusterd_on;
 use super::setup;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn vms_that_cannot_migrate_are_shut_down_and_start_when_the_host_is_back()
--> anyhow::Result<()> {
+async fn pinned_vms_stop_and_start_with_their_host() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let on_n2 = async |arguments: &[&str]| clusterd_on(&cluster, "n2", arguments).await?.ended(0);
     let directory = tempfile::tempdir()?;

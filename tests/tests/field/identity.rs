@@ -1,4 +1,4 @@
-//! What identifies a VM and its caller: UUIDs, slots, request IDs, server-side defaults and access tokens.
+//! Identifiers of VMs and callers: UUIDs, slots, request IDs, server-side defaults and access tokens.
 
 use anyhow::{Context, ensure};
 use clusterctl::client::change;
@@ -186,8 +186,7 @@ async fn open_streams_end_when_their_token_loses_access() -> anyhow::Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_the_only_disk_of_a_stopped_vm_is_removed_only_by_force() -> anyhow::Result<()>
-{
+async fn removing_a_node_with_local_disks_needs_force() -> anyhow::Result<()> {
     let cluster = cluster(3).await?;
     let folder = tempfile::tempdir()?;
     cluster
@@ -218,8 +217,8 @@ fn identifiers(cluster: &TestCluster, node: &str) -> anyhow::Result<(String, Str
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_generation_id_changes_at_a_revert_and_the_uuid_never() -> anyhow::Result<()> {
-    if !tests::all_or_skip("the_generation_id_changes") {
+async fn revert_changes_the_generation_id_only() -> anyhow::Result<()> {
+    if !tests::all_or_skip("revert_changes_the_generation_id_only") {
         return Ok(());
     }
     let cluster = TestCluster::start(Setup {

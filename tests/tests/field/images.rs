@@ -1,4 +1,4 @@
-//! Images, and machines that are made from them or from each other.
+//! Images, clones and disk resizing.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use super::setup;
 
 const MIB: usize = 1 << 20;
 
-/// Numbers, with a hole among them.
+/// Returns consecutive numbers with a zeroed range in the middle.
 fn content() -> Vec<u8> {
     let numbers = (0..4 * MIB as u32 / 4).flat_map(u32::to_le_bytes);
     let mut content: Vec<u8> = numbers.collect();
@@ -24,7 +24,7 @@ fn content() -> Vec<u8> {
     content
 }
 
-/// Disk files of the shared volume whose names begin so.
+/// Lists the shared volume's disk files whose names start with `beginning`.
 fn files(cluster: &TestCluster, beginning: &str) -> anyhow::Result<Vec<PathBuf>> {
     let mut files = super::files(cluster)?;
     files.retain(|file| {
@@ -42,7 +42,7 @@ async fn is_gone(cluster: &TestCluster, beginning: &str) -> anyhow::Result<()> {
         .await
 }
 
-/// Begins to bring an image in and breaks off.
+/// Starts an image upload and abandons it.
 async fn break_off(cluster: &TestCluster) -> anyhow::Result<()> {
     let begins = ImageBegins {
         change: clusterctl::client::change(None, "").into(),
@@ -71,8 +71,7 @@ async fn break_off(cluster: &TestCluster) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn disks_are_made_from_an_image_that_is_checked_and_one_that_breaks_off_leaves_nothing()
--> anyhow::Result<()> {
+async fn images_are_verified_and_cleaned_up() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("Debian_12.img");
@@ -195,7 +194,7 @@ fn blocks(file: &Path, machine: u64, flushed: u64) -> anyhow::Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clone_has_what_its_machine_had_at_one_moment_while_that_goes_on() -> anyhow::Result<()> {
+async fn live_clone_is_a_point_in_time_copy() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let machine = cluster.create(&Machine::small("db")).await?.id;
     cluster.wait_progress("db").await?;
@@ -208,7 +207,7 @@ async fn a_clone_has_what_its_machine_had_at_one_moment_while_that_goes_on() -> 
     ensure_data!(newest <= later + 1, "{newest} came after it: {later}");
     let again = cluster.ctl(&clone).await?;
     ensure!(again.refuses_with(&["`db-2` already"]), "{again:?}");
-    // Nothing of the copying stays with the machine, and the new one is as any other.
+    // The source keeps no snapshot, and the clone is an ordinary VM.
     let snapshots = cluster.vm("db").await?.snapshots;
     ensure!(snapshots.is_empty(), "{snapshots:?}");
     cluster.ctl(&["vm", "start", "db-2"]).await?.ended(0)?;
@@ -223,7 +222,7 @@ async fn a_clone_has_what_its_machine_had_at_one_moment_while_that_goes_on() -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_grows_while_its_machine_runs_and_where_it_has_moved_to() -> anyhow::Result<()> {
+async fn disk_grows_online_and_after_migration() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let disks = ["--disk", "vol-a:16MiB", "--disk", "vol-a:16MiB"];
     let create = [&["vm", "create", "db", "--memory", "64"], &disks[..]].concat();
@@ -250,7 +249,7 @@ async fn a_disk_grows_while_its_machine_runs_and_where_it_has_moved_to() -> anyh
     cluster.migrate("db", to).await?;
     grow("48MiB").await?.ended(0)?;
     ensure!(file_mib().await? == 48);
-    // One that is off has it when the VM next runs.
+    // A stopped VM's disk grows at the next start.
     cluster.stop("db").await?;
     let later = grow("64MiB").await?.ended(0)?;
     ensure!(later.out.contains("when the VM next runs"), "{later:?}");

@@ -1,4 +1,4 @@
-//! Machines that come from other systems.
+//! Imports of VMs from other systems.
 
 use std::path::Path;
 
@@ -40,11 +40,10 @@ tar -cf changed.ova shop.ovf shop.mf a.vmdk c.gz
 tar -cf prying.ova --format=pax shop.ovf a.vmdk c.gz"#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_ova_becomes_a_machine_with_its_disks_and_a_bad_one_leaves_nothing() -> anyhow::Result<()>
-{
+async fn ova_imports_completely_or_not_at_all() -> anyhow::Result<()> {
     if run("qemu-img", &["--version"]).is_err() {
         host_util::skip!(
-            "an_ova_becomes_a_machine",
+            "ova_imports_completely_or_not_at_all",
             "there is no qemu-img; apt-get install qemu-utils"
         );
         return Ok(());

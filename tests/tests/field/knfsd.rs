@@ -141,7 +141,7 @@ fn kill_broker(cluster: &TestCluster, node: usize) -> anyhow::Result<()> {
 
 #[tokio::test]
 #[ignore = "long tier: .ci/long knfsd"]
-async fn a_default_export_works_through_migration_restarts_and_redirection() -> anyhow::Result<()> {
+async fn default_export_survives_disruptions() -> anyhow::Result<()> {
     if !tests::all_or_skip("knfsd") {
         return Ok(());
     }
@@ -179,7 +179,7 @@ async fn a_default_export_works_through_migration_restarts_and_redirection() -> 
 
 #[tokio::test]
 #[ignore = "long tier: .ci/long knfsd"]
-async fn disks_are_created_on_a_slow_setgid_export_with_a_small_wtmax() -> anyhow::Result<()> {
+async fn slow_setgid_export_with_small_wtmax_works() -> anyhow::Result<()> {
     if !tests::all_or_skip("knfsd") {
         return Ok(());
     }
@@ -239,8 +239,7 @@ async fn disks_are_created_on_a_slow_setgid_export_with_a_small_wtmax() -> anyho
 
 #[tokio::test]
 #[ignore = "long tier: .ci/long knfsd"]
-async fn idle_files_do_not_evict_each_other_and_the_advised_setting_fits_500_vms()
--> anyhow::Result<()> {
+async fn advised_connection_limit_fits_500_vms() -> anyhow::Result<()> {
     if !tests::all_or_skip("knfsd") {
         return Ok(());
     }

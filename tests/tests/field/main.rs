@@ -1,7 +1,7 @@
-//! What goes wrong for operators in the first years of a cluster, and what it ends in here. Each of these happened to
-//! somebody, with another system; docs/runbooks.md says what to do about them.
+//! Operator scenarios, drawn from problems that users of other cluster managers have had. docs/runbooks.md
+//! describes the remedies.
 //!
-//! All is asked as a person would: by `clusterctl`, its exit codes and its words.
+//! The tests use `clusterctl` as an administrator does, and check its exit codes and messages.
 
 mod backups;
 mod bridges;
@@ -49,7 +49,7 @@ use tests::chaos::checker::check_blocks;
 use tests::cluster::faults::kill;
 use tests::cluster::{Setup, TestCluster};
 
-/// Clusters of this suite meet directly: none of its links is cut.
+/// Returns a setup without relays, for tests that cut no links.
 fn setup() -> Setup {
     Setup {
         relay: false,
@@ -79,7 +79,7 @@ async fn alert(cluster: &TestCluster, kind: &str) -> anyhow::Result<String> {
         .await
 }
 
-/// Those that do not lead.
+/// Returns the leader and the followers.
 async fn followers(cluster: &TestCluster) -> anyhow::Result<(String, Vec<String>)> {
     let leader = cluster.leader().await?;
     let names = cluster.local.nodes.iter().map(|node| node.name.clone());
@@ -101,7 +101,7 @@ async fn wait_state(cluster: &TestCluster, node: &str, state: NodeState) -> anyh
         .await
 }
 
-/// Whether a disk file has all that its machine was promised. A guest of another machine would begin it anew.
+/// Checks that a disk file holds every block that the VM flushed. Call this before another VM's guest overwrites it.
 fn whole(cluster: &TestCluster, file: &str, machine: u64, name: &str) -> anyhow::Result<()> {
     let promised = cluster.witness(name)?;
     ensure!(promised > 0, "{name} flushed nothing");
@@ -109,7 +109,7 @@ fn whole(cluster: &TestCluster, file: &str, machine: u64, name: &str) -> anyhow:
     check_blocks(&content, machine, promised)
 }
 
-/// Disk files at the storage server.
+/// Lists the disk files on the NFS server.
 fn files(cluster: &TestCluster) -> anyhow::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     let mut folders = vec![cluster.local.nfs_root()];
@@ -141,13 +141,13 @@ fn run<S: AsRef<std::ffi::OsStr> + std::fmt::Debug>(
     Ok(())
 }
 
-/// A link to an address on this machine that carries no more than a gigabit a second each way.
+/// Limits traffic to and from a loopback address to 1 Gbit/s in each direction.
 struct Gigabit;
 
 impl Gigabit {
     fn to(server: IpAddr) -> anyhow::Result<Gigabit> {
         let tc = |arguments: String| run("tc", &arguments.split(' ').collect::<Vec<_>>());
-        // One that was killed left its own.
+        // A killed test may have left its qdisc behind.
         tc("qdisc replace dev lo root handle 1: htb".into())?;
         let link = Gigabit;
         for (class, end) in [("1:1", "dst"), ("1:2", "src")] {
@@ -164,14 +164,14 @@ impl Gigabit {
 
 impl Drop for Gigabit {
     fn drop(&mut self) {
-        // Whoever reads the figures sees here that the link carried them.
+        // The statistics show that the traffic used the limited link.
         for show in ["-s class show dev lo", "qdisc del dev lo root"] {
             let _ = run("tc", &show.split(' ').collect::<Vec<_>>());
         }
     }
 }
 
-/// A small file system in the place of a folder, with what was in it.
+/// A small tmpfs that replaces a directory and keeps its contents.
 struct Small(PathBuf);
 
 impl Small {

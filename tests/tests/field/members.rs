@@ -1,4 +1,4 @@
-//! Nodes that come, go, move and fail.
+//! Membership: nodes that join, leave, change their address or fail.
 
 use std::io::{Seek, SeekFrom, Write};
 use std::time::Duration;
@@ -13,8 +13,7 @@ use super::recovery::clusterd_on;
 use super::{Small, alert, alerts, followers, setup, status, wait_state};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_vote_that_the_majority_needs_is_not_taken_and_a_leader_hands_over_before_it_leaves()
--> anyhow::Result<()> {
+async fn node_removal_preserves_the_quorum() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let (leader, others) = followers(&cluster).await?;
     let [dead, live] = &others[..] else {
@@ -53,7 +52,7 @@ async fn a_vote_that_the_majority_needs_is_not_taken_and_a_leader_hands_over_bef
         })
         .await?;
     ensure!(left["leader"] == live.as_str(), "{left}");
-    // Who was taken out begins anew, as a node that belongs to no cluster.
+    // A removed node resets itself and belongs to no cluster.
     cluster
         .wait("the former leader idle", async || {
             let said = cluster.ctl_at(&leader, &["vm", "list"]).await?;
@@ -63,7 +62,7 @@ async fn a_vote_that_the_majority_needs_is_not_taken_and_a_leader_hands_over_bef
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_drained_nodes_only_the_first_is_called_safe_to_power_off() -> anyhow::Result<()> {
+async fn second_drained_voter_must_stay_on() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let (_, others) = followers(&cluster).await?;
     let [first, second] = &others[..] else {
@@ -84,8 +83,7 @@ async fn of_two_drained_nodes_only_the_first_is_called_safe_to_power_off() -> an
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_lost_again_and_again_takes_nothing_until_a_person_says_so()
--> anyhow::Result<()> {
+async fn flapping_node_is_quarantined() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let (_, others) = followers(&cluster).await?;
     let flaps = cluster.local.index_of(&others[0])?;
@@ -111,7 +109,7 @@ async fn a_node_that_is_lost_again_and_again_takes_nothing_until_a_person_says_s
         }
     }
     alert(&cluster, "node-quarantined").await?;
-    // It votes all the same: one more may go.
+    // A quarantined node still votes, so the cluster survives another failure.
     cluster.local.kill_node(cluster.local.index_of(&others[1])?);
     let create = ["vm", "create", "v", "--no-start"];
     cluster.ctl(&create).await?.ended(0)?;
@@ -120,8 +118,7 @@ async fn a_node_that_is_lost_again_and_again_takes_nothing_until_a_person_says_s
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_accepts_no_connections_does_not_count_towards_the_quorum()
--> anyhow::Result<()> {
+async fn unreachable_voter_does_not_count() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     let (leader, others) = followers(&cluster).await?;
     let [blocked, drained] = &others[..] else {
@@ -163,10 +160,9 @@ async fn a_voter_that_accepts_no_connections_does_not_count_towards_the_quorum()
         .await
 }
 
-/// A fourth node, let in by a line that is good once, whose daemon dies on the way in ever later, or whose administrator only
-/// waits no longer.
+/// Interrupts a join with a single-use token at several points, by killing the daemon or by cancelling the request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_join_that_breaks_off_leaves_nothing_that_stands_in_the_way() -> anyhow::Result<()> {
+async fn interrupted_join_can_be_repeated() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let plan = &cluster.local.plan;
     let fourth = Member {
@@ -201,7 +197,7 @@ async fn a_join_that_breaks_off_leaves_nothing_that_stands_in_the_way() -> anyho
             cluster.local.kill_clusterd(3);
             cluster.local.start_node(3)?;
         }
-        // Either it is in by now, or the same line lets it in.
+        // Either the node has joined, or the same token still works.
         cluster
             .wait("the same line", async || {
                 let mut joining = cluster.local.connect_socket(3).await?;
@@ -228,7 +224,7 @@ async fn a_join_that_breaks_off_leaves_nothing_that_stands_in_the_way() -> anyho
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_another_address_is_found_there() -> anyhow::Result<()> {
+async fn node_can_change_its_address() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let (leader, others) = followers(&cluster).await?;
     let at = cluster.local.index_of(&others[0])?;
@@ -251,14 +247,14 @@ async fn a_node_with_another_address_is_found_there() -> anyhow::Result<()> {
             Ok(there.then_some(()))
         })
         .await?;
-    // Its vote counts from there.
+    // The node votes from its new address.
     cluster.local.kill_node(cluster.local.index_of(&others[1])?);
     let create = ["vm", "create", "v", "--no-start"];
     cluster.ctl_at(&leader, &create).await?.ended(0)?;
     Ok(())
 }
 
-/// Whether that process of ours has ended.
+/// Whether the process has exited, even if it is not reaped yet.
 fn has_ended(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat.rsplit_once(')').map(|(_, rest)| rest.trim_start());
@@ -266,8 +262,7 @@ fn has_ended(pid: i32) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_disk_is_full_is_named_and_comes_back_when_there_is_room() -> anyhow::Result<()>
-{
+async fn node_reports_and_survives_a_full_disk() -> anyhow::Result<()> {
     if !tests::all_or_skip("field") {
         return Ok(());
     }
@@ -277,7 +272,7 @@ async fn a_node_whose_disk_is_full_is_named_and_comes_back_when_there_is_room() 
     cluster.local.kill_node(at);
     let folder = cluster.local.nodes[at].folder.clone();
     let small = Small::mount(&folder, 320)?;
-    // Moved whole, as to another disk.
+    // The data directory has moved to another file system.
     let accepted = clusterd_on(&cluster, &others[0], &["accept-folder"]).await?;
     accepted.ended(0)?;
     cluster.local.start_node(at)?;
@@ -289,7 +284,7 @@ async fn a_node_whose_disk_is_full_is_named_and_comes_back_when_there_is_room() 
         })
         .await?;
 
-    // By something else: nearly, then to the last byte.
+    // Fill the disk almost completely, then to the last byte.
     let fill = folder.join("fill");
     let mut filling = std::fs::File::create(&fill)?;
     while filling.write_all(&[1; 1 << 20]).is_ok() {}
@@ -304,7 +299,7 @@ async fn a_node_whose_disk_is_full_is_named_and_comes_back_when_there_is_room() 
     let pid = cluster.local.nodes[at].pid;
     cluster
         .wait("its log to stop", async || {
-            // The others go on.
+            // The other nodes keep committing.
             round += 1;
             let poke = format!("balance_interval_s={}", 2_000 + round);
             let asked = cluster.ctl_at(&leader, &["cluster", "set", &poke]).await?;
@@ -313,7 +308,7 @@ async fn a_node_whose_disk_is_full_is_named_and_comes_back_when_there_is_room() 
         })
         .await?;
 
-    // As the service manager does: with the room that was kept it hears the log again.
+    // Restart the node as systemd would. It frees its reserve and replicates again.
     cluster.local.kill_node(at);
     cluster.local.start_node(at)?;
     cluster
@@ -338,7 +333,7 @@ async fn a_node_whose_disk_is_full_is_named_and_comes_back_when_there_is_room() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_an_ipv6_address_is_reached_there() -> anyhow::Result<()> {
+async fn node_is_reachable_over_ipv6() -> anyhow::Result<()> {
     let port = match std::net::TcpListener::bind("[::1]:0") {
         Ok(free) => free.local_addr()?.port(),
         Err(error) => {
@@ -393,7 +388,7 @@ async fn a_node_with_an_ipv6_address_is_reached_there() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_nodes_the_one_without_a_vote_may_go() -> anyhow::Result<()> {
+async fn two_nodes_survive_losing_the_learner() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup {
         nodes: 2,
         ..setup()

@@ -1,4 +1,4 @@
-//! What people do while a machine moves.
+//! Administrator actions during a migration.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,12 +14,12 @@ use tests::ensure_data;
 
 use super::setup;
 
-/// A cancel is answered, and its migration over, within that: a machine that does other work included.
+/// The limit from a cancel request to the migration's end, with an allowance for a busy host.
 const CANCEL_MAX: Duration = Duration::from_secs(4);
-/// What a migration may send here: it copies for some ten seconds.
+/// A bandwidth limit at which the copy takes over ten seconds.
 const SLOWLY: &str = "8MiB";
 
-/// A machine whose memory does not get across within a test.
+/// A VM that dirties memory faster than the limited migration can copy it.
 fn hot() -> Machine {
     Machine {
         memory_mib: 192,
@@ -39,7 +39,7 @@ pub(super) fn monitors(folder: &Path) -> Vec<Pid> {
     pids.map(Pid::from_raw).collect()
 }
 
-/// Begins to move it, slowly; answers the migration's id and where it goes.
+/// Starts a slow migration, and returns its ID and destination.
 async fn begin(cluster: &TestCluster, vm: &str) -> anyhow::Result<(String, String)> {
     let ask = [
         "--no-wait",
@@ -67,8 +67,7 @@ async fn cancelled(cluster: &TestCluster, id: &str) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_that_writes_faster_than_it_moves_can_be_cancelled_at_any_time_whoever_hangs()
--> anyhow::Result<()> {
+async fn migration_can_be_cancelled_at_any_time() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     cluster.create(&hot()).await?;
     cluster.wait_progress("hot").await?;
@@ -76,12 +75,12 @@ async fn a_machine_that_writes_faster_than_it_moves_can_be_cancelled_at_any_time
         host_util::testing::by_tier(&[0, 1_500], &[0, 100, 500, 1_500, 3_000, 10_000]);
     for after_ms in moments {
         let (id, _) = begin(&cluster, "hot").await?;
-        // What is tried is the moment itself.
+        // The timing of the cancellation is what is tested.
         tokio::time::sleep(Duration::from_millis(*after_ms)).await;
         cancelled(&cluster, &id).await?;
         cluster.wait_progress("hot").await?;
     }
-    // The destination's monitor does not answer any more.
+    // The destination's monitor hangs.
     let (id, to) = begin(&cluster, "hot").await?;
     let folder = &cluster.local.nodes[cluster.local.index_of(&to)?].folder;
     let monitor = cluster
@@ -92,13 +91,13 @@ async fn a_machine_that_writes_faster_than_it_moves_can_be_cancelled_at_any_time
     kill(monitor, Signal::SIGSTOP)?;
     cancelled(&cluster, &id).await?;
     cluster.wait_progress("hot").await?;
-    // It is ended as any that is left over.
+    // The node kills the leftover monitor.
     cluster
         .wait("the end of that monitor", async || {
             Ok(monitors(folder).is_empty().then_some(()))
         })
         .await?;
-    // More of the link, and it is through: the limit of one migration changes while it copies.
+    // Removing the bandwidth limit during the copy lets the migration finish.
     let (id, to) = begin(&cluster, "hot").await?;
     cluster
         .ctl(&["migration", "limit", &id, "--bandwidth", "0"])
@@ -117,8 +116,7 @@ async fn a_machine_that_writes_faster_than_it_moves_can_be_cancelled_at_any_time
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_that_is_stopped_deleted_or_drained_while_it_moves_ends_as_it_was_asked_to()
--> anyhow::Result<()> {
+async fn stop_delete_and_drain_during_migration() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let machine = hot();
     cluster.create(&machine).await?;
@@ -152,7 +150,7 @@ async fn a_machine_that_is_stopped_deleted_or_drained_while_it_moves_ends_as_it_
                     cluster.ctl(&["uncordon", &here]).await?.ended(0)?;
                 }
                 "delete" => {
-                    // One that runs is not deleted, moving or not.
+                    // A running VM cannot be deleted, even during a migration.
                     ensure!(said.code != 0 && said.err.contains("stop"), "{}", context());
                     cancelled(&cluster, &id).await?;
                 }
@@ -176,8 +174,7 @@ async fn a_machine_that_is_stopped_deleted_or_drained_while_it_moves_ends_as_it_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_machines_leave_a_node_none_of_them_waits_for_ever_and_no_lease_comes_near_its_end()
--> anyhow::Result<()> {
+async fn large_drain_does_not_starve_leases() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
         fast: false,
         memory_mib: 4096,
@@ -195,7 +192,7 @@ async fn many_machines_leave_a_node_none_of_them_waits_for_ever_and_no_lease_com
     }
     let slack = async || {
         let nodes = cluster.nodes().await?;
-        // Below nothing: nobody has said it yet.
+        // A negative slack means that none has been reported yet.
         let slacks = nodes.iter().map(|node| node.lease_slack_ms);
         anyhow::Ok(slacks.filter(|slack| *slack >= 0).min())
     };

@@ -7,7 +7,7 @@ use tests::cluster::{Machine, Setup, TestCluster};
 use super::{alert, alerts, files, setup, signal_nfs};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_monitor_reconnects_from_a_reserved_port_after_clusterd_restarts() -> anyhow::Result<()> {
+async fn monitor_reconnects_from_a_reserved_port() -> anyhow::Result<()> {
     if !tests::all_or_skip("reserved ports") {
         return Ok(());
     }
@@ -58,7 +58,7 @@ fn ensure_reserved_ports(cluster: &TestCluster) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retried_operations_show_their_cause_until_they_succeed() -> anyhow::Result<()> {
+async fn retried_operations_show_their_cause() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup {
         nodes: 1,
         fast: false,

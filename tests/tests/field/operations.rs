@@ -84,7 +84,7 @@ async fn assert_no_leaks(cluster: &TestCluster, vm: &str) -> anyhow::Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clone_and_a_backup_finish_after_their_client_and_their_node_die() -> anyhow::Result<()> {
+async fn operations_outlive_their_client_and_node() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let expected = stopped_vm(&cluster, "db").await?;
     arm_all(&cluster, "operation.after_disk=hold")?;
@@ -130,7 +130,7 @@ async fn a_clone_and_a_backup_finish_after_their_client_and_their_node_die() -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cancelled_operations_leave_nothing_and_killed_clients_resume() -> anyhow::Result<()> {
+async fn interrupted_operations_clean_up_or_resume() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let expected = stopped_vm(&cluster, "db").await?;
     arm_all(&cluster, "operation.after_disk=hold")?;
@@ -191,7 +191,7 @@ async fn cancelled_operations_leave_nothing_and_killed_clients_resume() -> anyho
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stopped_vm_moves_between_local_volumes_with_its_snapshot() -> anyhow::Result<()> {
+async fn offline_storage_move_keeps_snapshots() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let expected = stopped_vm(&cluster, "db").await?;
     cluster.does("vm snapshot create db before").await?;

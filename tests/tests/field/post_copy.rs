@@ -1,4 +1,4 @@
-//! Machines that run on their new node before all of their memory is there, and what dies or hangs meanwhile.
+//! Post-copy migration, in which the VM runs on the destination before all its memory has arrived.
 
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
@@ -10,7 +10,7 @@ use tests::ensure_data;
 
 use super::{moves, setup};
 
-/// Its first copy takes seconds, and then nearly all of it has to go again.
+/// At this limit the first round takes seconds, during which the guest dirties nearly all its working set again.
 const BANDWIDTH: &str = "30MiB";
 
 fn hot() -> Machine {
@@ -21,7 +21,7 @@ fn hot() -> Machine {
     }
 }
 
-/// Whether pages can be waited for here: it takes a right that not everybody has.
+/// Whether this user may use userfaultfd; reports a skip if not.
 fn can_wait_for_pages(test: &str) -> bool {
     let can = vmm::builtin::userfault::UserFaults::open().is_ok();
     if !can {
@@ -35,7 +35,7 @@ async fn events(cluster: &TestCluster, kind: &str) -> anyhow::Result<usize> {
     Ok(events.iter().filter(|event| event.kind == kind).count())
 }
 
-/// The machine runs on another node, and most of its memory is with the one that it came from: the monitor there.
+/// Migrates up to the cutover, and returns the source's monitor, which still holds most of the memory.
 async fn half_way(cluster: &TestCluster) -> anyhow::Result<Pid> {
     let from = cluster.vm("hot").await?.node;
     let ask = [
@@ -65,10 +65,8 @@ async fn wait_event(cluster: &TestCluster, kind: &str, count: usize) -> anyhow::
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_that_goes_over_before_its_memory_loses_nothing_but_with_one_of_its_two_nodes()
--> anyhow::Result<()> {
-    let test =
-        "a_machine_that_goes_over_before_its_memory_loses_nothing_but_with_one_of_its_two_nodes";
+async fn post_copy_loses_memory_only_with_its_source() -> anyhow::Result<()> {
+    let test = "post_copy_loses_memory_only_with_its_source";
     if !can_wait_for_pages(test) {
         return Ok(());
     }
@@ -76,7 +74,7 @@ async fn a_machine_that_goes_over_before_its_memory_loses_nothing_but_with_one_o
     cluster.create(&hot()).await?;
     let before = cluster.wait_progress("hot").await?;
 
-    // All goes well: the same guest, and nothing of it is left where it came from.
+    // Without a fault, the guest continues and the source's monitor exits.
     let source = half_way(&cluster).await?;
     let guest = cluster.wait_progress("hot").await?;
     ensure_data!(guest.steps > before.steps && guest.errors == 0, "{guest:?}");
@@ -89,7 +87,7 @@ async fn a_machine_that_goes_over_before_its_memory_loses_nothing_but_with_one_o
     let guest = cluster.wait_progress("hot").await?;
     ensure_data!(guest.errors == 0, "{guest:?}");
 
-    // The source hangs: the guest stands still, and goes on as if nothing had been.
+    // While the source hangs, the guest is frozen. It then continues unharmed.
     let steps = guest.steps;
     let source = half_way(&cluster).await?;
     kill(source, Signal::SIGSTOP)?;
@@ -104,7 +102,7 @@ async fn a_machine_that_goes_over_before_its_memory_loses_nothing_but_with_one_o
     let guest = cluster.wait_progress("hot").await?;
     ensure_data!(guest.steps > steps && guest.errors == 0, "{guest:?}");
 
-    // The source dies with the rest of the memory: the machine begins anew, and its disk has all that was promised.
+    // If the source dies, the VM restarts and finds every flushed block.
     let source = half_way(&cluster).await?;
     kill(source, Signal::SIGKILL)?;
     wait_event(&cluster, "migration.memory-lost", 1).await?;

@@ -1,4 +1,4 @@
-//! Machines that boot from their disks, on a real QEMU: what only a guest with a firmware and its own drivers can show.
+//! Tests that need a real QEMU guest, with firmware and its own drivers.
 
 mod cpus;
 mod daily;
@@ -23,7 +23,7 @@ use tests::pc::{Status, WORKER_DISK};
 
 const VM: &str = "pc";
 
-/// A cluster with the worker's image. Its leases are the usual ones: an emulated processor takes a whole core.
+/// Starts a cluster with the worker image. It uses the default leases, because an emulated vCPU occupies a whole core.
 async fn cluster(setup: Setup) -> anyhow::Result<TestCluster> {
     let cluster = TestCluster::start(Setup {
         fast: false,
@@ -34,7 +34,7 @@ async fn cluster(setup: Setup) -> anyhow::Result<TestCluster> {
     Ok(cluster)
 }
 
-/// Makes the worker's machine on n1, and waits until it works.
+/// Starts the worker VM on n1 and waits for its progress.
 async fn boot(cluster: &TestCluster, options: &str) -> anyhow::Result<Status> {
     cluster
         .does(&format!(
@@ -45,7 +45,7 @@ async fn boot(cluster: &TestCluster, options: &str) -> anyhow::Result<Status> {
     works_on(cluster, 1).await
 }
 
-/// Waits until the worker has checked its memory and written its disk once more, in that life of its.
+/// Waits until the worker has verified its memory and written to disk again, and checks its boot count.
 async fn works_on(cluster: &TestCluster, boots: u64) -> anyhow::Result<Status> {
     let was = cluster.wait_worker(VM, |now| now.boots >= boots).await?;
     let now = cluster
@@ -57,14 +57,14 @@ async fn works_on(cluster: &TestCluster, boots: u64) -> anyhow::Result<Status> {
     Ok(now)
 }
 
-/// Waits until a command of the guest's succeeds.
+/// Repeats a command in the guest until it succeeds.
 async fn guest_finds(cluster: &TestCluster, command: &str) -> anyhow::Result<String> {
     cluster
         .wait(command, async || cluster.shell(VM, command).await.map(Some))
         .await
 }
 
-/// Its host loses its power, and it is started on another.
+/// Kills the VM's node, and checks that the VM restarts elsewhere without data loss.
 async fn fail_over(cluster: &mut TestCluster) -> anyhow::Result<()> {
     let (before, host) = (cluster.worker(VM).await?, cluster.vm(VM).await?.node);
     let at = cluster.local.index_of(&host)?;

@@ -1,4 +1,4 @@
-//! Most of the cluster is gone, or is an older copy of itself.
+//! Disaster recovery: quorum loss, restores from backups, and outdated data directories.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use tests::ctl::{self, Said};
 
 use super::{followers, setup, status, whole};
 
-/// Runs `clusterd` on the folder of a node whose own is stopped.
+/// Runs a `clusterd` subcommand on a node's data directory.
 pub(super) async fn clusterd_on(
     cluster: &TestCluster,
     node: &str,
@@ -22,7 +22,7 @@ pub(super) async fn clusterd_on(
     ctl::run("clusterd", &[&on, words].concat()).await
 }
 
-/// The others die for good, and `left` is told to go on without them.
+/// Kills the other nodes, and recovers `left` as a single-node cluster.
 async fn go_on_alone(
     cluster: &mut TestCluster,
     left: &str,
@@ -33,7 +33,7 @@ async fn go_on_alone(
     let runs = clusterd_on(cluster, left, &recover).await?.ended(1)?;
     ensure!(runs.err.contains("stop it first"), "{runs:?}");
     cluster.local.kill_clusterd(cluster.local.index_of(left)?);
-    // While most are there nothing is to be recovered.
+    // Recovery is refused while a majority is running.
     let there = clusterd_on(cluster, left, &recover).await?.ended(1)?;
     ensure!(
         there.err.contains(&others[0]) || there.err.contains(&others[1]),
@@ -59,7 +59,7 @@ async fn go_on_alone(
         .await
 }
 
-/// Who comes back all the same hears that it is none of them any more.
+/// Restarts a node that recovery removed, and waits until it has left the cluster.
 async fn is_let_go(cluster: &mut TestCluster, node: &str) -> anyhow::Result<()> {
     cluster.local.start_node(cluster.local.index_of(node)?)?;
     cluster
@@ -71,7 +71,7 @@ async fn is_let_go(cluster: &mut TestCluster, node: &str) -> anyhow::Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_left_alone_knows_all_that_the_cluster_knew() -> anyhow::Result<()> {
+async fn sole_survivor_keeps_the_cluster_state() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let (left, others) = followers(&cluster).await?;
     for name in ["first", "second"] {
@@ -83,14 +83,14 @@ async fn who_is_left_alone_knows_all_that_the_cluster_knew() -> anyhow::Result<(
         let show = ["vm", "show", name];
         cluster.ctl_at(&left, &show).await?.ended(0)?;
     }
-    // It can do all that a cluster can.
+    // The recovered cluster accepts changes.
     let create = ["vm", "create", "third", "--no-start"];
     cluster.ctl_at(&left, &create).await?.ended(0)?;
     is_let_go(&mut cluster, &others[0]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_of_three_goes_on_when_the_others_never_come_back() -> anyhow::Result<()> {
+async fn sole_survivor_runs_all_vms() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let (left, others) = followers(&cluster).await?;
     for (name, node) in [("here", &left), ("there", &others[0])] {
@@ -110,7 +110,7 @@ async fn one_of_three_goes_on_when_the_others_never_come_back() -> anyhow::Resul
     is_let_go(&mut cluster, &others[0]).await
 }
 
-/// Every node dies with its folder, and the first is made a cluster again from that backup.
+/// Kills and erases all nodes, and restores the backup on n1.
 pub(super) async fn restore(cluster: &mut TestCluster, backup: &str) -> anyhow::Result<Said> {
     for at in 0..cluster.local.nodes.len() {
         cluster.local.kill_node(at);
@@ -129,7 +129,7 @@ pub(super) async fn restore(cluster: &mut TestCluster, backup: &str) -> anyhow::
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_makes_a_cluster_that_knows_what_it_knew_then() -> anyhow::Result<()> {
+async fn restore_returns_to_the_backed_up_state() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("lab.backup").display().to_string();
@@ -153,7 +153,7 @@ async fn a_backup_makes_a_cluster_that_knows_what_it_knew_then() -> anyhow::Resu
     restore(&mut cluster, &backup).await?;
     cluster.ctl(&["vm", "show", "early"]).await?.ended(0)?;
     cluster.ctl(&["vm", "show", "late"]).await?.ended(3)?;
-    // Others join it as they join any.
+    // New nodes can join the restored cluster.
     let status = status(&cluster).await?;
     ensure!(
         status["nodes_all"] == 1 && status["quorum"] == true,
@@ -164,8 +164,7 @@ async fn a_backup_makes_a_cluster_that_knows_what_it_knew_then() -> anyhow::Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_of_which_nothing_is_left_but_storage_and_a_backup_runs_again()
--> anyhow::Result<()> {
+async fn restored_cluster_runs_its_vms() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     cluster.create(&Machine::small("early")).await?;
     let folder = tempfile::tempdir()?;
@@ -173,7 +172,7 @@ async fn a_cluster_of_which_nothing_is_left_but_storage_and_a_backup_runs_again(
     let create = ["cluster", "backup", "create", "--to", &backup];
     cluster.ctl(&create).await?.ended(0)?;
     let late = cluster.create(&Machine::small("late")).await?.id;
-    // From then on its disk has an owner of whom the backup knows nothing.
+    // The migration gives the disk a fencing token that is newer than the backup.
     let to = match cluster.vm("early").await?.node.as_str() {
         "n1" => "n2",
         _ => "n1",
@@ -189,7 +188,7 @@ async fn a_cluster_of_which_nothing_is_left_but_storage_and_a_backup_runs_again(
         .await?;
     let accept = ["vm", "set", "early", "--accept-disks"];
     cluster.ctl(&accept).await?.ended(0)?;
-    // Everybody's token is good again.
+    // The VM can use its disk again.
     cluster.wait_progress("early").await?;
     cluster.no_loss("early")?;
     cluster.ctl(&["vm", "show", "late"]).await?.ended(3)?;
@@ -214,7 +213,7 @@ async fn a_cluster_of_which_nothing_is_left_but_storage_and_a_backup_runs_again(
     Ok(())
 }
 
-/// Every node dies with its folder, nobody has a backup, and the first node takes over what lies on the volume.
+/// Kills and erases all nodes, and creates a cluster on n1 that takes over the volume without a backup.
 async fn succeed(cluster: &mut TestCluster) -> anyhow::Result<()> {
     let url = cluster.local.volume_url();
     for at in 0..cluster.local.nodes.len() {
@@ -247,8 +246,7 @@ async fn succeed(cluster: &mut TestCluster) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_is_gone_without_a_backup_leaves_its_volume_to_the_next()
--> anyhow::Result<()> {
+async fn successor_takes_over_the_volume() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let before = status(&cluster).await?;
     succeed(&mut cluster).await?;
@@ -258,15 +256,14 @@ async fn a_cluster_that_is_gone_without_a_backup_leaves_its_volume_to_the_next()
         after["name"] == "next" && after["nodes_all"] == 1,
         "{after}"
     );
-    // No token that the old one can have given is given again.
+    // The new cluster skips every token that the old one may have issued.
     let last = after["token_last"].as_u64().context("the last token")?;
     ensure!(last > 1 << 20, "{after}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn machines_of_a_cluster_that_is_gone_without_a_backup_run_in_the_next() -> anyhow::Result<()>
-{
+async fn successor_runs_the_old_vms() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let id = cluster.create(&Machine::small("first")).await?.id;
     succeed(&mut cluster).await?;
@@ -300,7 +297,7 @@ fn copy_folder(from: &Path, to: &Path) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_folder_was_put_back_to_an_older_copy_has_no_vote() -> anyhow::Result<()> {
+async fn outdated_data_directory_cannot_vote() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let (leader, others) = followers(&cluster).await?;
     let [behind, old] = &others[..] else {
@@ -314,7 +311,7 @@ async fn a_node_whose_folder_was_put_back_to_an_older_copy_has_no_vote() -> anyh
     copy_folder(&folder, &copy)?;
     cluster.local.start_node(old_at)?;
     cluster.local.connect(old_at).await?;
-    // Two of three agree on something, then one of them forgets it.
+    // Two of three nodes commit entries, and then one of the two is rolled back.
     cluster.local.kill_node(behind_at);
     for number in 0..5 {
         let name = format!("vm-{number}");
@@ -357,7 +354,7 @@ async fn a_node_whose_folder_was_put_back_to_an_older_copy_has_no_vote() -> anyh
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_on_a_volume_is_found_when_no_host_is_left() -> anyhow::Result<()> {
+async fn backup_on_a_volume_outlives_all_hosts() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let early = ["vm", "create", "early", "--no-start"];
     cluster.ctl(&early).await?.ended(0)?;
@@ -384,8 +381,7 @@ async fn a_backup_on_a_volume_is_found_when_no_host_is_left() -> anyhow::Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn machines_that_no_backup_knows_are_made_again_from_what_lies_on_a_volume()
--> anyhow::Result<()> {
+async fn scan_recovers_vms_newer_than_the_backup() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("lab.backup").display().to_string();
@@ -401,7 +397,7 @@ async fn machines_that_no_backup_knows_are_made_again_from_what_lies_on_a_volume
     let scan = [&scan[..], &["--self-check", "-o", "json"]].concat();
     let made = cluster.ctl(&scan).await?.ended(0)?.json()?;
     ensure!(made["made"] == json!(names), "{made}");
-    // All that was promised is there, before anybody writes to it again.
+    // Check the flushed blocks before a guest overwrites them.
     for (name, id) in names.into_iter().zip(ids) {
         whole(&cluster, &format!("{name}.raw"), id, name)?;
         cluster.ctl(&["vm", "start", name]).await?.ended(0)?;
@@ -421,7 +417,7 @@ async fn one_node() -> anyhow::Result<TestCluster> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_grew_after_the_cluster_backup_keeps_its_size() -> anyhow::Result<()> {
+async fn restore_keeps_a_later_disk_size() -> anyhow::Result<()> {
     let mut cluster = one_node().await?;
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("lab.backup").display().to_string();
@@ -438,7 +434,7 @@ async fn a_disk_that_grew_after_the_cluster_backup_keeps_its_size() -> anyhow::R
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_scan_rebuilds_a_vm_from_the_definition_beside_its_disks() -> anyhow::Result<()> {
+async fn scan_uses_the_stored_vm_definition() -> anyhow::Result<()> {
     use std::os::unix::fs::PermissionsExt;
     let mut cluster = one_node().await?;
     let folder = tempfile::tempdir()?;

@@ -37,7 +37,7 @@ async fn uuid(cluster: &TestCluster, vm: &str) -> anyhow::Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_vm_moves_between_standalone_hosts_with_its_disks_and_snapshots() -> anyhow::Result<()> {
+async fn vm_moves_with_its_disks_and_snapshots() -> anyhow::Result<()> {
     let pair = standalone_hosts().await?;
     let [east, west] = &pair.0;
     let outcome = async {
@@ -91,7 +91,7 @@ async fn a_vm_moves_between_standalone_hosts_with_its_disks_and_snapshots() -> a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pairing_limits_the_peer_survives_a_new_root_and_can_be_revoked() -> anyhow::Result<()> {
+async fn pairing_is_limited_durable_and_revocable() -> anyhow::Result<()> {
     let pair = standalone_hosts().await?;
     let [east, west] = &pair.0;
     let outcome = async {
@@ -152,7 +152,7 @@ async fn a_pairing_limits_the_peer_survives_a_new_root_and_can_be_revoked() -> a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clusters_share_a_volume_and_leave_each_others_files_alone() -> anyhow::Result<()> {
+async fn shared_volume_separates_the_clusters() -> anyhow::Result<()> {
     let setup = Setup {
         nodes: 1,
         nfs_tls: true,
@@ -221,7 +221,7 @@ async fn clusters_share_a_volume_and_leave_each_others_files_alone() -> anyhow::
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn balancing_moves_marked_vms_and_a_drain_empties_a_standalone_host() -> anyhow::Result<()> {
+async fn balance_and_drain_work_across_clusters() -> anyhow::Result<()> {
     let pair = standalone_hosts().await?;
     let [east, west] = &pair.0;
     let outcome = async {
@@ -269,8 +269,7 @@ async fn balancing_moves_marked_vms_and_a_drain_empties_a_standalone_host() -> a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_destination_waits_for_a_lost_source_until_an_administrator_decides() -> anyhow::Result<()>
-{
+async fn lost_source_needs_an_administrator() -> anyhow::Result<()> {
     let mut pair = standalone_hosts().await?;
     let outcome = async {
         let [east, west] = &mut pair.0;
@@ -372,7 +371,7 @@ async fn a_restarted_destination_aborts_a_slow_move_at_once() -> anyhow::Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_cluster_starts_no_vm_that_has_moved_since_its_backup() -> anyhow::Result<()> {
+async fn restore_does_not_start_a_moved_vm() -> anyhow::Result<()> {
     let mut pair = standalone_hosts().await?;
     let outcome = async {
         pair.share().await?;
@@ -407,7 +406,7 @@ async fn a_restored_cluster_starts_no_vm_that_has_moved_since_its_backup() -> an
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_move_between_clusters_survives_failures_around_its_commit() -> anyhow::Result<()> {
+async fn move_survives_failures_around_its_commit() -> anyhow::Result<()> {
     let rows = [
         (3, Fault::Monitor(Side::Destination)),
         (4, Fault::Partition),

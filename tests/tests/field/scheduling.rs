@@ -47,7 +47,7 @@ async fn elsewhere(cluster: &TestCluster, name: &str, node: &str) -> anyhow::Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tight_failover_keeps_its_promise_and_its_start_order() -> anyhow::Result<()> {
+async fn tight_failover_matches_its_simulation() -> anyhow::Result<()> {
     let mut cluster = start_cluster().await?;
     // This leaves 500 MiB on n1 and 300 on n2, so the small VM must not take the larger gap.
     run_vm(&cluster, "a", "n1", "--memory 500 --no-failover").await?;
@@ -144,7 +144,7 @@ async fn admission_control_warns_and_then_refuses() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rules_are_checked_and_repaired_and_a_group_drains_together() -> anyhow::Result<()> {
+async fn placement_rules_are_checked_and_repaired() -> anyhow::Result<()> {
     let cluster = start_cluster().await?;
     run_vm(&cluster, "app", "n1", "--memory 64 --tag shop").await?;
     run_vm(&cluster, "db", "n1", "--memory 64 --tag shop").await?;
@@ -185,8 +185,7 @@ async fn rules_are_checked_and_repaired_and_a_group_drains_together() -> anyhow:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rolling_maintenance_returns_the_vms_and_stops_at_the_first_failure() -> anyhow::Result<()>
-{
+async fn rolling_maintenance_stops_at_a_failure() -> anyhow::Result<()> {
     let cluster = start_cluster().await?;
     run_vm(&cluster, "a", "n1", "--memory 64").await?;
     let directory = tempfile::tempdir()?;
@@ -215,8 +214,7 @@ async fn rolling_maintenance_returns_the_vms_and_stops_at_the_first_failure() ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disarmed_cluster_rides_out_a_partition_and_fails_over_once_armed() -> anyhow::Result<()>
-{
+async fn disarmed_cluster_does_not_fail_over() -> anyhow::Result<()> {
     let cluster = start_cluster().await?;
     run_vm(&cluster, "a", "n3", "--memory 64").await?;
     cluster.does("ha disarm --for 10m").await?;

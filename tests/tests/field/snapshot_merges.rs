@@ -158,8 +158,7 @@ async fn deleted_snapshots_are_merged_on_nfs() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deleted_snapshots_are_merged_and_measured_in_the_directory_of_another_node()
--> anyhow::Result<()> {
+async fn snapshots_are_merged_in_a_remote_directory() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let folder = tempfile::tempdir()?;
     let url = format!("dir:{}", folder.path().display());
@@ -169,7 +168,7 @@ async fn deleted_snapshots_are_merged_and_measured_in_the_directory_of_another_n
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deleting_a_snapshot_lets_a_write_to_a_full_volume_finish() -> anyhow::Result<()> {
+async fn snapshot_deletion_unblocks_a_full_volume() -> anyhow::Result<()> {
     if !tests::all_or_skip("field") {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! Snapshots, backups and the way back: of machines that go on, move and die meanwhile.
+//! Snapshots, reverts and backups of VMs that keep running, migrate and fail over.
 
 use std::path::Path;
 
@@ -10,10 +10,10 @@ use tests::ensure_data;
 
 use super::{run, setup};
 
-/// So much further a guest has written that a mistake shows.
+/// The number of additional blocks that makes a copy from the wrong moment detectable.
 const FURTHER: u64 = 40;
 
-/// Waits until the guest has had that number flushed.
+/// Waits until the guest has flushed block `number`.
 async fn flushes(cluster: &TestCluster, vm: &str, number: u64) -> anyhow::Result<u64> {
     cluster
         .wait(&format!("block {number} of {vm}"), async || {
@@ -23,7 +23,7 @@ async fn flushes(cluster: &TestCluster, vm: &str, number: u64) -> anyhow::Result
         .await
 }
 
-/// Takes a snapshot; says what had been flushed before, and what the guest has flushed well after.
+/// Takes a snapshot, and returns the last flushed block before it and one well after it.
 async fn take(cluster: &TestCluster, vm: &str, name: &str) -> anyhow::Result<(u64, u64)> {
     let before = cluster.witness(vm)?;
     let take = ["vm", "snapshot", "create", vm, name];
@@ -32,7 +32,7 @@ async fn take(cluster: &TestCluster, vm: &str, name: &str) -> anyhow::Result<(u6
     Ok((before, later))
 }
 
-/// Has a machine go back to a snapshot: its guest finds what it had then, and not what came later.
+/// Reverts to a snapshot, and checks that the guest finds the earlier blocks but not the later ones.
 async fn goes_back(
     cluster: &TestCluster,
     vm: &str,
@@ -54,8 +54,7 @@ async fn goes_back(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_goes_back_to_snapshots_that_have_moved_with_it_and_outlived_its_node()
--> anyhow::Result<()> {
+async fn snapshots_survive_migration_and_failover() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     cluster.create(&Machine::small("db")).await?;
     cluster.wait_progress("db").await?;
@@ -66,7 +65,7 @@ async fn a_machine_goes_back_to_snapshots_that_have_moved_with_it_and_outlived_i
     cluster.migrate("db", &to.context("another node")?).await?;
     flushes(&cluster, "db", first.1 + FURTHER).await?;
     let second = take(&cluster, "db", "second").await?;
-    // Its host dies: it goes on elsewhere, and so do its snapshots.
+    // The VM fails over with its snapshots.
     let host = cluster.vm("db").await?.node;
     let at = cluster.local.index_of(&host)?;
     cluster.local.kill_node(at);
@@ -82,7 +81,7 @@ async fn a_machine_goes_back_to_snapshots_that_have_moved_with_it_and_outlived_i
         .await?;
     ensure!(refused.refuses_with(&["stop it first"]), "{refused:?}");
     goes_back(&cluster, "db", "first", first).await?;
-    // The newer one is what it was.
+    // The revert has not changed the newer snapshot.
     goes_back(&cluster, "db", "second", second).await?;
     for name in ["first", "second"] {
         let delete = ["--yes", "vm", "snapshot", "delete", "db", name];
@@ -101,7 +100,7 @@ async fn a_machine_goes_back_to_snapshots_that_have_moved_with_it_and_outlived_i
         .await
 }
 
-/// Backs a machine up, and checks what the files hold by other people's program.
+/// Backs up a VM, and verifies the result independently with `qemu-img`.
 async fn back_up(
     cluster: &TestCluster,
     (vm, id): (&str, u64),
@@ -137,11 +136,10 @@ async fn back_up(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_running_machine_is_backed_up_then_what_has_changed_and_a_new_one_is_made_of_it()
--> anyhow::Result<()> {
+async fn incremental_backup_of_a_running_vm_restores() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let folder = tempfile::tempdir()?;
-    // On its node's own disk: a confined monitor is handed the files, and other nodes ask this one.
+    // With a node-local volume, the sandboxed monitor receives open files, and other nodes must go through n2.
     let own = folder.path().join("own");
     std::fs::create_dir(&own)?;
     let url = format!("dir:{}", own.display());
@@ -163,7 +161,7 @@ async fn a_running_machine_is_backed_up_then_what_has_changed_and_a_new_one_is_m
         second["disks"][0]["based_on"] == first["disks"][0]["file"],
         "{second}"
     );
-    // What it needs for the next one is all that is left.
+    // Only the change tracker for the next backup remains.
     let listed = ["-o", "json", "vm", "snapshot", "list", "db"];
     let left = cluster.ctl(&listed).await?.ended(0)?.json()?;
     ensure!(
@@ -183,7 +181,7 @@ async fn a_running_machine_is_backed_up_then_what_has_changed_and_a_new_one_is_m
         "vm", "restore", &last, "--name", "copy", "--volume", "vol-a",
     ];
     cluster.ctl(&restore).await?.ended(0)?;
-    // Its guest finds what another one wrote, and says so.
+    // The restored guest finds another VM's blocks, and reports them as errors.
     cluster
         .wait("the new machine's guest to read its disk", async || {
             let guest = cluster.vm("copy").await?.guest;

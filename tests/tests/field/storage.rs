@@ -1,4 +1,4 @@
-//! What storage does to machines, and their files to whoever comes after them.
+//! Storage outages, full volumes, and the disk files of deleted VMs.
 
 use std::io::Write;
 use std::path::Path;
@@ -15,8 +15,7 @@ use tests::ensure_data;
 use super::{Gigabit, Small, alert, alerts, files, setup, signal_nfs, status, whole};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_deleted_while_its_storage_is_away_leaves_nothing_and_a_kept_disk_is_used_again()
--> anyhow::Result<()> {
+async fn deletion_outlasts_an_outage_or_keeps_disks() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let mut number = 0;
     for name in ["gone", "kept"] {
@@ -58,7 +57,7 @@ async fn a_machine_deleted_while_its_storage_is_away_leaves_nothing_and_a_kept_d
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_storage_server_that_stands_still_is_named_and_moves_nobody() -> anyhow::Result<()> {
+async fn hung_storage_alerts_without_failover() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let names = ["vm-a", "vm-b", "vm-c"];
     for name in names {
@@ -72,7 +71,7 @@ async fn a_storage_server_that_stands_still_is_named_and_moves_nobody() -> anyho
     signal_nfs(&cluster, Signal::SIGSTOP)?;
     let stopped = tokio::time::Instant::now();
     let told = alert(&cluster, "volume-silent").await;
-    // Longer than a call's patience of 15 s: connections are given up with writes in doubt.
+    // Exceed the RPC timeout of 15 s, so that connections are dropped with writes in flight.
     tokio::time::sleep_until(stopped + Duration::from_secs(22)).await;
     signal_nfs(&cluster, Signal::SIGCONT)?;
     let told = told?;
@@ -99,7 +98,7 @@ async fn a_storage_server_that_stands_still_is_named_and_moves_nobody() -> anyho
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
-async fn after_a_power_cut_machines_start_when_their_storage_does() -> anyhow::Result<()> {
+async fn vms_wait_for_storage_after_a_power_cut() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let names = ["vm-a", "vm-b", "vm-c"];
     for name in names {
@@ -128,7 +127,7 @@ async fn after_a_power_cut_machines_start_when_their_storage_does() -> anyhow::R
     );
     let used = status(&cluster).await?["token_last"].as_u64();
     let used = used.context("a token")? - before.context("a token")?;
-    // One when its end is written down, one to start it again, and one more since nobody answered that start's claim.
+    // Each VM uses one token for its release, one for the restart, and one because that start's claim timed out.
     let events = cluster.ctl(&["events"]).await?.out;
     ensure!(used <= 3 * names.len() as u64, "{used} tokens:\n{events}");
     Ok(())
@@ -136,8 +135,7 @@ async fn after_a_power_cut_machines_start_when_their_storage_does() -> anyhow::R
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
-async fn a_guest_on_a_full_volume_waits_moves_and_goes_on_when_there_is_room() -> anyhow::Result<()>
-{
+async fn guest_on_a_full_volume_waits_and_migrates() -> anyhow::Result<()> {
     if !tests::all_or_skip("field") {
         return Ok(());
     }
@@ -158,7 +156,7 @@ async fn a_guest_on_a_full_volume_waits_moves_and_goes_on_when_there_is_room() -
             Ok((cluster.ctl(&add).await?.code == 0).then_some(()))
         })
         .await?;
-    // A guest writes its whole disk again and again; the file has no room of its own yet.
+    // The disk file is sparse, so the guest's writes need new space.
     let create = ["vm", "create", "q", "--disk", "small:16MiB"];
     cluster.ctl(&create).await?.ended(0)?;
     let fill = folder.path().join("fill");
@@ -191,7 +189,7 @@ async fn a_guest_on_a_full_volume_waits_moves_and_goes_on_when_there_is_room() -
             says("small is full").await
         })
         .await?;
-    // Its room comes back with the last who has it open.
+    // The space is freed only when the file is closed.
     drop(filling);
     std::fs::remove_file(&fill)?;
     let guest = cluster.wait_progress("q").await?;
@@ -207,12 +205,11 @@ async fn a_guest_on_a_full_volume_waits_moves_and_goes_on_when_there_is_room() -
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
-async fn a_long_outage_costs_many_busy_machines_a_pause_and_two_tokens_each() -> anyhow::Result<()>
-{
+async fn long_outage_costs_a_pause_and_two_tokens() -> anyhow::Result<()> {
     if !tests::all_or_skip("field") {
         return Ok(());
     }
-    // In user mode a guest takes some 6 % of a processor: fifty are more than two of them can do.
+    // In user mode a guest needs about 6 % of a CPU, so 50 would overload two cores.
     let machines = by_tier(10, if in_user_mode() { 16 } else { 50 });
     let outage = Duration::from_secs(by_tier(60, 600));
     let cluster = TestCluster::start(Setup {
@@ -279,7 +276,7 @@ async fn a_long_outage_costs_many_busy_machines_a_pause_and_two_tokens_each() ->
     Ok(())
 }
 
-/// A storage server of its own, until it is dropped.
+/// Starts a separate NFS server that is killed on drop.
 fn nas(address: &str, root: &Path, flags: &[&str]) -> anyhow::Result<tokio::process::Child> {
     let server = tokio::process::Command::new(clusterctl::local::program("storage-broker")?)
         .args(["serve-nfs", "--listen", address, "--export", "/nas"])
@@ -293,8 +290,7 @@ fn nas(address: &str, root: &Path, flags: &[&str]) -> anyhow::Result<tokio::proc
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_was_set_up_otherwise_and_keeps_nobody_out_any_more_is_found_out()
--> anyhow::Result<()> {
+async fn volume_check_detects_a_lost_fence() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let folder = tempfile::tempdir()?;
     let address = format!("{}:2049", cluster.local.plan.ip(102));

@@ -1,4 +1,4 @@
-//! Machines whose disks are their node's own, and move with them.
+//! Storage migration between node-local and shared volumes.
 
 use std::path::{Path, PathBuf};
 
@@ -14,10 +14,10 @@ use tests::ensure_data;
 use super::snapshot_merges::{Scene, snapshot_files};
 use super::{moves, setup};
 
-/// So slowly that a disk is on its way for seconds.
+/// A bandwidth limit at which a disk takes seconds to copy.
 const SLOWLY: &str = "8MiB";
 
-/// The disk files in a node's own folder.
+/// Lists the disk files in a directory.
 fn disks(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let entries = std::fs::read_dir(folder)?;
     let paths = entries.map(|entry| Ok(entry?.path()));
@@ -35,7 +35,7 @@ async fn wait_disks(cluster: &TestCluster, folder: &Path, count: usize) -> anyho
         .await
 }
 
-/// It goes on where it was, and finds on its disk what it wrote.
+/// Checks that the VM runs on `node` with intact data.
 async fn goes_on(cluster: &TestCluster, node: &str) -> anyhow::Result<()> {
     let guest = cluster.wait_progress("db").await?;
     ensure_data!(guest.errors == 0, "{guest:?}");
@@ -45,8 +45,7 @@ async fn goes_on(cluster: &TestCluster, node: &str) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_takes_its_disk_along_where_nothing_is_shared_and_no_copy_is_left_behind()
--> anyhow::Result<()> {
+async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let folder = tempfile::tempdir()?;
     let own = |node: &str| folder.path().join(node);
@@ -74,7 +73,7 @@ async fn a_machine_takes_its_disk_along_where_nothing_is_shared_and_no_copy_is_l
     wait_disks(&cluster, &own("n1"), 0).await?;
     wait_disks(&cluster, &own("n2"), 1).await?;
 
-    // Whoever was to get it dies in the middle of the copy: it goes on, and what had come is deleted.
+    // The destination dies during the copy: the VM continues, and the partial copy is deleted.
     let back = [
         "--no-wait",
         "-o",
@@ -101,7 +100,7 @@ async fn a_machine_takes_its_disk_along_where_nothing_is_shared_and_no_copy_is_l
     goes_on(&cluster, "n2").await?;
     wait_disks(&cluster, &own("n1"), 0).await?;
 
-    // A drain takes it along when it is asked to, and from there it goes to a volume that all reach.
+    // A drain moves the disk only with `--with-storage`. The disk then moves to the shared volume.
     let plain = cluster.ctl(&["drain", "n2", "--dry-run"]).await?;
     ensure!(plain.code != 0, "{plain:?}");
     cluster
@@ -114,7 +113,7 @@ async fn a_machine_takes_its_disk_along_where_nothing_is_shared_and_no_copy_is_l
     goes_on(&cluster, "n3").await?;
     wait_disks(&cluster, &own("n1"), 0).await?;
     wait_disks(&cluster, &own("n2"), 0).await?;
-    // And back to the node's own, without leaving it.
+    // Move the disk to a local volume and back, without changing nodes.
     cluster.ctl(&["uncordon", "n2"]).await?.ended(0)?;
     let home = ["vm", "migrate", "db", "--to", "n2"];
     cluster.ctl(&home).await?.ended(0)?;
@@ -132,8 +131,7 @@ async fn a_machine_takes_its_disk_along_where_nothing_is_shared_and_no_copy_is_l
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshots_follow_the_disks_of_a_running_vm_from_nfs_to_a_directory_and_back()
--> anyhow::Result<()> {
+async fn snapshots_follow_a_live_storage_move() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let folder = tempfile::tempdir()?;
     let mut scene = Scene::new(&cluster, "vol-a").await?;
@@ -179,8 +177,7 @@ async fn snapshots_follow_the_disks_of_a_running_vm_from_nfs_to_a_directory_and_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_move_on_one_node_keeps_its_monitor_whether_it_is_cancelled_or_interrupted()
--> anyhow::Result<()> {
+async fn in_place_move_keeps_its_monitor() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup {
         fast: false,
         ..setup()

@@ -25,7 +25,7 @@ fn vm(name: &str, vcpus: u32) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ordinary_input_is_accepted_and_bad_input_changes_nothing() -> anyhow::Result<()> {
+async fn input_is_accepted_or_changes_nothing() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
         nodes: 1,
         ..super::setup()
@@ -145,7 +145,7 @@ fn limits(cluster: &TestCluster) -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn check_config_reads_utf16_and_units_and_reports_a_missing_qemu() -> anyhow::Result<()> {
+async fn check_config_reads_utf16_and_checks_qemu() -> anyhow::Result<()> {
     let file = tempfile::NamedTempFile::new()?;
     let text = "\u{feff}name = 'n1'\r\nmemory-mib = '2Gi'\r\n".encode_utf16();
     std::fs::write(&file, Vec::from_iter(text.flat_map(u16::to_le_bytes)))?;

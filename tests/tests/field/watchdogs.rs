@@ -1,4 +1,4 @@
-//! Directories that every node mounts, on hosts with watchdogs.
+//! Watchdog fencing for shared directories. A regular file stands in for the device, and a final `V` means disarmed.
 
 use std::time::{Duration, Instant};
 
@@ -25,8 +25,7 @@ async fn wait_armed(cluster: &TestCluster, expected: &[&str]) -> anyhow::Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_without_a_lease_is_reset_unless_its_machines_of_shared_directories_stand_still()
--> anyhow::Result<()> {
+async fn watchdog_starves_while_a_stale_vm_may_write() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let watchdog = folder.path().join("watchdog");
     std::fs::write(&watchdog, "")?;
@@ -45,7 +44,7 @@ async fn a_host_without_a_lease_is_reset_unless_its_machines_of_shared_directori
     added.ended(0)?;
     let list = cluster.ctl(&["volume", "list"]).await?.ended(0)?.out;
     ensure!(list.contains("time"), "{list}");
-    // Each node has tried it.
+    // Each node has probed the device, and adding the volume arms it briefly.
     let is_disarmed = async || Ok(written()?.ends_with(b"V").then_some(()));
     cluster.wait("a disarmed watchdog", is_disarmed).await?;
 
@@ -59,7 +58,7 @@ async fn a_host_without_a_lease_is_reset_unless_its_machines_of_shared_directori
     let is_fed = async || Ok((!written()?.ends_with(b"V")).then_some(()));
     cluster.wait("a fed watchdog", is_fed).await?;
 
-    // A monitor that hangs may write whenever it goes on.
+    // A hung monitor could write whenever it resumes.
     let host = cluster.local.index_of("n2")?;
     let node = cluster.local.nodes[host].folder.clone();
     let monitors = clusterctl::local::processes_of(&node.join("vms"));
@@ -81,7 +80,7 @@ async fn a_host_without_a_lease_is_reset_unless_its_machines_of_shared_directori
     let lost = Instant::now();
     ensure!(written()? == left, "fed while a machine may write");
 
-    // Its own deadline stops it as soon as it goes on: no reset is needed any more.
+    // The resumed monitor freezes at its expired deadline, so the host needs no reset.
     kill(monitor, Signal::SIGCONT)?;
     cluster
         .wait("the watchdog fed again", async || {
@@ -118,8 +117,7 @@ async fn a_host_without_a_lease_is_reset_unless_its_machines_of_shared_directori
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_daemon_feeds_its_watchdog_though_other_nodes_share_a_directory_that_it_lacks()
--> anyhow::Result<()> {
+async fn watchdog_ignores_other_nodes_directories() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let watchdog = folder.path().join("watchdog");
     std::fs::write(&watchdog, "")?;

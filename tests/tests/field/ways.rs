@@ -1,11 +1,11 @@
-//! A node that has lost its way to the storage, and the machines on it.
+//! A node that loses its storage path redirects its VMs' I/O through another node.
 
 use anyhow::{Context, ensure};
 use tests::cluster::{Machine, Setup, TestCluster};
 
 use super::{alert, whole};
 
-/// How often something of that kind has happened.
+/// Counts the events of one type.
 async fn told(cluster: &TestCluster, kind: &str) -> anyhow::Result<usize> {
     let events = cluster.events().await?;
     Ok(events.iter().filter(|event| event.kind == kind).count())
@@ -24,8 +24,7 @@ pub(super) async fn wait_told(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn machines_of_a_node_without_a_way_to_its_storage_live_through_another_and_none_is_started_anew()
--> anyhow::Result<()> {
+async fn redirected_io_keeps_vms_running() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     let vm = cluster.create(&Machine::small("db")).await?;
     cluster.wait_progress("db").await?;
@@ -38,7 +37,7 @@ async fn machines_of_a_node_without_a_way_to_its_storage_live_through_another_an
     let list = cluster.ctl(&["volume", "list"]).await?.ended(0)?;
     let through = format!("{node} through ");
     ensure!(list.out.contains(&through), "{}", list.out);
-    // Who lets it through is drained, as for an upgrade: another does.
+    // When the relaying node is drained, another takes over.
     let shown = cluster
         .ctl(&["volume", "list", "-o", "json"])
         .await?

@@ -1,4 +1,4 @@
-//! What is asked twice, wrongly or of the wrong node, and what is said to it.
+//! Replies to repeated requests, invalid requests, and requests without a quorum.
 
 use anyhow::{Context, ensure};
 use clusterctl::local::{LocalCluster, Member, Plan};
@@ -9,7 +9,7 @@ use tests::ctl::Said;
 use super::{followers, setup};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_that_comes_twice_is_done_once() -> anyhow::Result<()> {
+async fn repeated_request_takes_effect_once() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let ctl = async |request: &str, words: &[&str]| {
         let arguments = [&["--request-id", request, "-y"], words].concat();
@@ -36,7 +36,7 @@ async fn a_request_that_comes_twice_is_done_once() -> anyhow::Result<()> {
     ensure!(other.refuses_with(&["E-REQUEST"]), "{other:?}");
     cluster.ctl(&["vm", "show", "x-2"]).await?.ended(3)?;
 
-    // The answer was lost, the machine made anew meanwhile, and the deletion comes again.
+    // A repeated deletion must not delete a newer VM of the same name.
     let delete = ["vm", "delete", "x-1"];
     ctl("r-delete", &delete).await?.ended(0)?;
     cluster.ctl(&create).await?.ended(0)?;
@@ -46,7 +46,7 @@ async fn a_request_that_comes_twice_is_done_once() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_has_lost_the_others_says_so_of_whatever_it_shows() -> anyhow::Result<()> {
+async fn reads_without_a_quorum_are_marked_stale() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(setup()).await?;
     let (_, others) = followers(&cluster).await?;
     let left = cluster.leader().await?;
@@ -67,7 +67,7 @@ async fn a_node_that_has_lost_the_others_says_so_of_whatever_it_shows() -> anyho
         "events",
     ];
     let forms = looks.map(|looks| ["table", "json"].map(|form| (looks, form)));
-    // Each waits for a majority, and all of them at once.
+    // Run the commands concurrently, because each waits for a quorum.
     let says_so = forms.into_iter().flatten().map(async |(looks, form)| {
         let mut words: Vec<&str> = looks.split(' ').collect();
         words.extend(["-o", form]);
@@ -87,7 +87,7 @@ async fn a_node_that_has_lost_the_others_says_so_of_whatever_it_shows() -> anyho
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_is_refused_where_it_is_typed() -> anyhow::Result<()> {
+async fn invalid_requests_have_stable_errors() -> anyhow::Result<()> {
     let cluster = TestCluster::start(setup()).await?;
     let first = [
         "vm",
@@ -127,7 +127,7 @@ async fn what_cannot_be_is_refused_where_it_is_typed() -> anyhow::Result<()> {
         let mut arguments: Vec<&str> = words.split(' ').collect();
         let said = cluster.ctl(&arguments).await?;
         ensure!(said.err.contains(says), "{words}: {said:?}");
-        // In both forms the same exit code; and what a program reads is JSON or nothing.
+        // Both output formats have the same exit code, and the JSON format reports the error as JSON.
         let wanted = if says == "E-NAME" { said.code } else { code };
         ensure!(said.code == wanted, "{words}: {said:?}");
         if !words.contains("-o") {
@@ -142,7 +142,7 @@ async fn what_cannot_be_is_refused_where_it_is_typed() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_stranger_that_has_the_number_of_a_former_process_is_left_alone() -> anyhow::Result<()> {
+fn process_with_a_reused_pid_is_not_killed() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let mut stranger = std::process::Command::new("sleep").arg("60").spawn()?;
     let member = |name: &str, pid: i32| Member {

@@ -1,7 +1,7 @@
-//! How long the worker stands still when it moves: on either side from the source's stop until the destination runs.
+//! Measures migration downtime under Baton and plain QEMU, from the source's pause until the destination runs.
 //!
-//! The guest's own word is the longest gap between two looks at its clock, which it takes every 10 ms. QEMU stops that clock with
-//! the machine, so the gap tells what the guest suffers around a blackout, and not the blackout itself.
+//! The guest also reports the longest gap between its clock readings, which are 10 ms apart. QEMU pauses that clock
+//! with the VM, so the gap shows the slowdown around the downtime, and not the downtime itself.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tests::qemu::Machine;
 use crate::ours::{Options, Ours, VM};
 use crate::twin::{Twin, sealed};
 
-/// Of QEMU's own blackout so much is allowed for; what Baton takes beyond is the price of claim and commit.
+/// The allowed multiple of QEMU's downtime. Baton's excess is the cost of the claim and the commit.
 const ALLOWED: f64 = 1.1;
 
 const CONVERGES_WITHIN: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ const CONVERGES_WITHIN: Duration = Duration::from_secs(10);
 struct Seen {
     blackouts: Vec<f64>,
     gaps: Vec<f64>,
-    /// What else that side tells, by the figure's name.
+    /// Additional measurements by name.
     details: BTreeMap<String, Vec<f64>>,
 }
 

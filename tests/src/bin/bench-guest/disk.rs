@@ -1,5 +1,4 @@
-//! One file of one nfs-ganesha, as QEMU's block layer reaches it (`qemu-img bench`): by NBD from Baton's disk library, as a
-//! supervisor serves it, and by QEMU's own NFS driver.
+//! Runs `qemu-img bench` on one nfs-ganesha file, through Baton's NBD server and through QEMU's NFS driver.
 
 use std::fs::{self, Permissions};
 use std::os::fd::OwnedFd;
@@ -22,11 +21,11 @@ const NAME: &str = "disk.raw";
 /// The NBD server on standard input.
 const BY_NBD: &str = r#"json:{"file":{"driver":"nbd","server":{"type":"fd","str":"0"}}}"#;
 const FILE_BYTES: usize = 256 << 20;
-/// Who both ask as.
+/// The NFS user of both clients.
 const UID: u32 = 5000;
 const TOKEN: Token = Token(1);
 
-/// What is asked of the disk: a name, how many requests, and how. Writes end with a flush; small ones lie a prime apart.
+/// Each load's name, request count and options. Writes end with a flush, and small requests use a prime stride.
 const LOADS: [(&str, u32, &str); 5] = [
     ("read_1m", 512, "-s 1M -d 8"),
     ("write_1m", 256, "-s 1M -d 8 -w --flush-interval 128"),
@@ -42,7 +41,7 @@ const LOADS: [(&str, u32, &str); 5] = [
 /// QEMU's driver knows only the standard ports, so this needs its own network namespace.
 pub async fn measure(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
-    // The server opens its folder to everybody, and the two above it.
+    // The server makes its directory and two ancestors world-writable.
     let home = folder.path().join("storage/ganesha");
     let mut server = Ganesha::prepare(&home, vec!["env".into()], ([127, 0, 0, 1], 2049).into())?;
     let file = home.join("export").join(NAME);
@@ -97,7 +96,7 @@ fn connect(exports: &Arc<[Export]>) -> anyhow::Result<Stdio> {
     Ok(OwnedFd::from(far).into())
 }
 
-/// Requests a second.
+/// Returns requests per second.
 async fn rate(disk: &str, input: Stdio, count: u32, how: &str) -> anyhow::Result<f64> {
     let mut command = Command::new("qemu-img");
     command.args(["bench", "-f", "raw", "-t", "none", "--pattern", "7"]);

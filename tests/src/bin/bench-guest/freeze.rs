@@ -1,7 +1,7 @@
-//! How long after the end of its lease the worker is frozen.
+//! Measures the delay from a lease deadline until the QEMU guest is frozen.
 //!
-//! A cluster's leases last seconds, too long to see hundreds of them lapse. So its daemons are stopped, and the bench hands out
-//! short ones in their place. The time is taken when the monitor has *told* that it froze: the guest stood still before that.
+//! Real leases last too long to sample hundreds, so the benchmark suspends the daemons and grants short leases itself.
+//! The result is an upper bound, because the guest stops before its monitor reports the freeze.
 
 use std::path::Path;
 
@@ -17,12 +17,12 @@ use tonic::Streaming;
 
 use crate::ours::{Ours, VM};
 
-/// Long enough for the guest to be at work again.
+/// Long enough for the guest to resume its work.
 const LEASE_NS: u64 = 80_000_000;
 
 pub async fn measure(result: &mut figures::Result, freezes: u32) -> anyhow::Result<()> {
     let ours = Ours::worker().await?;
-    // So that freezes meet writes on their way.
+    // Makes freezes coincide with writes in flight.
     ours.cluster.shell(VM, "worker pause 5").await?;
     let log_index = ours.cluster.vm(VM).await?.since_index;
     let arguments = ours.process("vmm").await?.arguments().map(Vec::into_iter)?;
@@ -57,7 +57,7 @@ pub async fn measure(result: &mut figures::Result, freezes: u32) -> anyhow::Resu
     Ok(())
 }
 
-/// Waits until the monitor tells of a freeze at that deadline, or at a later one.
+/// Waits until the monitor reports a freeze at `deadline_ns` or a later deadline.
 async fn frozen(
     statuses: &mut Streaming<MonitorStatus>,
     deadline_ns: u64,
@@ -65,7 +65,7 @@ async fn frozen(
     let told = async {
         loop {
             let status = statuses.message().await?.context("the monitor has ended")?;
-            // While it takes a permit it has the new deadline and the old phase.
+            // While accepting a permit, the monitor reports the new deadline with the old phase.
             let lapsed = (deadline_ns..=boottime_ns()).contains(&status.lease_deadline_ns);
             if lapsed && status.phase() == Phase::Frozen {
                 return Ok(status);

@@ -1,4 +1,4 @@
-//! `cargo xtask bench guest`: what it costs a machine on QEMU to be Baton's, beside the same machine on plain QEMU.
+//! `cargo xtask bench guest`: compares a QEMU VM under Baton with the same VM on plain QEMU.
 
 mod blackout;
 mod disk;
@@ -13,7 +13,7 @@ mod twin;
 use clap::{Parser, ValueEnum};
 use tests::{figures, qemu};
 
-/// As a supervisor has it, in whose place this program serves a disk.
+/// The monitor's allocator, because this program serves a disk in its place.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -64,7 +64,7 @@ async fn main() -> anyhow::Result<()> {
     let mut result = figures::Result::new("guest");
     result.machine += &format!(", QEMU {version}");
     let measured = measure(&args, &mut result).await;
-    // A part that fails takes nothing from those before it.
+    // Print the finished parts even after a failure.
     result.print(args.json);
     measured
 }

@@ -1,4 +1,4 @@
-//! A cluster with one machine on QEMU, and that machine's processes.
+//! A cluster with one QEMU VM, and that VM's processes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,13 +11,12 @@ use tests::loopback::Contents;
 use tests::pc;
 use tests::writer::{Under, Writer};
 
-/// The machine's name.
 pub const VM: &str = "measured";
 
-/// What the guest of [`Ours::random`] prints when it has filled its memory.
+/// The guest of [`Ours::random`] prints this when it has filled its memory.
 pub const FILLED: &str = "R";
 
-/// How Baton migrates. The default is the cluster's.
+/// Migration options. The defaults are the cluster's settings.
 #[derive(Clone, Copy, Default)]
 pub struct Options {
     pub transport: Transport,
@@ -37,17 +36,17 @@ impl Options {
 /// Baton's side of a comparison.
 pub struct Ours {
     pub cluster: TestCluster,
-    /// What its disk was made from.
+    /// The source image of the VM's disk.
     pub image: PathBuf,
 }
 
 impl Ours {
-    /// With the worker, ready.
+    /// Boots the worker guest.
     pub async fn worker() -> anyhow::Result<Ours> {
         Ours::boot(&pc::worker_image()?, "--memory 256", pc::READY).await
     }
 
-    /// With an idle guest whose memory is full of random data.
+    /// Boots an idle guest whose memory is full of random data.
     pub async fn random(folder: &Path, memory_mib: u64) -> anyhow::Result<Ours> {
         let guest = Writer {
             memory_mib,
@@ -64,7 +63,7 @@ impl Ours {
         Ours::boot(&image, &format!("--memory {memory_mib}"), FILLED).await
     }
 
-    /// With a machine that has booted from that image until it said `ready`.
+    /// Boots `image` and waits until the guest prints `ready`.
     pub async fn boot(image: &Path, options: &str, ready: &str) -> anyhow::Result<Ours> {
         let setup = Setup {
             fast: false,
@@ -114,7 +113,7 @@ impl Ours {
         Ok(end)
     }
 
-    /// Of its monitor and all that descend from it, the last whose program's name begins so.
+    /// Finds the last process in the monitor's process tree whose name starts with `program`.
     pub async fn process(&self, program: &str) -> anyhow::Result<Process> {
         let mut open = vec![Process(self.cluster.vm(VM).await?.monitor_pid)];
         let mut found = None;

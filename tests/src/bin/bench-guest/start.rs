@@ -1,4 +1,4 @@
-//! From the wish to start a machine to its guest's prompt, in turns with plain QEMU; and the supervisor's memory at that prompt.
+//! Measures the time from a start request to the guest's prompt against plain QEMU, and the monitor's memory use.
 
 use std::time::Instant;
 

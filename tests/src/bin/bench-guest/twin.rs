@@ -1,5 +1,5 @@
-//! The same machine for plain QEMU. Its hardware is read from the command line of Baton's QEMU, so the two cannot drift apart;
-//! its disk is a file of this host.
+//! The same VM on plain QEMU, with a local disk file. The hardware comes from the command line of Baton's QEMU, so the
+//! two cannot drift apart.
 
 use std::process::Command;
 
@@ -15,7 +15,7 @@ pub struct Twin {
 }
 
 impl Twin {
-    /// Of a machine that runs.
+    /// Copies the configuration of Baton's running VM.
     pub async fn of(ours: &Ours) -> anyhow::Result<Twin> {
         let folder = tempfile::tempdir()?;
         let disk = folder.path().join("disk.raw");
@@ -37,7 +37,7 @@ impl Twin {
         self.arguments.extend(["-netdev".into(), tap]);
     }
 
-    /// Boots it until it says `ready`.
+    /// Boots the VM and waits until the guest prints `ready`.
     pub async fn boot(&self, ready: &str) -> anyhow::Result<Machine> {
         let mut machine = Machine::start(self.folder.path(), self.arguments.clone()).await?;
         machine.wait_for(ready).await?;
@@ -55,7 +55,7 @@ pub fn sealed(downtime_ms: u32) -> Way {
     }
 }
 
-/// Those of QEMU's arguments that need no supervisor.
+/// Keeps the QEMU arguments that work without a monitor.
 fn hardware(arguments: &[String], kvm: bool) -> Vec<String> {
     let mut kept = Vec::new();
     for (name, value) in arguments.iter().zip(&arguments[1..]) {

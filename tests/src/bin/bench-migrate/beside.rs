@@ -1,4 +1,4 @@
-//! Baton's migrations beside QEMU's: the same guest, on the same machine, in turns.
+//! Compares Baton's migrations with QEMU's, alternating with the same guest on the same host.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tests::loopback::Contents;
 use tests::qemu::{self, Way, copied_in};
 use tests::writer::{Under, Writer};
 
-/// A machine that is moved.
+/// One VM configuration.
 #[derive(Clone, Copy, Debug)]
 struct Cell {
     name: &'static str,
@@ -25,7 +25,7 @@ struct Cell {
     working_set_mib: u64,
 }
 
-/// Of it every other cell differs in one thing.
+/// The configuration that the others vary.
 const BASE: Cell = Cell {
     name: "base",
     memory_mib: 1024,
@@ -81,7 +81,7 @@ const CELLS: [Cell; 9] = [
 ];
 
 impl Cell {
-    /// In what it differs from the first.
+    /// Describes the difference from `BASE`.
     fn words(&self) -> &'static str {
         match self.name {
             "base" => "1 GiB of random contents, 1 vCPU, idle",
@@ -97,7 +97,7 @@ impl Cell {
     }
 }
 
-/// QEMU's usual bound of a blackout, ms.
+/// QEMU's default downtime limit.
 const DOWNTIME_MS: u32 = 300;
 
 const PLAIN: Way = Way {
@@ -107,7 +107,7 @@ const PLAIN: Way = Way {
     downtime_ms: DOWNTIME_MS,
 };
 
-/// What is tried of QEMU in a cell, by name.
+/// Returns the QEMU options to measure, by name.
 fn ways(cell: &Cell) -> Vec<(&'static str, Way)> {
     let sealed = Way { tls: true, ..PLAIN };
     let packs = |way| Way { zstd: true, ..way };
@@ -138,7 +138,7 @@ fn ways(cell: &Cell) -> Vec<(&'static str, Way)> {
     }
 }
 
-/// What is tried of Baton.
+/// Returns the Baton transports to measure, by name.
 fn transports(cell: &Cell) -> Vec<(&'static str, Transport)> {
     let all = vec![
         ("tcp", Transport::Tcp),
@@ -178,7 +178,7 @@ impl Runs {
     }
 }
 
-/// Measures all cells whose names are in `only`, or all; answers the table, if there is a rival.
+/// Measures the configurations in `only`, or all if it is empty. Returns the table if QEMU is installed.
 pub async fn run(
     result: &mut figures::Result,
     runs: u32,
@@ -219,7 +219,7 @@ async fn measure(
     };
     let mut ours: Vec<(&str, Runs)> = Vec::new();
     let mut theirs: Vec<(&str, Runs)> = Vec::new();
-    // A guest that works takes a processor from whoever is measured: then each is there alone.
+    // A busy guest would take a CPU from the other side, so busy guests run one at a time.
     let together = cell.dirty_mib_s == 0;
     let mut baton = Some(Baton::start(cell, &writer, folder.path()).await?);
     let mut machine = None;
@@ -254,7 +254,7 @@ async fn measure(
     Ok(())
 }
 
-/// A cluster with the machine.
+/// A cluster that runs the VM.
 struct Baton {
     cluster: TestCluster,
 }
@@ -460,7 +460,7 @@ fn show(
     }
 }
 
-/// Processor time that this whole machine has spent, seconds.
+/// Returns the whole host's busy CPU time.
 fn busy_s() -> anyhow::Result<f64> {
     let text = std::fs::read_to_string("/proc/stat")?;
     let first = text.lines().next().context("/proc/stat")?;

@@ -1,5 +1,6 @@
-//! Live migrations of a 1 GiB machine, idle and dirtying 100 MiB/s: throughput and blackout, everything
-//! included (stop, last pages, device state, claim, the commit on three durable voters, resume). Then beside QEMU, where it is installed.
+//! Measures the throughput and downtime of migrating a 1 GiB VM, idle and dirtying 100 MiB/s, then compares with QEMU
+//! if it is installed. Downtime includes the pause, last pages, device state, claim, commit on three durable voters,
+//! and resumption.
 
 mod beside;
 
@@ -50,7 +51,7 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Baton's own figures.
+/// Measures Baton alone.
 async fn alone(result: &mut figures::Result, migrations: u32) -> anyhow::Result<()> {
     let idle = run("idle", 0, WORKING_SET_MIB, migrations).await?;
     let busy = run("busy", 100, WORKING_SET_MIB, migrations).await?;
@@ -144,16 +145,16 @@ async fn alone(result: &mut figures::Result, migrations: u32) -> anyhow::Result<
     Ok(())
 }
 
-/// Hot and cancelled moves at most: each takes seconds, and only medians come of the hot ones.
+/// The limit for hot and cancelled migrations, which take seconds each. Hot ones yield only medians.
 const LONG_ONES: u32 = 20;
-/// Nearly all of a machine's memory holds patterns: zero pages would flatter the throughput.
+/// Nearly all memory holds data, because zero pages would inflate the throughput.
 const WORKING_SET_MIB: u32 = 960;
-/// What a hot machine writes again and again.
+/// The working set of a guest that writes at full speed.
 const HOT_MIB: u32 = 99;
-/// More than any processor writes.
+/// A dirty rate that no processor reaches.
 const AS_FAST_AS_IT_CAN: u32 = 100_000;
 
-/// What a cancel takes, and what a guest notices of moves that come to nothing.
+/// Measures the latency of a cancellation, and the guest's longest pause during cancelled migrations.
 async fn cancelled(result: &mut figures::Result, migrations: u32) -> anyhow::Result<()> {
     let (cluster, name) = machine("cancel", 50, WORKING_SET_MIB).await?;
     let before = cluster.wait_progress(name).await?.longest_gap_us;
@@ -168,7 +169,7 @@ async fn cancelled(result: &mut figures::Result, migrations: u32) -> anyhow::Res
         let mut api = cluster.api().await?;
         let reply = api.api.vm_migrate(request).await?.into_inner();
         let id = reply.migration.context("the migration has no id")?.id;
-        // At another moment each time: setup, the first round, later ones.
+        // Vary the stage: setup, the first round or a later one.
         tokio::time::sleep(Duration::from_millis(u64::from(number) * 137 % 2_000)).await;
         let request = MigrationCancelRequest {
             change: Some(change(None, "bench")),
@@ -226,13 +227,13 @@ async fn run(
     Ok(ends)
 }
 
-/// A cluster with a machine of 1 GiB.
+/// Starts a cluster with a 1 GiB VM.
 async fn machine(
     name: &'static str,
     dirty_mib_s: u32,
     working_set_mib: u32,
 ) -> anyhow::Result<(TestCluster, &'static str)> {
-    // Default timing, no relay: what is measured is Baton.
+    // Fast leases or a relay would distort the result.
     let cluster = TestCluster::start(Setup {
         fast: false,
         memory_mib: 3072,
@@ -250,7 +251,7 @@ async fn machine(
     Ok((cluster, name))
 }
 
-/// What one TCP stream over loopback carries on this machine, now, GiB/s.
+/// Measures the throughput of one loopback TCP stream.
 fn loopback_gib_s() -> anyhow::Result<f64> {
     const BYTES: usize = 2 << 30;
     let listener = TcpListener::bind("127.0.0.1:0")?;

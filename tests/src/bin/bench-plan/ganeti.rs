@@ -157,7 +157,7 @@ fn number_after(text: &str, label: &str) -> anyhow::Result<f64> {
     Ok(rest.split_whitespace().next().unwrap_or_default().parse()?)
 }
 
-/// How the planners treat the load, which the files do not state.
+/// The load that the planners assume, because the files do not state it.
 struct Mode {
     /// The end of its figures' names.
     suffix: &'static str,

@@ -1,4 +1,4 @@
-//! The measured cluster: voters with durable logs in one process, whose state machine does the least that one can.
+//! Raft voters with durable logs and a minimal state machine, in one process.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -17,18 +17,18 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tonic::service::Routes;
 
-/// Bound of each step of the cluster's formation.
+/// The timeout for each step of forming the cluster.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Counts: the least that a state machine can do, so that the log is measured.
+/// A minimal state machine, so that the log dominates the measurement.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Counter {
     applied: u64,
-    /// The last filler of each client: a state that is not quite empty.
+    /// Each client's last payload, which keeps the state from being empty.
     last: BTreeMap<u64, String>,
 }
 
-/// Counts one up for a client.
+/// The command that increments the counter.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Count {
     pub client: u64,
@@ -53,7 +53,7 @@ pub struct Node {
     _stop: oneshot::Sender<()>,
 }
 
-/// So many voters with their logs below `folder`; the first of them leads.
+/// Starts `count` voters with their logs below `folder`. The first is the leader.
 pub async fn start(folder: &Path, count: u64) -> anyhow::Result<Vec<Node>> {
     let authority = Authority::new()?;
     let mut nodes = Vec::new();
@@ -64,7 +64,7 @@ pub async fn start(folder: &Path, count: u64) -> anyhow::Result<Vec<Node>> {
     first.bootstrap("n1", &nodes[0].address).await?;
     let mut leadership = first.leadership();
     let leads = leadership.wait_for(|leadership| leadership.is_me);
-    // What is waited for comes with a lock on the leadership, which nobody could change while it is kept.
+    // Drop the result at once: it holds a lock that blocks leadership updates.
     let leads = matches!(tokio::time::timeout(PATIENCE, leads).await, Ok(Ok(_)));
     ensure!(leads, "no leader within {PATIENCE:?}");
     for node in &nodes[1..] {
@@ -95,7 +95,7 @@ async fn start_node(folder: &Path, authority: &Authority, id: u64) -> anyhow::Re
             // A dropped sender means stop.
             let _ = stopped.await;
         };
-        // Whoever has a certificate of this measurement's own authority may say anything.
+        // Authorize every peer with a certificate from the benchmark's CA.
         let judge: Authorizer = Arc::new(|_, _| Ok(()));
         if let Err(error) = net::serve(listener, &door, judge, routes, stopped).await {
             eprintln!("a measured node's server failed: {error}");

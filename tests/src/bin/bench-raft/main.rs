@@ -1,5 +1,5 @@
-//! `cargo xtask bench raft`: what a commit of three durable voters costs beside one write and fdatasync on the same disk,
-//! of a file that grows and of a preallocated one, in the same run.
+//! `cargo xtask bench raft`: compares a commit on three durable voters with one write and fdatasync on the same disk,
+//! to a growing and to a preallocated file.
 
 mod cluster;
 
@@ -18,14 +18,12 @@ use cluster::{Count, Counter, Node};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Voters, all on this machine and its one disk.
+/// All voters share one host and disk.
 const NODES: u64 = 3;
 /// Numbers of clients that propose at the same time, one measurement each.
 const CLIENTS: [u64; 2] = [1, 16];
-/// Bytes of a command.
 const COMMAND_BYTES: usize = 256;
-/// Slices that a measurement is cut into: the disk alone, the disk under as many writers as there are nodes, and the
-/// commits take turns, since a disk that others share is now fast and now slow.
+/// The baselines and the commits alternate in this many slices, because a shared disk's speed varies.
 const SLICES: u32 = 6;
 
 #[derive(Parser)]
@@ -72,7 +70,7 @@ async fn measure(
     Ok(())
 }
 
-/// Commits of so many clients, and in turns with them what the disk itself takes.
+/// Measures the commits of `clients` concurrent clients, alternating with the disk baselines.
 async fn beside_the_disk(
     folder: &Path,
     nodes: &[Node],
@@ -89,7 +87,7 @@ async fn beside_the_disk(
     let [mut growing, mut alone, mut shared, mut commits] = [const { Vec::new() }; 4];
     let mut committing = Duration::ZERO;
     for _ in 0..SLICES {
-        // What the stores put off would be measured with the disk.
+        // Deferred writes would distort the baseline.
         for node in nodes {
             node.handle.settle().await;
         }
@@ -116,7 +114,7 @@ async fn beside_the_disk(
     Ok(())
 }
 
-/// What each write and sync takes, µs, when so many write at once, each to a file of its own.
+/// Returns the latencies in µs of `count` concurrent writers, each with its own file.
 async fn writers(
     folder: &Path,
     name: &str,
@@ -134,7 +132,7 @@ async fn writers(
     Ok(all)
 }
 
-/// Proposes from so many tasks, each waiting for its answer; gives how long each commit took, µs.
+/// Returns the commit latencies in µs of `clients` tasks, each with one proposal in flight.
 async fn propose(
     leader: &RaftHandle<Counter>,
     clients: u64,

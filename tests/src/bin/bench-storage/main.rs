@@ -1,9 +1,8 @@
-//! `cargo xtask bench storage`: what the disk library makes of an NFS server beside libnfs, and how fast disks are copied beside
-//! `cp` and `nfs-cp`.
+//! `cargo xtask bench storage`: compares the NFS client with libnfs, and disk copies with `cp` and `nfs-cp`.
 //!
-//! Both clients use one file of one embedded server, over loopback and in clear, with UNSTABLE writes and a COMMIT at the end.
-//! They take turns, round by round, so that what else the machine does meets all. `fio` in the server's own directory shows what
-//! there is to be had without a server.
+//! Both clients use one file on the embedded server, over plaintext loopback, with UNSTABLE writes and a final COMMIT.
+//! They alternate, so that background load affects them equally. `fio` in the exported directory shows the speed
+//! without NFS.
 
 mod peers;
 
@@ -23,7 +22,7 @@ use storage_disk::volume::{NfsUrl, VolumeUrl};
 use tests::figures::{self, percentile};
 use tests::served::{self, NfsServer};
 
-/// As a monitor has.
+/// The monitor's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -34,7 +33,7 @@ const TOKEN: Token = Token(1);
 const FILE_BYTES: u64 = 256 << 20;
 const SMALL: u64 = 4 << 10;
 const LARGE: u64 = 1 << 20;
-/// Of the disk that is copied, every so many MiB one is empty.
+/// One in this many MiB of the copied disk is a hole.
 const EMPTY_EVERY: u64 = 4;
 
 #[derive(Parser)]
@@ -56,7 +55,7 @@ struct Args {
     directory: Option<PathBuf>,
 }
 
-/// One kind of requests.
+/// A request pattern.
 #[derive(Clone, Copy)]
 pub struct Kind {
     name: &'static str,
@@ -79,7 +78,7 @@ impl Kind {
         FILE_BYTES / self.bytes
     }
 
-    /// From one block to the next: a prime for small ones, so that all come and no two neighbours.
+    /// Returns the stride in blocks. A prime visits every block, and never two neighbors in a row.
     fn step(self) -> u64 {
         if self.bytes == SMALL { 7919 } else { 1 }
     }
@@ -108,11 +107,11 @@ fn main() -> anyhow::Result<()> {
         .worker_threads(2)
         .enable_all()
         .build()?;
-    // On its own threads, as a monitor's tasks are.
+    // Run on the worker threads, like a monitor's tasks.
     runtime.block_on(runtime.spawn(async move { measure(&args).await }))?
 }
 
-/// Requests a second to one disk, over as many connections in turn as it was opened by.
+/// Returns requests per second, rotating over the disk's connections.
 async fn rate(disk: &[Arc<dyn Disk>], kind: Kind, count: u64) -> anyhow::Result<f64> {
     let data = Bytes::from(vec![7; kind.bytes as usize]);
     let begun = Instant::now();
@@ -150,7 +149,7 @@ async fn measure(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A volume for disks, taken by this bench.
+/// Adopts a volume for this benchmark.
 async fn adopted(store: &Store, url: &str) -> anyhow::Result<VolumeRef> {
     let volume = VolumeRef::parse(url, "", "bench", BROKER_UID)?;
     store.adopt(&volume, "bench").await?;
@@ -188,7 +187,7 @@ async fn requests(
     let ours = open_disk(&spec, &Dialer::default()).await?;
     let twice = [ours.clone(), open_disk(&spec, &Dialer::default()).await?];
     let ours = &twice[..1];
-    // Written once, so that nobody reads holes.
+    // Fill the file, so that no read hits a hole.
     let fill = Kind::new("fill", LARGE, 8, true);
     rate(ours, fill, fill.blocks()).await?;
     let mut libnfs = peers::Libnfs::start(folder, nfs_url(&volume)?, TOKEN)
@@ -202,7 +201,7 @@ async fn requests(
     for round in 0..args.rounds {
         for (number, kind) in KINDS.into_iter().enumerate() {
             let count = kind.count(args);
-            // Whoever goes first in one round does not in the next.
+            // Alternate the order in each round.
             for turn in [round, round + 1] {
                 if turn % 2 == 0 {
                     mine[number].push(rate(ours, kind, count).await?);
@@ -242,7 +241,7 @@ async fn requests(
     Ok(())
 }
 
-/// What each request pays for the lease: a look whether its gate holds the disk.
+/// Measures the lease check that every request makes.
 fn lease_check_ns(disk: &Arc<dyn Disk>) -> f64 {
     const LOOKS: u32 = 1_000_000;
     let begun = Instant::now();
@@ -252,7 +251,7 @@ fn lease_check_ns(disk: &Arc<dyn Disk>) -> f64 {
     begun.elapsed().as_nanos() as f64 / f64::from(LOOKS)
 }
 
-/// MiB a second of a command that copies that many.
+/// Runs a command that copies `mib`, and returns MiB/s.
 fn copying(mib: u64, command: &mut Command) -> anyhow::Result<f64> {
     let begun = Instant::now();
     let done = command.output();
@@ -262,7 +261,7 @@ fn copying(mib: u64, command: &mut Command) -> anyhow::Result<f64> {
     Ok(mib as f64 / begun.elapsed().as_secs_f64())
 }
 
-/// A disk with gaps goes into a new one: on the same host's directory, and over NFS.
+/// Measures copies of a sparse disk to a local directory and over NFS.
 async fn copies(
     args: &Args,
     folder: &Path,
@@ -301,7 +300,7 @@ async fn copies(
                 }
             } else {
                 let to = local.join(&names[1]);
-                // As durable as ours.
+                // Sync, as Baton's copy does.
                 let script = "cp --sparse=always \"$0\" \"$1\" && sync \"$1\"";
                 let mut cp = Command::new("sh");
                 cp.args(["-c", script]).args([&from, &to]);

@@ -1,4 +1,4 @@
-//! What others do with the same file: libnfs over the same server, and fio in the server's own directory.
+//! The baselines: libnfs against the same server, and fio in the exported directory.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -11,14 +11,14 @@ use tests::served::Process;
 
 use crate::{Kind, NAME, NODE_UID};
 
-/// A program that is linked with libnfs, connected.
+/// A connected helper process that uses libnfs.
 pub struct Libnfs {
     _process: Process,
     asks: ChildStdin,
     says: BufReader<ChildStdout>,
 }
 
-/// An address of ours as libnfs writes it, for one user and group.
+/// Formats a URL for libnfs, with a user and group.
 pub fn libnfs_url(url: &NfsUrl, path: &str, uid: u32, gid: u32) -> anyhow::Result<String> {
     let mount = url.mount_port().context("a server with one port")?;
     let export = url.export.trim_matches('/');
@@ -30,7 +30,7 @@ pub fn libnfs_url(url: &NfsUrl, path: &str, uid: u32, gid: u32) -> anyhow::Resul
 }
 
 impl Libnfs {
-    /// Compiles the program and has it open the disk.
+    /// Compiles and starts the helper, which opens the disk.
     pub fn start(folder: &Path, url: &NfsUrl, token: Token) -> anyhow::Result<Libnfs> {
         let source = folder.join("libnfs.c");
         std::fs::write(&source, include_str!("libnfs.c"))?;
@@ -57,7 +57,7 @@ impl Libnfs {
         })
     }
 
-    /// Requests a second.
+    /// Returns requests per second.
     pub fn rate(&mut self, kind: Kind, count: u64) -> anyhow::Result<f64> {
         let letter = if kind.writes { 'w' } else { 'r' };
         let Kind { bytes, depth, .. } = kind;
@@ -71,7 +71,7 @@ impl Libnfs {
     }
 }
 
-/// Requests a second that fio makes of the file itself; writes end with an fsync.
+/// Returns fio's requests per second on the local file. Writes end with an fsync.
 pub fn fio(file: &Path, kind: Kind, count: u64) -> anyhow::Result<f64> {
     let access = match (kind.step(), kind.writes) {
         (1, false) => "read",
@@ -79,7 +79,7 @@ pub fn fio(file: &Path, kind: Kind, count: u64) -> anyhow::Result<f64> {
         (_, false) => "randread",
         (_, true) => "randwrite",
     };
-    // The file is in the host's memory, where it has no depth.
+    // The file is in the page cache, so queue depth does not apply.
     let done = Command::new("fio")
         .args(["--name=peer", "--ioengine=psync", "--output-format=json"])
         .args(["--end_fsync=1", "--allow_file_create=0", "--norandommap"])

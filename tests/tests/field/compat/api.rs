@@ -66,7 +66,7 @@ fn types(
 }
 
 #[test]
-fn breaking_changes_are_detected_and_additions_are_not() {
+fn only_breaking_changes_are_reported() {
     type File = prost_types::FileDescriptorProto;
     fn fields(file: &mut File) -> &mut Vec<prost_types::FieldDescriptorProto> {
         let mut messages = file.message_type.iter_mut();

@@ -179,7 +179,7 @@ fn between<'t>(text: &'t str, start: &str, end: char) -> Option<&'t str> {
 }
 
 #[test]
-fn breaking_changes_are_detected_and_hidden_aliases_are_not() -> anyhow::Result<()> {
+fn hidden_aliases_are_not_breaking_changes() -> anyhow::Result<()> {
     let broken = [
         "clusterctl vm removed",
         "clusterctl vm stop --removed",

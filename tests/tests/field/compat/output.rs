@@ -100,7 +100,7 @@ fn compare(path: &str, old: &Value, new: &Value) -> Vec<String> {
 }
 
 #[test]
-fn breaking_changes_are_detected_and_additions_are_not() {
+fn only_breaking_changes_are_reported() {
     let check = |old: &Value, exit, new: Value| {
         let old = json!(Output::new("list", Some(0), old)).to_string();
         breaks(&old, &[Output::new("list", Some(exit), &new)])

@@ -22,7 +22,7 @@ const BUILTIN: &str = "builtin";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs QEMU and the programs of a release: cargo xtask upgrade"]
-async fn a_rolling_upgrade_keeps_guests_running_and_migrating() -> anyhow::Result<()> {
+async fn a_rolling_upgrade_keeps_guests_running() -> anyhow::Result<()> {
     let old = PathBuf::from(
         std::env::var_os("BATON_OLD_PROGRAMS").context("BATON_OLD_PROGRAMS is not set")?,
     );

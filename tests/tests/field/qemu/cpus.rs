@@ -5,8 +5,8 @@ use anyhow::ensure;
 use super::{VM, boot, cluster, works_on};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guest_keeps_its_baseline_and_flags_until_it_restarts() -> anyhow::Result<()> {
-    if !tests::all_or_skip("a_guest_keeps_its_baseline") {
+async fn guest_keeps_its_cpu_until_restart() -> anyhow::Result<()> {
+    if !tests::all_or_skip("guest_keeps_its_cpu_until_restart") {
         return Ok(());
     }
     let cluster = cluster(crate::setup()).await?;

@@ -1,4 +1,4 @@
-//! The daily verbs, each by what the guest notices of it.
+//! Everyday VM commands, verified from inside the guest.
 
 use anyhow::ensure;
 use proto::admin::VmState;
@@ -9,8 +9,7 @@ use tests::pc::{worker_iso, worker_or_skip};
 use super::{VM, boot, cluster, guest_finds, works_on};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_is_changed_paused_looked_at_and_goes_back_to_what_it_remembered()
--> anyhow::Result<()> {
+async fn everyday_commands_reach_the_guest() -> anyhow::Result<()> {
     if !tests::all_or_skip("daily_verbs") || !worker_or_skip("daily_verbs") {
         return Ok(());
     }
@@ -38,7 +37,7 @@ async fn a_machine_is_changed_paused_looked_at_and_goes_back_to_what_it_remember
 
     remembers(&cluster).await?;
     changes_by_a_file(&cluster, &format!("{folder}/pc.yaml")).await?;
-    // Through a move, a snapshot's memory, and a new start.
+    // The TPM's state has survived a migration, a memory snapshot and a restart.
     ensure_data!(cluster.shell(VM, "worker tpm").await?.parse() == Ok(count + 1));
     cluster.does("vm rename pc old").await?;
     cluster.does("vm shutdown old").await?;
@@ -74,7 +73,7 @@ async fn remembers(cluster: &TestCluster) -> anyhow::Result<()> {
         .shell(VM, "echo then | tee /word /data/word")
         .await?;
     cluster.does("vm snapshot create pc then --memory").await?;
-    // For this one its agent freezes its file system, and thaws it.
+    // The guest agent freezes and thaws the file system for this snapshot.
     let taken = cluster.does("vm snapshot create pc frozen").await?;
     ensure!(taken.contains("(quiesced)"), "{taken}");
     cluster

@@ -1,4 +1,4 @@
-//! What a machine remembers beside its disks, and what else it boots from.
+//! UEFI variables, TPM state and boot devices.
 
 use anyhow::{Context, ensure};
 use tests::cluster::TestCluster;
@@ -7,7 +7,7 @@ use tests::pc::{WORKER_DISK, worker_iso, worker_or_skip};
 
 use super::{VM, boot, cluster, fail_over, works_on};
 
-/// Sees what the variable holds and where the counter stands, and has both go on.
+/// Checks that the UEFI variable and the TPM counter are at `count`, and increments both.
 async fn goes_on_from(cluster: &TestCluster, vm: &str, count: u64) -> anyhow::Result<()> {
     let next = count + 1;
     let said = cluster
@@ -25,8 +25,7 @@ async fn goes_on_from(cluster: &TestCluster, vm: &str, count: u64) -> anyhow::Re
 
 #[ignore = "boots five times under Secure Boot: .ci/long qemu"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn under_secure_boot_variables_and_the_tpm_go_wherever_the_machine_goes() -> anyhow::Result<()>
-{
+async fn uefi_variables_and_tpm_follow_the_vm() -> anyhow::Result<()> {
     if !tests::all_or_skip("secure_boot") || !worker_or_skip("secure_boot") {
         return Ok(());
     }
@@ -66,8 +65,7 @@ async fn under_secure_boot_variables_and_the_tpm_go_wherever_the_machine_goes() 
 
 #[ignore = "boots four times: .ci/long qemu"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_boots_from_a_cd_from_every_bus_and_by_a_firmware_of_the_image_store()
--> anyhow::Result<()> {
+async fn boots_from_cd_any_bus_and_custom_firmware() -> anyhow::Result<()> {
     let cluster = cluster(crate::setup()).await?;
     cluster
         .does(&format!(

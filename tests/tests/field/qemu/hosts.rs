@@ -1,4 +1,4 @@
-//! What hosts have of QEMU, and what QEMU has of its host.
+//! QEMU's sandbox, and hosts with different QEMU versions and accelerators.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 
@@ -10,7 +10,7 @@ use tests::counter::{self, children, counted, counts_beyond};
 
 use super::VM;
 
-/// Starts a node's daemon anew with that QEMU, and waits until the cluster knows it by these words.
+/// Restarts a node's daemon with this QEMU, and waits until the reported version ends with `known`.
 pub(super) async fn give(
     cluster: &mut TestCluster,
     node: &str,
@@ -50,14 +50,13 @@ pub(super) fn patient() -> Setup {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn qemu_is_confined_its_death_is_a_crash_and_a_node_without_it_says_so() -> anyhow::Result<()>
-{
+async fn qemu_is_confined_supervised_and_required() -> anyhow::Result<()> {
     if !tests::all_or_skip("qemu_is_confined") {
         return Ok(());
     }
     let mut cluster = TestCluster::start(patient()).await?;
     counter::start(&cluster, VM, "n1").await?;
-    // It reboots once by itself.
+    // The guest reboots itself once.
     counts_on(&cluster, 2).await?;
     cluster.does("vm reset pc").await?;
     counts_on(&cluster, 3).await?;
@@ -148,8 +147,7 @@ async fn a_node_without_kvm_runs_qemu_guests_and_exports() -> anyhow::Result<()>
 
 #[ignore = "unpacks a second QEMU: .ci/long qemu"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn under_kvm_a_machine_moves_from_an_old_qemu_to_a_new_one_and_not_back() -> anyhow::Result<()>
-{
+async fn migration_to_an_older_qemu_is_refused() -> anyhow::Result<()> {
     if !tests::kvm_or_skip("from_an_old_qemu") {
         return Ok(());
     }

@@ -79,7 +79,7 @@ async fn io_is_measured(cluster: &TestCluster) -> anyhow::Result<()> {
 }
 
 #[test]
-fn devices_come_and_go_and_the_vm_still_migrates_and_fails_over() -> anyhow::Result<()> {
+fn hotplugged_vm_migrates_and_fails_over() -> anyhow::Result<()> {
     in_lab("qemu_hotplug", async |mut cluster| {
         boot(&cluster, "--firmware uefi --memory 384 --cpu 2").await?;
         cluster.does("vm backup pc --to-volume vol-a").await?;
@@ -122,7 +122,7 @@ fn devices_come_and_go_and_the_vm_still_migrates_and_fails_over() -> anyhow::Res
 }
 
 #[test]
-fn the_guest_sees_serial_numbers_read_only_disks_and_link_state() -> anyhow::Result<()> {
+fn guest_sees_device_options() -> anyhow::Result<()> {
     in_lab("qemu_device_options", async |cluster| {
         let long = "0123456789-0123456789-0123456789-012";
         let devices = "--disk vol-a:1MiB,serial=DATA01,read-only --nic prod,link=down";
@@ -160,8 +160,7 @@ fn the_guest_sees_serial_numbers_read_only_disks_and_link_state() -> anyhow::Res
 }
 
 #[test]
-fn a_guest_that_does_not_answer_still_migrates_and_failures_leave_changes_pending()
--> anyhow::Result<()> {
+fn failed_hotplug_stays_pending() -> anyhow::Result<()> {
     in_lab("qemu_hotplug_failures", async |mut cluster| {
         boot(&cluster, "--firmware bios --memory 256 --disk vol-a:4MiB").await?;
         write(&cluster, "/dev/vdb", "kept").await?;

@@ -58,7 +58,7 @@ async fn migrate(cluster: &TestCluster, options: &str) -> anyhow::Result<Migrati
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_transport_applies_and_the_result_names_the_one_used() -> anyhow::Result<()> {
+async fn each_transport_is_applied_and_reported() -> anyhow::Result<()> {
     let Some(cluster) = booted("qemu_transports").await? else {
         return Ok(());
     };
@@ -96,7 +96,7 @@ async fn qemu_resident_bytes(cluster: &TestCluster) -> anyhow::Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_migration_continues_after_a_link_failure_and_a_reboot() -> anyhow::Result<()> {
+async fn migration_survives_link_failure_and_reboot() -> anyhow::Result<()> {
     let Some(cluster) = booted("qemu_link_failure").await? else {
         return Ok(());
     };
@@ -136,7 +136,7 @@ async fn begin_post_copy(cluster: &TestCluster, to: &str) -> anyhow::Result<Stri
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn post_copy_can_be_aborted_and_waits_for_a_source_that_hangs() -> anyhow::Result<()> {
+async fn post_copy_survives_abort_and_hung_source() -> anyhow::Result<()> {
     if !std::path::Path::new("/dev/userfaultfd").exists() {
         host_util::skip!("qemu_post_copy", "this kernel has no /dev/userfaultfd");
         return Ok(());
@@ -214,7 +214,7 @@ async fn writing(writer: Writer) -> anyhow::Result<TestCluster> {
 
 #[ignore = "takes minutes: .ci/long qemu"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_scale_model_of_a_large_guest_converges_beyond_the_timeout() -> anyhow::Result<()> {
+async fn large_guest_converges_beyond_the_timeout() -> anyhow::Result<()> {
     if !tests::kvm_or_skip("qemu_scale_model") {
         return Ok(());
     }

@@ -8,7 +8,7 @@ use tests::pc::worker_or_skip;
 
 use super::{VM, boot, works_on};
 
-/// What the guest sees of its identity.
+/// Returns the UUID and disk serial number that the guest sees.
 async fn identity(cluster: &TestCluster) -> anyhow::Result<String> {
     let files = "/sys/class/dmi/id/product_uuid /sys/block/vda/serial";
     let shown = cluster.shell(VM, &format!("cat {files}; echo")).await?;
@@ -18,8 +18,8 @@ async fn identity(cluster: &TestCluster) -> anyhow::Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_uefi_guest_with_a_tpm_moves_between_clusters_on_every_transport() -> anyhow::Result<()> {
-    if !worker_or_skip("a_uefi_guest_with_a_tpm_moves_between_clusters_on_every_transport") {
+async fn uefi_guest_with_tpm_moves_between_clusters() -> anyhow::Result<()> {
+    if !worker_or_skip("uefi_guest_with_tpm_moves_between_clusters") {
         return Ok(());
     }
     let setup = Setup {

@@ -10,8 +10,7 @@ use super::hosts::{counts_on, patient};
 use super::{VM, boot, cluster};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guest_that_ignores_acpi_is_powered_off_by_timeout_force_or_delete() -> anyhow::Result<()>
-{
+async fn guest_that_ignores_acpi_is_powered_off() -> anyhow::Result<()> {
     if !tests::all_or_skip("ignores_acpi") {
         return Ok(());
     }

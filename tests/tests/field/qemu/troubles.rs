@@ -1,4 +1,4 @@
-//! One guest that works, and talks, through all that a cluster does to it.
+//! A guest with disk and network load survives migrations, a drain, an abort, a freeze and a lost storage path.
 
 use anyhow::{Context, ensure};
 use host_util::testing::by_tier;
@@ -19,7 +19,7 @@ fn a_guest_under_load_lives_through_moves_a_drain_an_abort_a_freeze_and_storage_
     if !tests::all_or_skip("qemu_under_load") || !worker_or_skip("qemu_under_load") {
         return Ok(());
     }
-    // Before any other thread is started: threads and processes inherit their starter's network.
+    // Must precede the runtime, because threads inherit their creator's network namespace.
     lab::enter()?;
     tokio::runtime::Runtime::new()?.block_on(scenario())
 }
@@ -89,7 +89,7 @@ async fn scenario() -> anyhow::Result<()> {
     guest_finds(&cluster, PING).await.map(drop)
 }
 
-/// How many frames have come out of taps, and when the storage server last wrote the disk.
+/// Returns the number of frames that the guest has sent, and the time of its last disk write.
 fn effects(cluster: &TestCluster) -> anyhow::Result<(u64, std::time::SystemTime)> {
     let (taps, counts) = (
         lab::taps()?,
@@ -106,7 +106,7 @@ fn effects(cluster: &TestCluster) -> anyhow::Result<(u64, std::time::SystemTime)
     Ok((frames.sum(), written.max().context("a disk")?))
 }
 
-/// For so long that the guest would have sent, and written, dozens of times, and its clock is behind.
+/// Checks that the guest neither sends nor writes. The wait spans dozens of both, and lets its clock fall behind.
 async fn has_no_effect(cluster: &TestCluster) -> anyhow::Result<()> {
     let before = effects(cluster)?;
     tokio::time::sleep(std::time::Duration::from_millis(1_500)).await;
@@ -152,7 +152,7 @@ async fn is_silent_in_doubt_and_goes_on_after_the_abort(
 async fn freezes_and_has_its_clock_set(cluster: &TestCluster) -> anyhow::Result<()> {
     cluster.shell(VM, "date -s 2001-01-01").await?;
     let host = cluster.vm(VM).await?.node;
-    // Nobody has a majority, so nobody else is given the machine.
+    // Without a quorum, the VM cannot fail over.
     for node in ["n1", "n2"] {
         cluster.isolate(node, false);
     }

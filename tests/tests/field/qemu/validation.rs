@@ -83,8 +83,8 @@ async fn cleaned_up(cluster: &TestCluster, count: usize) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_validations_pass_and_leave_other_vms_alone() -> anyhow::Result<()> {
-    let Some(cluster) = start("concurrent_validations", 3).await? else {
+async fn concurrent_validations_spare_other_vms() -> anyhow::Result<()> {
+    let Some(cluster) = start("concurrent_validations_spare_other_vms", 3).await? else {
         return Ok(());
     };
     // A boot sector that halts forever.
@@ -143,9 +143,8 @@ async fn concurrent_validations_pass_and_leave_other_vms_alone() -> anyhow::Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_cluster_cleans_up_after_losing_the_client_and_the_test_vms_node() -> anyhow::Result<()>
-{
-    let Some(mut cluster) = start("the_cluster_cleans_up", 3).await? else {
+async fn interrupted_validation_is_cleaned_up() -> anyhow::Result<()> {
+    let Some(mut cluster) = start("interrupted_validation_is_cleaned_up", 3).await? else {
         return Ok(());
     };
     cluster.arm("n1", "agent.before_send=hold")?;
@@ -165,7 +164,7 @@ async fn the_cluster_cleans_up_after_losing_the_client_and_the_test_vms_node() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lost_writes_and_a_broken_migration_fail_the_validation() -> anyhow::Result<()> {
+async fn validation_detects_injected_faults() -> anyhow::Result<()> {
     let Some(cluster) = start("lost_writes", 2).await? else {
         return Ok(());
     };
@@ -198,7 +197,7 @@ async fn lost_writes_and_a_broken_migration_fail_the_validation() -> anyhow::Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_validation_says_what_it_cannot_test_and_needs_no_shared_volume() -> anyhow::Result<()> {
+async fn validation_reports_what_it_skips() -> anyhow::Result<()> {
     let Some(mut cluster) = start("a_validation_says", 2).await? else {
         return Ok(());
     };
