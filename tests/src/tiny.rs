@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 /// Where they are loaded, and begin.
 const AT: u64 = 0x100_0000;
-/// Rounds of a loop before a crash: about a second where a guest's kernel mode is emulated, some milliseconds elsewhere.
-const ROUNDS: u64 = 1 << 22;
+/// Loop iterations before a crash. A VM is held only after 33 crashes, and a software KVM emulates each iteration.
+const ROUNDS: u64 = 1 << 17;
 /// A reset comes after so many times 2³² cycles, some ten seconds: who reboots more than ten times a minute is taken for broken.
 const RESET_TICKS: u8 = 6;
 

@@ -75,6 +75,7 @@ async fn a_host_that_reboots_without_kvm_does_not_get_its_vm_back() -> anyhow::R
     cluster.does("vm start pc --on n2").await?;
     cluster.local.kill_node(1);
     cluster.local.plan.environment.extend(accelerator("tcg"));
+    let _boot_id = change_boot_id()?;
     cluster.local.start_node(1)?;
     let has_moved = async || Ok((cluster.vm(VM).await?.node == "n1").then_some(()));
     cluster.wait("the failover", has_moved).await?;
@@ -83,4 +84,17 @@ async fn a_host_that_reboots_without_kvm_does_not_get_its_vm_back() -> anyhow::R
     cluster
         .refuses("migrate other --to n2", "does not use KVM")
         .await
+}
+
+/// Shows a new boot ID to the processes that this thread starts. A node recognizes a reboot by that ID.
+fn change_boot_id() -> anyhow::Result<tempfile::NamedTempFile> {
+    use nix::mount::{MsFlags, mount};
+    const NONE: Option<&str> = None;
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, "00000000-0000-4000-8000-000000000001\n")?;
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS)?;
+    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
+    let target = "/proc/sys/kernel/random/boot_id";
+    mount(Some(file.path()), target, NONE, MsFlags::MS_BIND, NONE)?;
+    Ok(file)
 }
