@@ -46,6 +46,7 @@ pub mod plans;
 pub mod tls;
 pub mod token;
 pub mod typeahead;
+mod unary;
 pub mod unix;
 pub mod words;
 

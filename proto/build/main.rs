@@ -1,5 +1,7 @@
 //! Compiles the wire contracts with protox (a protobuf compiler in Rust: nothing to install).
 
+mod unary;
+
 /// Fields that hold an enum: in JSON its words (`src/words.rs`).
 const WORDS: [(&str, &str); 24] = [
     ("DiskBoot.os", "os"),
@@ -178,6 +180,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         config = config.bytes(field);
     }
     config = config.field_attribute(".baton.admin.v1.DiskChunk.data", "#[serde(skip)]");
-    config.compile_fds(descriptors)?;
-    Ok(())
+    config.compile_fds(descriptors.clone())?;
+    unary::rewrite(&descriptors, &out_dir)
 }
