@@ -1,6 +1,8 @@
 //! Checks the manual against the code: links resolve, examples parse, and the generated references are current.
 
+mod events;
 mod references;
+mod settings;
 mod vm_spec;
 
 use std::collections::BTreeSet;
@@ -16,6 +18,7 @@ const REFERENCE: &str = "docs/reference/cli.md";
 
 /// Set this to rewrite the references instead of checking them.
 const UPDATE: &str = "BATON_UPDATE_DOCS";
+const UPDATE_COMMAND: &str = "BATON_UPDATE_DOCS=1 cargo xtask test manual::";
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -201,21 +204,26 @@ fn reference() -> String {
     text
 }
 
-/// Compares a generated page with its file, which it first rewrites if [`UPDATE`] is set.
-fn check_page(page: &str, title: &str, source: &str, body: &str) {
-    let command = format!("{UPDATE}=1 cargo xtask test manual::");
-    let text = format!(
-        "# {title}\n\n<!-- Generated from {source}. To update: {command} -->\n\n{}",
-        body.trim_start()
-    );
-    let path = root().join(page);
-    if std::env::var_os(UPDATE).is_some() {
-        std::fs::write(&path, &text).unwrap();
+/// Compares generated text with its file, or rewrites the file if [`UPDATE`] is set.
+fn check_file(file: &str, text: &str) {
+    let path = root().join(file);
+    // Rewriting an unchanged source file would cause a rebuild.
+    if std::fs::read_to_string(&path).is_ok_and(|current| current == text) {
+        return;
     }
     assert!(
-        std::fs::read_to_string(path).unwrap() == text,
-        "{page} is outdated; run: {command}"
+        std::env::var_os(UPDATE).is_some(),
+        "{file} is outdated; run: {UPDATE_COMMAND}"
     );
+    std::fs::write(path, text).unwrap();
+}
+
+fn check_page(page: &str, title: &str, source: &str, body: &str) {
+    let text = format!(
+        "# {title}\n\n<!-- Generated from {source}. To update: {UPDATE_COMMAND} -->\n\n{}",
+        body.trim_start()
+    );
+    check_file(page, &text);
 }
 
 #[test]
@@ -236,7 +244,7 @@ fn the_error_reference_is_current() {
 
 #[test]
 fn the_settings_reference_is_current() {
-    let source = "cli/src/commands/explain/settings.rs";
+    let source = settings::TABLE;
     check_page(
         "docs/reference/settings.md",
         "Cluster settings",

@@ -1,13 +1,12 @@
 //! `clusterctl explain`: describes an error code or a cluster setting, without connecting to a cluster.
 
 pub(crate) mod errors;
-pub(crate) mod settings;
 
+use cluster_model::replicated::settings::{SETTINGS, Setting};
 use serde::Serialize;
 use serde_json::Value;
 
 use self::errors::{ERROR_CODES, ErrorCode};
-use self::settings::{SETTINGS, Setting};
 use crate::client::CliError;
 use crate::output::{self, Format};
 

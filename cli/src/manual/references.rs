@@ -2,9 +2,10 @@
 
 use std::fmt::Write;
 
+use cluster_model::replicated::settings::SETTINGS;
+
 use crate::client::exit;
 use crate::commands::explain::errors::ERROR_CODES;
-use crate::commands::explain::settings::SETTINGS;
 
 const EXIT_CODES: [(u8, &str); 9] = [
     (0, "Success"),

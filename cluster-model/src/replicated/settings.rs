@@ -1,9 +1,13 @@
 //! Defines and validates the cluster-wide settings.
 
+mod description;
+mod table;
+mod validation;
+
 use serde::{Deserialize, Serialize};
 
-use crate::ids::Name;
-use crate::migration::networks::Networks;
+pub use self::description::{Allowed, Group, Setting};
+pub use self::table::SETTINGS;
 use crate::replicated::state::CpuBaseline;
 use crate::replicated::text::text;
 
@@ -119,90 +123,56 @@ impl Transport {
     }
 }
 
-/// The cluster's settings.
+/// The cluster's settings. [`SETTINGS`] gives the meaning, unit and range of each field.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
-    /// A node renews its lease this often, ms.
     pub heartbeat_ms: u32,
-    /// Monitors freeze this long after the last confirmed renewal was sent, ms.
     pub freeze_ms: u32,
-    /// The leader declares a node lost this long after its last reply to it, ms.
     pub lost_ms: u32,
-    /// Simultaneous migrations out of a node; 0: as its link and its processors allow.
     pub migrations_out_max: u32,
-    /// Simultaneous migrations into a node; 0: the same.
     pub migrations_in_max: u32,
-    /// Ceiling of a migration's blackout, ms.
     pub downtime_max_ms: u32,
-    /// TCP connections of a migration.
     pub migration_channels: u32,
-    /// A migration that makes no progress for this long is aborted, seconds.
     pub migration_timeout_s: u32,
-    /// Memory kept free on every node, MiB.
     pub memory_reserve_mib: u64,
-    /// Virtual processors allowed for one logical processor.
     pub cpu_overcommit: u32,
-    /// The shortest settle time, ms.
     pub settle_ms_min: u32,
-    /// Whether the balancer moves machines by itself.
     pub balance_auto: bool,
-    /// How eager it is.
     pub balance_level: BalanceLevel,
-    /// How often it looks, seconds.
     pub balance_interval_s: u32,
-    /// A machine that moved rests this long, seconds.
     pub balance_cooldown_s: u32,
-    /// A drain tries each machine this often.
     pub drain_tries_max: u8,
-    /// A machine whose monitor ends this often within ten minutes is held.
     pub crashes_max: u8,
-    /// A node lost this often within an hour is quarantined.
     pub losses_max: u8,
-    /// Every node writes a backup of the cluster's state this often, hours; 0: only when asked to.
     pub backup_every_h: u32,
-    /// And keeps so many.
     pub backups_kept: u32,
-    /// The volume that gets such a backup too, as often, and keeps as many; empty: none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub backup_volume: String,
-    /// What becomes of migrations whose guests write faster than their memory gets across.
     #[serde(skip_serializing_if = "HotGuest::is_usual")]
     pub hot_guest: HotGuest,
-    /// How their memory gets across.
     #[serde(skip_serializing_if = "Transport::is_usual")]
     pub migration_transport: Transport,
-    /// What a node sends for all its migrations together, MiB/s; 0: as much as it can.
     #[serde(skip_serializing_if = "is_none")]
     pub migration_bandwidth_mib_s: u32,
-    /// The networks that memory moves over, `10.0.1.0/24,fd00:1::/64`; empty: what each node was started with.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub migration_networks: String,
-    /// What happens when a change would leave too little capacity for failover.
     #[serde(skip_serializing_if = "is_default")]
     pub admission_policy: AdmissionPolicy,
-    /// The number of simultaneous node failures to keep capacity for.
     #[serde(skip_serializing_if = "equals::<ADMISSION_NODES>")]
     pub admission_nodes: u32,
-    /// Whether to keep capacity for the loss of a whole fault domain too.
     #[serde(skip_serializing_if = "is_default")]
     pub admission_domain: bool,
-    /// How long demand is averaged, and an overload or a new node must last, before the balancer reacts.
     #[serde(skip_serializing_if = "equals::<BALANCE_HOLD_S>")]
     pub balance_hold_s: u32,
-    /// The number of VMs that start at once on a node; 0: no limit.
     #[serde(skip_serializing_if = "equals::<STARTS_MAX>")]
     pub starts_max: u32,
-    /// How long a quarantine lasts; 0: until the node is uncordoned.
     #[serde(skip_serializing_if = "equals::<QUARANTINE_S>")]
     pub quarantine_s: u32,
-    /// The CPU of VMs on Intel hosts, unless they choose a model.
     #[serde(skip_serializing_if = "is_default")]
     pub cpu_baseline_intel: CpuBaseline,
-    /// The CPU of VMs on AMD hosts, unless they choose a model.
     #[serde(skip_serializing_if = "is_default")]
     pub cpu_baseline_amd: CpuBaseline,
-    /// Whether nodes without KVM take VMs in a cluster that uses KVM.
     #[serde(skip_serializing_if = "is_default")]
     pub allow_emulation: bool,
 }
@@ -306,151 +276,6 @@ impl Settings {
             balance_auto: true,
             ..self
         }
-    }
-
-    /// Checks that the times stand in the order that safety and liveness need.
-    ///
-    /// # Errors
-    /// Names the first setting that is out of its range.
-    pub fn validate(&self) -> Result<(), SettingsError> {
-        let bad = |setting: &str, value: String, must: &str| {
-            Err(SettingsError {
-                setting: setting.into(),
-                value,
-                must: must.into(),
-            })
-        };
-        if !(100..=60_000).contains(&self.heartbeat_ms) {
-            return bad(
-                "heartbeat_ms",
-                self.heartbeat_ms.to_string(),
-                &text!(Range, least = 100, most = 60_000),
-            );
-        }
-        if self.freeze_ms < self.heartbeat_ms.saturating_mul(3) || self.freeze_ms > 600_000 {
-            return bad("freeze_ms", self.freeze_ms.to_string(), text!(FreezeRange));
-        }
-        // Clocks may differ in rate by some percent between two nodes, so lost must be clearly later.
-        let lost_min = self.freeze_ms + (self.freeze_ms / 5).max(MARGIN_MS_MIN);
-        if self.lost_ms < lost_min || self.lost_ms > 900_000 {
-            return bad(
-                "lost_ms",
-                self.lost_ms.to_string(),
-                &text!(LostRange, lost_min, margin_ms_min = MARGIN_MS_MIN),
-            );
-        }
-        if self.migrations_out_max > 64 {
-            return bad(
-                "migrations_out_max",
-                self.migrations_out_max.to_string(),
-                text!(MigrationLimitRange),
-            );
-        }
-        if self.migrations_in_max > 64 {
-            return bad(
-                "migrations_in_max",
-                self.migrations_in_max.to_string(),
-                text!(MigrationLimitRange),
-            );
-        }
-        if !(1..=60_000).contains(&self.downtime_max_ms) {
-            return bad(
-                "downtime_max_ms",
-                self.downtime_max_ms.to_string(),
-                &text!(Range, least = 1, most = 60_000),
-            );
-        }
-        if !(1..=16).contains(&self.migration_channels) {
-            return bad(
-                "migration_channels",
-                self.migration_channels.to_string(),
-                &text!(Range, least = 1, most = 16),
-            );
-        }
-        if !(10..=86_400).contains(&self.migration_timeout_s) {
-            return bad(
-                "migration_timeout_s",
-                self.migration_timeout_s.to_string(),
-                &text!(Range, least = 10, most = 86_400),
-            );
-        }
-        if !(1..=64).contains(&self.cpu_overcommit) {
-            return bad(
-                "cpu_overcommit",
-                self.cpu_overcommit.to_string(),
-                &text!(Range, least = 1, most = 64),
-            );
-        }
-        if !(SETTLE_MS_MIN..=SETTLE_MS_MAX).contains(&self.settle_ms_min) {
-            return bad(
-                "settle_ms_min",
-                self.settle_ms_min.to_string(),
-                &text!(
-                    SettleRange,
-                    settle_ms_min = SETTLE_MS_MIN,
-                    settle_ms_max = SETTLE_MS_MAX
-                ),
-            );
-        }
-        if !(1..=86_400).contains(&self.balance_interval_s) {
-            return bad(
-                "balance_interval_s",
-                self.balance_interval_s.to_string(),
-                &text!(Range, least = 1, most = 86_400),
-            );
-        }
-        if !(1..=20).contains(&self.drain_tries_max) {
-            return bad(
-                "drain_tries_max",
-                self.drain_tries_max.to_string(),
-                &text!(Range, least = 1, most = 20),
-            );
-        }
-        if self.backup_every_h > 8_760 {
-            return bad(
-                "backup_every_h",
-                self.backup_every_h.to_string(),
-                text!(BackupIntervalRange),
-            );
-        }
-        if !(1..=1_000).contains(&self.backups_kept) {
-            return bad(
-                "backups_kept",
-                self.backups_kept.to_string(),
-                &text!(Range, least = 1, most = 1_000),
-            );
-        }
-        if !self.backup_volume.is_empty() && self.backup_volume.parse::<Name>().is_err() {
-            return bad(
-                "backup_volume",
-                self.backup_volume.clone(),
-                text!(VolumeNameOrEmpty),
-            );
-        }
-        if let Err(wrong) = self.migration_networks.parse::<Networks>() {
-            return bad(
-                "migration_networks",
-                self.migration_networks.clone(),
-                &text!(NetworksOrEmpty, wrong),
-            );
-        }
-        for (setting, value, least, most) in [
-            ("admission_nodes", self.admission_nodes, 1, 4),
-            ("balance_hold_s", self.balance_hold_s, 1, 86_400),
-            ("starts_max", self.starts_max, 0, 1_000),
-            ("quarantine_s", self.quarantine_s, 0, 2_592_000),
-        ] {
-            if !(least..=most).contains(&value) {
-                return bad(setting, value.to_string(), &text!(Range, least, most));
-            }
-        }
-        if self.crashes_max == 0 {
-            return bad("crashes_max", "0".into(), text!(AtLeastOne));
-        }
-        if self.losses_max == 0 {
-            return bad("losses_max", "0".into(), text!(AtLeastOne));
-        }
-        Ok(())
     }
 }
 

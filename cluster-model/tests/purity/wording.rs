@@ -17,6 +17,9 @@ const EXEMPT: &[&str] = &[
     // Frozen and current wording.
     "apply/level0",
     "replicated/text",
+    // Documentation of the settings.
+    "settings/description.rs",
+    "settings/table.rs",
     // Names of CPU features, which are facts.
     "rules/cpu.rs",
     // Parse errors, which occur before a command exists.

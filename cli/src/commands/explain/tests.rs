@@ -2,9 +2,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use cluster_model::Settings;
+use cluster_model::replicated::settings::Allowed;
 use serde_json::json;
 
-use super::settings::Allowed;
 use super::*;
 
 /// The codes that start a string literal, alone or after `error `, outside comments and inline test modules.
@@ -92,6 +92,13 @@ fn every_setting_is_explained() {
         .to_string();
     let fields: BTreeSet<&str> = error.split('`').skip(3).step_by(2).collect();
     assert_eq!(fields, SETTINGS.iter().map(|it| it.name).collect());
+    for it in SETTINGS {
+        let allowed = it.allowed.to_string();
+        assert!(
+            ![it.meaning, it.title, it.hint, &allowed].contains(&""),
+            "{it:?}"
+        );
+    }
 }
 
 #[test]
@@ -111,10 +118,10 @@ fn the_allowed_values_are_those_that_the_cluster_accepts() {
                 assert!(!outside.any(|it| accepts(it.into())), "{setting:?}");
             }
             Allowed::OneOf(words) => {
-                let value = |word: &str| serde_json::from_str(word).unwrap_or_else(|_| json!(word));
-                assert!(words.iter().all(|it| accepts(value(it))), "{setting:?}");
+                assert!(words.iter().all(|it| accepts(json!(it))), "{setting:?}");
             }
-            Allowed::Described(_) => {}
+            Allowed::Boolean => assert!(accepts(true.into()) && accepts(false.into())),
+            _ => {}
         }
     }
 }
