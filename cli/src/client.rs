@@ -18,6 +18,7 @@ use proto::token::AccessToken;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
+pub(crate) use credentials::join_token;
 pub use credentials::{Bearer, TOKEN_BYTES_MAX, token, token_file};
 pub use error::{CliError, exit};
 pub use quorum::{Noted, ask as ask_confirmed, unconfirmed_since};

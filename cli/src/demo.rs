@@ -184,7 +184,7 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
         let view = vm::wait_for(&mut connection, name, VmState::Running, STEP_TIMEOUT).await?;
         guests::wait_for_progress(&mut connection, name, None)
             .await
-            .map_err(CliError::Local)?;
+            .map_err(CliError::local)?;
         say(&format!(
             "  {name} runs on {} with fencing token t{}: only that token may write its disk",
             view.node, view.token

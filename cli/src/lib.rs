@@ -1,6 +1,30 @@
 //! `clusterctl`, the command line of Baton.
 //!
-//! Results go to stdout, and messages and progress to stderr. Each subcommand has a module in [`commands`].
+//! Results go to stdout, and messages and progress to stderr. The workflows for clusters below format level 3 are in
+//! `compat`.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `stderr` | Escapes the text of messages |
+//! | `value_error` | Errors in option values |
+//! | [`span`] | Durations |
+//! | [`private_file`] | Files that contain secrets |
+//! | `yaml` | YAML parsing with limits |
+//! | `ssh_keys` | SSH public keys |
+//! | [`client`] | Connections, credentials, errors and exit codes |
+//! | `text_file` | Text files that users supply |
+//! | `user_data` | Checks cloud-init user data |
+//! | `prompt` | Reads secrets from the terminal |
+//! | [`output`] | Tables, JSON, YAML and confirmation prompts |
+//! | [`contexts`] | Saved connections |
+//! | `invocation` | [`Context`], the global options |
+//! | `backup_directory` | Local backup directories |
+//! | [`upload`] | Opens, converts and uploads images |
+//! | `operations` | Follows server-side operations |
+//! | [`local`] | A test cluster on this host |
+//! | [`commands`] | One module for each subcommand |
+//! | [`demo`] | `clusterctl demo` |
+//! | `fuzzing` | Entry points for the fuzz targets |
 
 #![forbid(unsafe_code)]
 
@@ -11,10 +35,12 @@ mod stderr;
 mod backup_directory;
 pub mod client;
 pub mod commands;
+mod compat;
 pub mod contexts;
 pub mod demo;
 #[doc(hidden)]
 pub mod fuzzing;
+mod invocation;
 pub mod local;
 #[cfg(test)]
 mod manual;
@@ -27,6 +53,7 @@ mod ssh_keys;
 mod text_file;
 pub mod upload;
 mod user_data;
+mod value_error;
 mod yaml;
 
 use std::convert::Infallible;
@@ -36,12 +63,13 @@ use std::process::ExitCode;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use client::{CliError, Connection, Endpoint, exit};
+use client::{CliError, exit};
 use commands::{
     audit, backup, balance, capacity, cluster, context, cpu, dev, events, explain, ha, image,
     lease, migration, network, node, operation, plan, rule, token, ui, vm, volume, why,
 };
-use contexts::{Contexts, Given};
+use contexts::Given;
+pub use invocation::Context;
 use output::Format;
 use proto::token::Secret;
 use user_text::escape;
@@ -133,8 +161,8 @@ pub struct Args {
     #[arg(long, global = true, help_heading = GLOBAL)]
     no_wait: bool,
     /// Maximum time to wait for the work, such as 90, 10m or 2h; a plain number is seconds.
-    #[arg(long, global = true, default_value = "10m", value_parser = span::patience_s, help_heading = GLOBAL)]
-    timeout: u64,
+    #[arg(long, global = true, default_value = "10m", value_parser = span::timeout_s, help_heading = GLOBAL)]
+    timeout: u32,
     #[arg(skip)]
     timeout_given: bool,
     #[command(subcommand)]
@@ -256,77 +284,6 @@ enum Command {
     },
     /// Print the version of clusterctl.
     Version,
-}
-
-/// What every command may use: the flags that stand above all of them.
-pub struct Context {
-    /// Where to connect and what to show there, as far as it was given.
-    pub given: Given,
-    /// How to print.
-    pub output: Format,
-    /// `--reason`.
-    pub reason: String,
-    /// `--request-id`.
-    pub request_id: Option<String>,
-    /// `--yes`.
-    pub yes: bool,
-    /// `--no-wait`.
-    pub no_wait: bool,
-    /// `--timeout`.
-    pub timeout: std::time::Duration,
-    /// Whether `--timeout` was given on the command line.
-    pub timeout_given: bool,
-}
-
-impl Context {
-    /// Where to connect and what to show there.
-    ///
-    /// # Errors
-    /// When the context that is meant is not there, or the file of contexts cannot be used.
-    pub fn endpoint(&self) -> Result<Endpoint, CliError> {
-        self.given.endpoint(|| match contexts::path() {
-            Ok(path) => Contexts::load(&path),
-            // A service without a home has no contexts, and needs none.
-            Err(_) if self.given.context.is_none() => Ok(Contexts::default()),
-            Err(error) => Err(error),
-        })
-    }
-
-    /// Connects to a node of the cluster that is meant.
-    ///
-    /// # Errors
-    /// When nothing answers there, or who answers is not of that cluster.
-    pub async fn connect(&self) -> Result<Connection, CliError> {
-        Connection::open(&self.endpoint()?).await
-    }
-
-    /// What one of a command's several changing requests carries: each has an id of its own, and the same again if it is repeated.
-    pub fn change_of(&self, part: &str) -> Option<proto::admin::Change> {
-        let mut change = self.change()?;
-        change.request_id = format!("{}/{part}", change.request_id);
-        Some(change)
-    }
-
-    /// Prints a value for programs, or words for people.
-    ///
-    /// # Errors
-    /// When stdout is closed.
-    pub fn tell(
-        &self,
-        value: &impl serde::Serialize,
-        words: impl std::fmt::Display,
-    ) -> Result<ExitCode, CliError> {
-        match self.output {
-            Format::Json => output::json(value)?,
-            Format::Table => output::text(words)?,
-        }
-        Ok(ExitCode::SUCCESS)
-    }
-
-    /// What a changing request carries.
-    pub fn change(&self) -> Option<proto::admin::Change> {
-        Some(client::change(self.request_id.clone(), &self.reason))
-    }
 }
 
 /// Parses the command line, does it, and says how it went: see [`exit`].
@@ -461,7 +418,7 @@ async fn run(args: Args, output: Format, version: &str) -> Result<ExitCode, CliE
         request_id: args.request_id,
         yes: args.yes,
         no_wait: args.no_wait,
-        timeout: std::time::Duration::from_secs(args.timeout),
+        timeout: std::time::Duration::from_secs(args.timeout.into()),
         timeout_given: args.timeout_given,
     };
     let c = &context;

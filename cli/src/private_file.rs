@@ -1,9 +1,11 @@
 //! Reads and atomically writes files that contain secrets, and refuses those that other users can access.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+
+use host_util::atomic_file;
 
 /// The mode that such a file has.
 pub const MODE: u32 = 0o600;
@@ -76,27 +78,13 @@ pub fn read(path: &Path, bytes_max: u64) -> Result<Option<String>, ReadError> {
 pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{:016x}.new", rand::random::<u64>()));
-    let new = Path::new(&name);
-    let written = fill(new, bytes).and_then(|()| fs::rename(new, path));
-    if written.is_err() {
-        let _ = fs::remove_file(new);
-    }
-    written
-}
-
-fn fill(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(MODE)
-        .open(path)?;
-    file.write_all(bytes)?;
-    file.sync_all()
+    atomic_file::replace(Path::new(&name), path, bytes, MODE)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
     #[test]

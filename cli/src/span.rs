@@ -2,6 +2,8 @@
 
 use user_text::quantity;
 
+use crate::value_error::ValueError;
+
 /// Parses a duration in milliseconds.
 ///
 /// # Errors
@@ -10,48 +12,26 @@ pub fn millis(text: &str) -> Result<u64, String> {
     quantity::millis(text).map_err(|error| error.to_string())
 }
 
-/// [`millis`] for a 32-bit field. A plain number is milliseconds.
-pub(crate) fn millis_u32(text: &str) -> Result<u32, String> {
-    let ms = text.parse().or_else(|_| millis(text))?;
-    u32::try_from(ms).map_err(|_| format!("`{text}` is too long"))
+/// Parses a duration in milliseconds for a 32-bit field. A plain number is milliseconds.
+pub(crate) fn millis_u32(text: &str) -> Result<u32, ValueError> {
+    let ms = text.parse().or_else(|_| quantity::millis(text))?;
+    u32::try_from(ms).map_err(|_| ValueError::TooLong(text.into()))
 }
 
-fn seconds(text: &str) -> Result<u64, String> {
-    quantity::seconds(text).map_err(|error| error.to_string())
-}
-
-/// Seconds of a span that something is good for, at least one.
-///
-/// # Errors
-/// Says what would be right.
-pub fn life_s(text: &str) -> Result<u64, String> {
-    match seconds(text)? {
-        0 => Err(format!(
-            "`{text}` is zero; use a duration such as 30m, 1h or 7d"
-        )),
+/// Parses a lifetime of at least one second.
+pub(crate) fn lifetime_s(text: &str) -> Result<u64, ValueError> {
+    match quantity::seconds(text)? {
+        0 => Err(ValueError::ZeroDuration(text.into())),
         seconds => Ok(seconds),
     }
 }
 
-/// Seconds that somebody waits: a span, or a bare number of seconds; a day at most.
-///
-/// # Errors
-/// Says what would be right.
-pub fn patience_s(text: &str) -> Result<u64, String> {
-    let seconds = match text.parse() {
-        Ok(seconds) => seconds,
-        Err(_) => seconds(text)?,
-    };
-    if (1..=86_400).contains(&seconds) {
-        Ok(seconds)
-    } else {
-        Err(format!("`{text}` is out of range; use 1s to 1d"))
+/// Parses a timeout from one second to one day. A plain number is seconds.
+pub(crate) fn timeout_s(text: &str) -> Result<u32, ValueError> {
+    match text.parse().or_else(|_| quantity::seconds(text))? {
+        seconds @ 1..=86_400 => Ok(seconds as u32),
+        _ => Err(ValueError::TimeoutRange(text.into())),
     }
-}
-
-/// [`patience_s`] for a request's field.
-pub(crate) fn timeout_s(text: &str) -> Result<u32, String> {
-    patience_s(text).map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX))
 }
 
 /// The wall clock, ms since the Unix epoch.
@@ -62,6 +42,10 @@ pub fn now_ms() -> u64 {
             u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
         })
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use crate::compat::{life_s, patience_s};
 
 #[cfg(test)]
 mod tests {
@@ -77,19 +61,19 @@ mod tests {
 
     #[test]
     fn who_waits_may_say_seconds_without_a_unit() {
-        assert_eq!(patience_s("90"), Ok(90));
-        assert_eq!(patience_s("10m"), Ok(600));
+        assert_eq!(timeout_s("90"), Ok(90));
+        assert_eq!(timeout_s("10m"), Ok(600));
         for bad in ["0", "2d", "soon", "-1"] {
-            assert!(patience_s(bad).is_err(), "{bad}");
+            assert!(timeout_s(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn a_life_has_a_length() {
-        assert_eq!(life_s("30m"), Ok(1_800));
-        assert_eq!(life_s("1h"), Ok(3_600));
-        assert_eq!(life_s("1h30m"), Ok(5_400));
-        assert_eq!(life_s("7d"), Ok(604_800));
-        assert!(life_s("0h").is_err());
+        assert_eq!(lifetime_s("30m"), Ok(1_800));
+        assert_eq!(lifetime_s("1h"), Ok(3_600));
+        assert_eq!(lifetime_s("1h30m"), Ok(5_400));
+        assert_eq!(lifetime_s("7d"), Ok(604_800));
+        assert!(lifetime_s("0h").is_err());
     }
 }

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::path::Path;
 
-use proto::token::AccessToken;
+use proto::admin::NodeAddReply;
+use proto::token::{AccessToken, JoinToken};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
@@ -32,6 +33,15 @@ pub fn token_file(path: &Path) -> Result<AccessToken, CliError> {
     let text = user_text::file::read(path, TOKEN_FILE_BYTES_MAX)
         .map_err(|error| unreadable(error.to_string()))?;
     AccessToken::parse(&text).map_err(|error| unreadable(error.to_string()))
+}
+
+/// Extracts the join token, `BJ1.…`, from a reply.
+pub(crate) fn join_token(reply: &NodeAddReply) -> Result<&str, CliError> {
+    let last = reply.line.split_whitespace().next_back().unwrap_or("");
+    let token = last.trim_start_matches('<');
+    JoinToken::parse(token)
+        .map(|_| token)
+        .map_err(CliError::local)
 }
 
 /// Adds the token to every call, as `authorization: Bearer …`.

@@ -3,10 +3,11 @@
 //! A node without a quorum answers from its last known state. On request, it says so, and when it last had a quorum.
 
 use std::pin::Pin;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll};
 
+use host_util::lock::MutexExt;
 use proto::confirm::HEARD;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
@@ -21,15 +22,12 @@ static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// Adds a warning to those that are printed when the command ends.
 pub(crate) fn warn(warning: String) {
-    WARNINGS
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .push(warning);
+    WARNINGS.locked().push(warning);
 }
 
 /// The warnings since the last call, from replies and from this process.
 pub(crate) fn take_warnings() -> Vec<String> {
-    std::mem::take(&mut WARNINGS.lock().unwrap_or_else(PoisonError::into_inner))
+    std::mem::take(&mut WARNINGS.locked())
 }
 
 /// From now on this process asks that answers be confirmed.
@@ -74,7 +72,7 @@ impl Service<http::Request<Body>> for Noted {
                 .get(proto::WARNING_KEY)
                 .and_then(|it| it.to_str().ok())
             {
-                let mut warnings = WARNINGS.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut warnings = WARNINGS.locked();
                 if !warnings.iter().any(|known| known == warning) {
                     warnings.push(warning.to_owned());
                 }

@@ -56,7 +56,7 @@ impl Authority {
     fn token(&self) -> AccessToken {
         let hash = proto::tls::fingerprint(self.root.der());
         AccessToken {
-            ca_sha256: hash.iter().map(|byte| format!("{byte:02x}")).collect(),
+            ca_sha256: hex::encode(hash),
             id: "t1".into(),
             secret: Secret::new(&[7; 32]),
         }

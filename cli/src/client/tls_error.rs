@@ -3,6 +3,8 @@
 use std::error::Error;
 use std::io;
 
+use host_util::error_chain;
+
 /// Why a TLS connection failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TlsError {
@@ -19,21 +21,10 @@ pub(super) enum TlsError {
 
 /// Finds a [`TlsError`] among the causes of an error.
 pub(super) fn find_tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a TlsError> {
-    let mut cause = Some(error);
-    while let Some(this) = cause {
-        if let Some(error) = this.downcast_ref() {
-            return Some(error);
-        }
-        cause = this.source();
-    }
-    None
+    error_chain::iter(error).find_map(|cause| cause.downcast_ref())
 }
 
 /// The last cause of an error.
-pub(super) fn innermost(error: &dyn Error) -> String {
-    let mut cause = error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
-    }
-    cause.to_string()
+pub(super) fn innermost(error: &(dyn Error + 'static)) -> String {
+    error_chain::iter(error).last().unwrap_or(error).to_string()
 }

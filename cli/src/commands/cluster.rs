@@ -16,6 +16,7 @@ use proto::admin::{
     ClusterStatusReply, ClusterStatusRequest, NodeState, NodeView, Settings, SettingsGetRequest,
     SettingsSetRequest,
 };
+use user_text::quantity::QuantityError;
 
 use crate::Context;
 use crate::client::{CliError, exit};
@@ -102,7 +103,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             print_settings(c, reply.settings, &[])
         }
         Command::Set { settings } => {
-            let (settings, names) = parse_settings(&settings).map_err(CliError::Local)?;
+            let (settings, names) = parse_settings(&settings).map_err(CliError::local)?;
             let mut connection = c.connect().await?;
             if names
                 .iter()
@@ -123,41 +124,62 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     }
 }
 
+/// An invalid argument of `cluster set`.
+#[derive(Debug, thiserror::Error)]
+enum AssignmentError {
+    #[error("invalid argument `{0}`: expected setting=value, for example downtime_max_ms=200")]
+    Syntax(String),
+    #[error("there is no setting `{name}`; the settings are: {}", known.join(", "))]
+    UnknownSetting { name: String, known: Vec<String> },
+    #[error("invalid value for {name}: {error}")]
+    Quantity { name: String, error: QuantityError },
+    #[error("invalid value `{value}` for {name}: expected {expected}")]
+    Type {
+        name: String,
+        value: String,
+        expected: &'static str,
+    },
+}
+
 /// Settings out of `name=value`, and their names.
-fn parse_settings(words: &[String]) -> Result<(Settings, Vec<String>), String> {
+fn parse_settings(words: &[String]) -> Result<(Settings, Vec<String>), AssignmentError> {
     let known = serde_json::to_value(Settings::default()).unwrap_or_default();
     let known = known.as_object().cloned().unwrap_or_default();
     let mut patch = serde_json::Map::new();
     let mut settings = Settings::default();
     for word in words {
         let Some((name, value)) = word.split_once('=') else {
-            return Err(format!(
-                "invalid argument `{word}`: expected setting=value, for example downtime_max_ms=200"
-            ));
+            return Err(AssignmentError::Syntax(word.clone()));
         };
         if !known.contains_key(name) {
-            let known: Vec<&str> = known.keys().map(String::as_str).collect();
-            return Err(format!(
-                "there is no setting `{name}`; the settings are: {}",
-                known.join(", ")
-            ));
+            return Err(AssignmentError::UnknownSetting {
+                name: name.into(),
+                known: known.keys().cloned().collect(),
+            });
         }
         let json = match user_text::quantity::for_key(name, value) {
             Some(Ok(number)) => number.into(),
             Some(Err(error)) if value.ends_with(char::is_alphabetic) => {
-                return Err(format!("invalid value for {name}: {error}"));
+                return Err(AssignmentError::Quantity {
+                    name: name.into(),
+                    error,
+                });
             }
             _ => serde_json::from_str(value).unwrap_or_else(|_| value.into()),
         };
         patch.insert(name.to_owned(), json);
         settings = serde_json::from_value(patch.clone().into()).map_err(|error| {
             let why = error.to_string();
-            let right = match why.split("expected ").nth(1) {
+            let expected = match why.split("expected ").nth(1) {
                 Some(kind) if kind.starts_with("a boolean") => "true or false",
                 Some(kind) if kind.starts_with("a string") => "a string",
                 _ => "a whole number",
             };
-            format!("invalid value `{value}` for {name}: expected {right}")
+            AssignmentError::Type {
+                name: name.into(),
+                value: value.into(),
+                expected,
+            }
         })?;
     }
     Ok((settings, patch.keys().cloned().collect()))
@@ -335,7 +357,7 @@ mod tests {
 
     #[test]
     fn a_setting_that_cannot_be_is_named_with_what_could() {
-        let parse = |word: &str| parse_settings(&[word.to_owned()]);
+        let parse = |word: &str| parse_settings(&[word.to_owned()]).map_err(|it| it.to_string());
         let (settings, names) = parse("downtime_max_ms=200").expect("a setting");
         assert_eq!(settings.downtime_max_ms, Some(200));
         assert_eq!(names, ["downtime_max_ms"]);

@@ -8,6 +8,7 @@ use proto::admin::{Network, NetworkListRequest, NetworkSetRequest};
 use crate::Context;
 use crate::client::CliError;
 use crate::output;
+use crate::value_error::ValueError;
 
 /// Subcommands of `network`.
 #[derive(Debug, Subcommand)]
@@ -43,10 +44,10 @@ Examples:
     },
 }
 
-fn on_node(text: &str) -> Result<(String, String), String> {
+fn on_node(text: &str) -> Result<(String, String), ValueError> {
     let (node, bridge) = text
         .split_once('=')
-        .ok_or("expected NODE=BRIDGE, such as n2=br1")?;
+        .ok_or(ValueError::Expected("NODE=BRIDGE, such as n2=br1"))?;
     Ok((node.to_owned(), bridge.to_owned()))
 }
 

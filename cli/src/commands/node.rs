@@ -20,7 +20,6 @@ use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
 
-pub use add::token_line;
 pub(super) use drain::tell_plan;
 pub use drain::{DrainArgs, UncordonArgs, drain, uncordon, watch_drain};
 pub use drain_text::plan_text;
@@ -265,3 +264,7 @@ async fn show(c: &Context, name: &str) -> Result<ExitCode, CliError> {
     }
     Ok(ExitCode::SUCCESS)
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use crate::compat::token_line;

@@ -14,6 +14,7 @@ use proto::token::Secret;
 use crate::client::{CliError, Connection};
 use crate::commands::vm::{parse_bytes, parse_mib};
 use crate::output::{self, Format};
+use crate::value_error::ValueError;
 use crate::{Context, span};
 
 /// Subcommands of `remote`.
@@ -37,7 +38,7 @@ Examples:
         #[command(flatten)]
         allowance: AllowanceArgs,
         /// How long the printed command is valid, at most 7d. Default: 1h.
-        #[arg(long, value_name = "DURATION", value_parser = span::life_s, conflicts_with = "pairing_token")]
+        #[arg(long, value_name = "DURATION", value_parser = span::lifetime_s, conflicts_with = "pairing_token")]
         ttl: Option<u64>,
     },
     /// Change what a remote's VMs may use in this cluster. Omitted options keep their values.
@@ -100,16 +101,16 @@ fn secret(text: &str) -> Result<Secret, std::convert::Infallible> {
 #[derive(Clone, Copy, Debug)]
 struct Limit(Option<u64>);
 
-fn limit(text: &str, parse: fn(&str) -> Result<u64, String>) -> Result<Limit, String> {
+fn limit<E>(text: &str, parse: fn(&str) -> Result<u64, E>) -> Result<Limit, E> {
     match text.trim().to_ascii_lowercase().as_str() {
         "unlimited" | "none" => Ok(Limit(None)),
         _ => parse(text).map(|max| Limit(Some(max))),
     }
 }
 
-fn count(text: &str) -> Result<u64, String> {
+fn count(text: &str) -> Result<u64, ValueError> {
     let count = text.trim().parse();
-    count.map_err(|_| "expected a whole number or `unlimited`".to_owned())
+    count.map_err(|_| ValueError::Expected("a whole number or `unlimited`"))
 }
 
 impl AllowanceArgs {

@@ -31,7 +31,7 @@ Examples:
         #[arg(long)]
         tag: Vec<String>,
         /// Lifetime of the token, such as 12h or 30d.
-        #[arg(long, default_value = "30d", value_parser = span::life_s)]
+        #[arg(long, default_value = "30d", value_parser = span::lifetime_s)]
         ttl: u64,
     },
     /// List access tokens, without their secrets.

@@ -1,48 +1,46 @@
 //! `clusterctl vm`: manages virtual machines.
 
 pub(crate) mod apply;
-mod backup;
+pub(crate) mod backup;
 mod changes;
-mod clone;
+pub(crate) mod clone;
 mod cloud_init;
 mod console;
 pub mod create;
-mod devices;
+pub(crate) mod devices;
 pub(crate) mod disk_files;
 mod export;
 mod hotplug;
 pub(crate) mod import;
-mod power;
-mod restore;
+mod migrate;
+pub(crate) mod power;
+mod query;
+pub(crate) mod restore;
 mod scheduling;
 mod screen;
 mod set;
 mod show;
 mod sizes;
-mod snapshot;
-mod stop;
+pub(crate) mod snapshot;
+pub(crate) mod stop;
 
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use clap::Subcommand;
 use proto::admin::{
-    HotGuest, NetworkListRequest, Transport, VmDeleteRequest, VmListRequest, VmMigrateRequest,
-    VmResizeRequest, VmStartRequest, VmState, VmView, Wish,
+    NetworkListRequest, VmDeleteRequest, VmResizeRequest, VmStartRequest, VmState, Wish,
 };
 
+use self::query::{LOOK, list, settle, watch};
 use crate::Context;
 use crate::client::{CliError, Connection};
-use crate::commands::migration;
-use crate::commands::remote::moves::{self, MappingArgs};
-use crate::operations;
 use crate::output::{self, Format};
 
+pub use migrate::{MigrateArgs, MoveStorageArgs, migrate};
+pub use query::{find, wait_for};
 pub use sizes::{parse_bytes, parse_mib};
 pub(crate) use user_text::mac;
-
-/// How often a machine is looked at while it starts or stops.
-const LOOK: Duration = Duration::from_millis(50);
 
 /// Subcommands of `vm`.
 #[derive(Debug, Subcommand)]
@@ -281,81 +279,6 @@ async fn resize(c: &Context, name: &str, size_bytes: u64, disk: u32) -> Result<E
     Ok(ExitCode::SUCCESS)
 }
 
-/// `vm move-storage`.
-#[derive(Debug, clap::Args)]
-pub struct MoveStorageArgs {
-    /// The VM's name.
-    name: String,
-    /// The destination volume, from `volume list`.
-    #[arg(long, value_name = "VOLUME")]
-    to_volume: String,
-    /// Maximum bytes per second, such as 100MiB. 0 sets no limit for this move.
-    #[arg(long, default_value = "0", value_parser = parse_bytes)]
-    bandwidth: u64,
-    /// Only check whether the disks can be moved, and list every obstacle.
-    #[arg(long, visible_alias = "check")]
-    dry_run: bool,
-}
-
-/// `migrate`.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  clusterctl migrate web
-  clusterctl migrate web --to n3 --dry-run
-  clusterctl migrate web --to n3 --with-storage --bandwidth 100MiB")]
-pub struct MigrateArgs {
-    /// The VM's name.
-    name: String,
-    /// The destination node. Default: the most suitable node.
-    #[arg(long, default_value = "")]
-    to: String,
-    /// Number of TCP connections. 0 uses the cluster setting.
-    #[arg(long, default_value_t = 0)]
-    channels: u32,
-    /// Maximum bytes per second, such as 100MiB. With 0, only the node's limit applies.
-    #[arg(long, default_value = "0", value_parser = parse_bytes)]
-    bandwidth: u64,
-    /// Maximum downtime in milliseconds. 0 uses the VM's setting, then the cluster's.
-    #[arg(long, default_value_t = 0, value_parser = crate::span::millis_u32)]
-    downtime_max_ms: u32,
-    /// Convergence policy for a guest that writes memory faster than it can be copied: slow, leave,
-    /// stop or post-copy. Default: the VM's setting, then the cluster's.
-    ///
-    /// `slow` throttles the guest. `leave` abandons the migration. `stop` pauses the guest for up
-    /// to a minute. `post-copy` switches over immediately and fetches the remaining memory on
-    /// demand; until that completes, a failure of either node loses the running VM.
-    #[arg(long, value_name = "POLICY", value_parser = create::hot_guest)]
-    hot_guest: Option<HotGuest>,
-    /// Memory transport: tcp, compression, multichannel or rdma. Default: the VM's setting, then
-    /// the source node's, then the cluster's.
-    ///
-    /// `tcp` uses one uncompressed connection. `compression` compresses memory when that is faster.
-    /// `multichannel` does the same over more connections, to all addresses of the destination.
-    /// `rdma` uses as many connections, over RDMA if both hosts support it.
-    #[arg(long, value_name = "TRANSPORT", value_parser = create::transport)]
-    transport: Option<Transport>,
-    /// Also migrate disks that the destination cannot access to its most similar volume, while the
-    /// VM runs.
-    #[arg(long)]
-    with_storage: bool,
-    /// Migrate all of the VM's disks to this volume.
-    #[arg(long, value_name = "VOLUME", default_value = "")]
-    to_volume: String,
-    /// Move the VM to this paired cluster. It may be running or stopped. --to and --to-volume then
-    /// name a node and a volume there.
-    #[arg(long = "to-cluster", value_name = "REMOTE")]
-    remote: Option<String>,
-    /// The VM's name in the other cluster. Default: its current name.
-    #[arg(long, value_name = "NAME", requires = "remote")]
-    new_name: Option<String>,
-    #[command(flatten)]
-    mapping: MappingArgs,
-    /// Only check whether the VM can be migrated, and list every obstacle. Another cluster reports its first one.
-    #[arg(long, visible_alias = "check")]
-    dry_run: bool,
-}
-
 /// Runs the command.
 ///
 /// # Errors
@@ -473,43 +396,12 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Restore(args) => restore::run(c, args).await,
         Command::Export(args) => export::run(c, args).await,
         Command::Migrate(args) => migrate(c, args).await,
-        Command::MoveStorage(args) => move_storage(c, args).await,
+        Command::MoveStorage(args) => migrate::move_storage(c, args).await,
     }
-}
-
-async fn list(connection: &mut Connection, name: &str) -> Result<Vec<VmView>, CliError> {
-    proto::pages::all(async |page| {
-        let name = name.to_owned();
-        let request = VmListRequest { name, page };
-        let reply = connection.api.vm_list(request).await?.into_inner();
-        Ok((reply.vms, reply.next_page))
-    })
-    .await
-}
-
-/// The machine of that name.
-///
-/// # Errors
-/// When there is none.
-pub async fn find(connection: &mut Connection, name: &str) -> Result<VmView, CliError> {
-    // In a list request, an empty name selects every VM.
-    if name.is_empty() {
-        return Err(CliError::Refused {
-            code: "E-NOTFOUND".into(),
-            message: "the VM name is empty; list the VMs: clusterctl vm list".into(),
-        });
-    }
-    list(connection, name)
-        .await?
-        .pop()
-        .ok_or_else(|| CliError::Refused {
-            code: "E-NOTFOUND".into(),
-            message: format!("there is no VM {name}; try: clusterctl vm list"),
-        })
 }
 
 /// Refuses an empty name for a new VM before any disk is copied. `remedy` says where to give one.
-fn require_name(name: &str, remedy: &str) -> Result<(), CliError> {
+pub(crate) fn require_name(name: &str, remedy: &str) -> Result<(), CliError> {
     if name.trim().is_empty() {
         return Err(CliError::Refused {
             code: "E-NAME".into(),
@@ -517,221 +409,4 @@ fn require_name(name: &str, remedy: &str) -> Result<(), CliError> {
         });
     }
     Ok(())
-}
-
-/// Waits until the machine is in that state and prints it.
-async fn settle(
-    c: &Context,
-    connection: &mut Connection,
-    name: &str,
-    state: VmState,
-) -> Result<ExitCode, CliError> {
-    let vm = if c.no_wait {
-        find(connection, name).await?
-    } else {
-        wait_for(connection, name, state, c.timeout).await?
-    };
-    match c.output {
-        Format::Json => output::json(&vm)?,
-        Format::Table if c.no_wait => output::text(format!(
-            "{name} is {}, and should be {state}; see: clusterctl vm show {name}",
-            vm.state()
-        ))?,
-        Format::Table if state == VmState::Running => {
-            output::text(format!(
-                "✔ {name} runs on {} with fencing token t{}",
-                vm.node, vm.token
-            ))?;
-        }
-        Format::Table => output::text(format!("✔ {name} is {state}"))?,
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-/// Waits until a machine is in a state; a machine that is held will not get there.
-///
-/// # Errors
-/// When it is held, or the time is over.
-pub async fn wait_for(
-    connection: &mut Connection,
-    name: &str,
-    state: VmState,
-    timeout: Duration,
-) -> Result<VmView, CliError> {
-    let is_stuck = |vm: &VmView| {
-        state == VmState::Running && (!vm.held.is_empty() || vm.state() == VmState::Paused)
-    };
-    let vm = watch(connection, name, timeout, |vm| {
-        vm.state() == state || is_stuck(vm)
-    })
-    .await?;
-    let (code, message) = match vm.state() {
-        now if now == state => return Ok(vm),
-        VmState::Paused if is_stuck(&vm) => (
-            "E-PAUSED",
-            format!("{name} is paused; to resume it: clusterctl vm resume {name}"),
-        ),
-        _ if is_stuck(&vm) => ("E-HELD", format!("{name} is held: {}", vm.held)),
-        now => (
-            "E-TIMEOUT",
-            format!(
-                "{name} is {now}, not {state}, after {} s; see: clusterctl why vm/{name}",
-                timeout.as_secs()
-            ),
-        ),
-    };
-    Err(CliError::Refused {
-        code: code.into(),
-        message,
-    })
-}
-
-/// Looks at a machine until that is so or the time is over; answers how it was last.
-async fn watch(
-    connection: &mut Connection,
-    name: &str,
-    timeout: Duration,
-    is_so: impl Fn(&VmView) -> bool,
-) -> Result<VmView, CliError> {
-    let deadline = Instant::now() + timeout;
-    loop {
-        let vm = match find(connection, name).await {
-            // The node that was asked is gone: another one knows as much.
-            Err(error) if error.is_about_the_connection() && Instant::now() < deadline => {
-                connection.open_again().await?;
-                continue;
-            }
-            found => found?,
-        };
-        if is_so(&vm) || Instant::now() > deadline {
-            return Ok(vm);
-        }
-        tokio::time::sleep(LOOK).await;
-    }
-}
-
-async fn move_stopped(
-    c: &Context,
-    connection: &mut Connection,
-    args: MoveStorageArgs,
-) -> Result<ExitCode, CliError> {
-    let MoveStorageArgs {
-        name,
-        to_volume,
-        bandwidth,
-        dry_run,
-    } = args;
-    if bandwidth != 0 {
-        return Err(CliError::Local(format!(
-            "{name} is stopped, and --bandwidth applies only to a running VM"
-        )));
-    }
-    let request = proto::admin::VmMoveDisksRequest {
-        change: c.change(),
-        vm: name.clone(),
-        volume: to_volume.clone(),
-        dry_run,
-    };
-    let started = connection
-        .operations
-        .vm_move_disks(request)
-        .await?
-        .into_inner();
-    if dry_run {
-        return c.tell(
-            &started,
-            format!("✔ the disks of {name} can move to {to_volume}"),
-        );
-    }
-    operations::conclude(c, connection, started).await
-}
-
-async fn move_storage(c: &Context, args: MoveStorageArgs) -> Result<ExitCode, CliError> {
-    let mut connection = c.connect().await?;
-    let vm = find(&mut connection, &args.name).await?;
-    if vm.state() == VmState::Stopped || vm.node.is_empty() {
-        return move_stopped(c, &mut connection, args).await;
-    }
-    let request = VmMigrateRequest {
-        change: c.change(),
-        name: args.name,
-        to: vm.node,
-        bandwidth_max_bytes_s: args.bandwidth,
-        to_volume: args.to_volume,
-        dry_run: args.dry_run,
-        ..VmMigrateRequest::default()
-    };
-    begin_migration(c, request).await
-}
-
-/// `clusterctl migrate`.
-///
-/// # Errors
-/// If the request fails.
-pub async fn migrate(c: &Context, args: MigrateArgs) -> Result<ExitCode, CliError> {
-    let request = VmMigrateRequest {
-        change: c.change(),
-        name: args.name,
-        to: args.to,
-        channels: args.channels,
-        bandwidth_max_bytes_s: args.bandwidth,
-        downtime_max_ms: args.downtime_max_ms,
-        hot_guest: args.hot_guest.unwrap_or_default().into(),
-        transport: args.transport.unwrap_or_default().into(),
-        with_storage: args.with_storage,
-        to_volume: args.to_volume,
-        dry_run: args.dry_run,
-    };
-    let Some(remote) = args.remote else {
-        return begin_migration(c, request).await;
-    };
-    let request = proto::admin::VmMigrateRemoteRequest {
-        migration: Some(request),
-        remote,
-        mapping: args.mapping.mapping(args.with_storage)?,
-        new_name: args.new_name.unwrap_or_default(),
-    };
-    moves::migrate(c, request).await
-}
-
-async fn begin_migration(c: &Context, request: VmMigrateRequest) -> Result<ExitCode, CliError> {
-    let mut connection = c.connect().await?;
-    let dry_run = request.dry_run;
-    let reply = connection.api.vm_migrate(request).await?.into_inner();
-    if c.output == Format::Table {
-        let passed = reply.checks.iter().filter(|check| check.passed).count();
-        eprintln!("Checks    {passed} of {} passed", reply.checks.len());
-        for check in &reply.checks {
-            if !check.passed {
-                eprintln!("  ✘ {}: {}", check.name, check.detail);
-            } else if dry_run {
-                eprintln!("  ✔ {}", check.name);
-            }
-        }
-        eprintln!(
-            "Predicted duration {} · downtime target {} ms",
-            output::millis(reply.predicted_ms),
-            reply.predicted_blackout_ms
-        );
-    }
-    for warning in &reply.warnings {
-        match c.output {
-            Format::Table => eprintln!("warning: {warning}"),
-            // A dry run prints the whole reply.
-            Format::Json if dry_run => {}
-            Format::Json => eprintln!("{}", serde_json::json!({ "warning": warning })),
-        }
-    }
-    if dry_run {
-        if c.output == Format::Json {
-            output::json(&reply)?;
-        }
-        let good = reply.checks.iter().all(|check| check.passed);
-        return Ok(if good {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::FAILURE
-        });
-    }
-    migration::follow_new(c, &mut connection, reply.migration).await
 }

@@ -36,7 +36,7 @@ impl Check {
                         guest.disk_checks,
                         output::micros(guest.longest_gap_us)
                     )
-                }),
+                }).map_err(|error| error.to_string()),
             Check::FromOutside { volume, shown } => {
                 match Signs::watch(connection, name, volume, *shown).await {
                     Ok(signs) if shown(&signs) => Ok(format!("is alive: {signs}")),
@@ -88,25 +88,33 @@ impl Witness {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum ProgressError {
+    #[error(transparent)]
+    Request(#[from] CliError),
+    #[error("the guest reports {count} errors: {message}")]
+    Guest { count: u64, message: String },
+    #[error("the guest made no progress in {seconds} s (state {0})", seconds = STEP_TIMEOUT.as_secs())]
+    Stalled(VmState),
+}
+
 /// Waits until a guest has checked and flushed more than it had, and reports no error.
 pub async fn wait_for_progress(
     connection: &mut Connection,
     name: &str,
     at_least_steps: Option<u64>,
-) -> Result<GuestView, String> {
+) -> Result<GuestView, ProgressError> {
     let deadline = Instant::now() + STEP_TIMEOUT;
     let mut first: Option<GuestView> = None;
     loop {
-        let view = vm::find(connection, name)
-            .await
-            .map_err(|error| error.to_string())?;
+        let view = vm::find(connection, name).await?;
         let state = view.state();
         if let Some(guest) = view.guest {
             if guest.errors > 0 {
-                return Err(format!(
-                    "the guest reports {} errors: {}",
-                    guest.errors, guest.error
-                ));
+                return Err(ProgressError::Guest {
+                    count: guest.errors,
+                    message: guest.error,
+                });
             }
             let base = first.get_or_insert_with(|| guest.clone());
             let went_on = guest.steps > base.steps
@@ -118,11 +126,7 @@ pub async fn wait_for_progress(
             }
         }
         if Instant::now() > deadline {
-            return Err(format!(
-                "the guest made no progress in {} s (state {})",
-                STEP_TIMEOUT.as_secs(),
-                state
-            ));
+            return Err(ProgressError::Stalled(state));
         }
         tokio::time::sleep(LOOK).await;
     }

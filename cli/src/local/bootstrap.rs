@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 use proto::token::Secret;
 
 use super::{API_PORT, LocalCluster, Member, NFS_PORT, NODES_MAX, Plan, START_TIMEOUT};
-use crate::client::{CliError, Connection};
-use crate::commands::node::token_line;
+use crate::client::{CliError, Connection, join_token};
 
 /// A node that is not in by then will not come, seconds.
 const JOIN_TOKEN_LIFE_S: u64 = 600;
@@ -124,7 +123,7 @@ impl LocalCluster {
             let line = first.api.node_add(request).await?.into_inner();
             let request = proto::admin::NodeJoinRequest {
                 change: change(),
-                token: token_line(&line)?.to_owned(),
+                token: join_token(&line)?.to_owned(),
             };
             self.connect_socket(at)
                 .await?

@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use host_util::lock::MutexExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -47,10 +48,7 @@ struct Ways {
 
 impl Ways {
     fn link(&self, way: Way) -> watch::Sender<Link> {
-        let mut open = self
-            .open
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut open = self.open.locked();
         open.entry(way).or_default().clone()
     }
 
@@ -112,11 +110,7 @@ impl Relay {
 
     /// Heals everything.
     pub fn heal_all(&self) {
-        let open = self
-            .ways
-            .open
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let open = self.ways.open.locked();
         for way in open.values() {
             way.send_modify(|link| link.is_cut = false);
         }

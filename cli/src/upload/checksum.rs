@@ -71,12 +71,7 @@ impl Checksum {
             context.update(file.buffer());
             file.consume(file.buffer().len());
         }
-        let found: String = context
-            .finish()
-            .as_ref()
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
+        let found = hex::encode(context.finish());
         match expected {
             Some(Checksum(expected)) if *expected != found => Err(ChecksumError::Mismatch {
                 expected: expected.clone(),

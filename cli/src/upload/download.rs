@@ -156,7 +156,7 @@ fn check_redirect(previous: &[Url], next: &Url) -> Result<(), RedirectError> {
 /// The innermost cause, since a request's own error says only that it failed.
 fn causes(error: reqwest::Error) -> String {
     let error = error.without_url();
-    let chain = std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
+    let chain = host_util::error_chain::iter(&error);
     chain.last().map(ToString::to_string).unwrap_or_default()
 }
 

@@ -7,6 +7,7 @@ use proto::admin::{ScheduleListRequest, ScheduleSetRequest, ScheduleSpec, Schedu
 use super::Keep;
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
+use crate::value_error::ValueError;
 use crate::{Context, span};
 
 const DAY_S: u32 = 86_400;
@@ -73,27 +74,27 @@ pub struct SetArgs {
     keep: Keep,
 }
 
-fn interval_s(text: &str) -> Result<u32, String> {
-    let seconds = span::life_s(text.trim())?;
-    u32::try_from(seconds).map_err(|_| "the interval is at most 366d".to_owned())
+fn interval_s(text: &str) -> Result<u32, ValueError> {
+    let seconds = span::lifetime_s(text.trim())?;
+    u32::try_from(seconds).map_err(|_| ValueError::IntervalTooLong)
 }
 
-fn time_of_day_s(text: &str) -> Result<u32, String> {
+fn time_of_day_s(text: &str) -> Result<u32, ValueError> {
     let parse = || {
         let (hours, minutes) = text.trim().split_once(':')?;
         let (hours, minutes): (u32, u32) = (hours.parse().ok()?, minutes.parse().ok()?);
         (hours < 24 && minutes < 60).then(|| hours * 3_600 + minutes * 60)
     };
-    parse().ok_or_else(|| "expected a time from 00:00 to 23:59, in UTC".to_owned())
+    parse().ok_or(ValueError::Expected("a time from 00:00 to 23:59, in UTC"))
 }
 
-fn weekday(text: &str) -> Result<u32, String> {
+fn weekday(text: &str) -> Result<u32, ValueError> {
     let text = text.trim().to_lowercase();
     let day = WEEKDAYS
         .iter()
         .position(|day| text.len() >= 2 && day.starts_with(&text));
     day.map(|day| day as u32)
-        .ok_or_else(|| "expected a day, such as mon or sunday".to_owned())
+        .ok_or(ValueError::Expected("a day, such as mon or sunday"))
 }
 
 pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {

@@ -127,7 +127,7 @@ fn root(path: &Path) -> Result<(String, String), CliError> {
         )));
     };
     let hash = proto::tls::fingerprint(certificate);
-    let sha256 = hash.iter().map(|byte| format!("{byte:02x}")).collect();
+    let sha256 = hex::encode(hash);
     Ok((pem, sha256))
 }
 

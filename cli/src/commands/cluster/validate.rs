@@ -22,6 +22,7 @@ use self::report::{Finding, Report};
 use crate::client::{self, CliError, Connection};
 use crate::commands::vm::parse_mib;
 use crate::upload::{DiskSource, Local};
+use crate::value_error::ValueError;
 use crate::{Context, output, span};
 
 /// The format level that introduced test VMs, and fence tests that record nothing.
@@ -71,10 +72,10 @@ fn parse_firmware(word: &str) -> Result<Firmware, &'static str> {
     Firmware::of_word(word).ok_or("expected bios, uefi or uefi-secure")
 }
 
-fn parse_cleanup_after(text: &str) -> Result<u32, String> {
+fn parse_cleanup_after(text: &str) -> Result<u32, ValueError> {
     match span::timeout_s(text)? {
         seconds @ 5..=600 => Ok(seconds),
-        _ => Err("expected 5s to 10m".into()),
+        _ => Err(ValueError::Expected("5s to 10m")),
     }
 }
 

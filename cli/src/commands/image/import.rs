@@ -8,7 +8,8 @@ use proto::admin::{ImageImportRequest, ImageKind, ImageListRequest, ImageView};
 
 use crate::client::{self, CliError, Connection};
 use crate::commands::volume;
-use crate::upload::{self, Checksum, DiskSource, Download, ImageFormat, ImageUrl, Local, To};
+use crate::compat::import::upload_image;
+use crate::upload::{self, Checksum, DiskSource, Download, ImageFormat, ImageUrl, Local};
 use crate::{Context, operations};
 
 /// Where an image comes from.
@@ -200,13 +201,7 @@ async fn store(
     let mut connection = c.connect().await?;
     let volume = volume_or_default(&mut connection, volume).await?;
     if !operations::are_available(&mut connection).await? {
-        let to = To {
-            name,
-            volume,
-            as_disk: false,
-            kind,
-        };
-        return upload::file(c, &mut connection, &to, local).await;
+        return upload_image(c, &mut connection, name, volume, kind, local).await;
     }
     let request = ImageImportRequest {
         change: c.change_of(&name),

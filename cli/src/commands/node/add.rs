@@ -4,10 +4,9 @@ use std::process::ExitCode;
 
 use clap::ValueEnum;
 use proto::admin::{NodeAddReply, NodeAddRequest};
-use proto::token::JoinToken;
 
 use crate::Context;
-use crate::client::CliError;
+use crate::client::{CliError, join_token};
 use crate::output::{self, Format};
 use crate::span;
 
@@ -17,7 +16,7 @@ pub struct AddArgs {
     /// The new node's name, as configured for its clusterd (by default, its host name).
     name: String,
     /// Lifetime of the join token, such as 30m, 1h or 7d.
-    #[arg(long, default_value = "1h", value_parser = span::life_s)]
+    #[arg(long, default_value = "1h", value_parser = span::lifetime_s)]
     ttl: u64,
     /// The node's role.
     #[arg(long, value_enum, default_value = "voter")]
@@ -66,21 +65,9 @@ pub(super) async fn run(c: &Context, args: AddArgs) -> Result<ExitCode, CliError
     Ok(ExitCode::SUCCESS)
 }
 
-/// The token in an answer, `BJ1.…`.
-///
-/// # Errors
-/// When the answer holds none.
-pub fn token_line(reply: &NodeAddReply) -> Result<&str, CliError> {
-    let last = reply.line.split_whitespace().next_back().unwrap_or("");
-    let token = last.trim_start_matches('<');
-    JoinToken::parse(token)
-        .map(|_| token)
-        .map_err(CliError::local)
-}
-
 /// What is pasted on the new node.
 fn join_line(reply: &NodeAddReply) -> Result<String, CliError> {
-    Ok(format!("sudo clusterd join <<<{}", token_line(reply)?))
+    Ok(format!("sudo clusterd join <<<{}", join_token(reply)?))
 }
 
 fn talk(reply: &NodeAddReply, name: &str, role: &str) -> String {
@@ -94,7 +81,7 @@ fn talk(reply: &NodeAddReply, name: &str, role: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::token::Secret;
+    use proto::token::{JoinToken, Secret};
 
     fn reply(line: String) -> NodeAddReply {
         NodeAddReply {

@@ -1,7 +1,7 @@
 //! `clusterctl vm backup`: backs a VM up to a volume or a local directory.
 
 mod download;
-mod local;
+pub(crate) mod local;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

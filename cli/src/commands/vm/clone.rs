@@ -2,16 +2,12 @@
 
 use std::process::ExitCode;
 
-use proto::admin::{
-    ImageView, OperationView, SnapshotAction, VmBackupRequest, VmCloneRequest, VmCreateRequest,
-    VmState,
-};
+use proto::admin::{ImageView, OperationView, VmCloneRequest, VmCreateRequest, VmState};
 
-use super::{create, find, settle, snapshot};
+use super::{create, find, settle};
 use crate::client::{CliError, Connection};
-use crate::output;
-use crate::upload::{self, To};
-use crate::{Context, operations};
+use crate::compat::clone::copy_disks;
+use crate::{Context, operations, upload};
 
 /// `vm clone`.
 #[derive(Debug, clap::Args)]
@@ -23,10 +19,10 @@ pub struct CloneArgs {
     /// The VM to copy. It may be running.
     vm: String,
     /// The name of the copy.
-    name: String,
+    pub(crate) name: String,
     /// The volume for all disks. Default: each disk's own.
     #[arg(long, value_name = "VOLUME")]
-    volume: Option<String>,
+    pub(crate) volume: Option<String>,
     /// Do not start the copy.
     #[arg(long)]
     no_start: bool,
@@ -96,42 +92,10 @@ async fn clone_in_steps(
             args.name
         )));
     }
-    let mut disks = Vec::new();
-    if !vm.disks.is_empty() {
-        let moment = format!("backup-clone-{:08x}", rand::random::<u32>());
-        let copying = async {
-            snapshot::take_temporary(c, &mut connection, &vm.name, &moment).await?;
-            for (number, disk) in vm.disks.iter().enumerate() {
-                let volume = args.volume.as_ref().unwrap_or(&disk.volume);
-                let to = To::disk(&args.name, number, volume);
-                let from = VmBackupRequest {
-                    name: vm.name.clone(),
-                    snapshot: moment.clone(),
-                    disk: number as u32,
-                    ..VmBackupRequest::default()
-                };
-                let copy = upload::snapshot(c, &mut connection, &to, disk.size_bytes, from);
-                disks.push(copy.await?);
-            }
-            Ok(())
-        };
-        let copied = tokio::select! {
-            biased;
-            copied = copying => copied,
-            told = output::told_to_end() => {
-                told.and(Err(CliError::Interrupted("cancelled the clone".into())))
-            }
-        };
-        let known = find(&mut connection, &vm.name).await.map(|vm| vm.snapshots);
-        if known.is_ok_and(|known| known.iter().any(|known| known.name == moment)) {
-            let action = SnapshotAction::Delete;
-            snapshot::ask(c, &mut connection, &vm.name, action, &moment).await?;
-        }
-        if let Err(error) = copied {
-            upload::give_up(c, &mut connection, &disks).await;
-            return Err(error);
-        }
-    }
+    let disks = match vm.disks.is_empty() {
+        true => Vec::new(),
+        false => copy_disks(c, &mut connection, &vm, &args).await?,
+    };
     take_disks(&mut spec, &disks);
     super::devices::keep_revision(&mut spec);
     make(

@@ -105,13 +105,9 @@ mod tests {
 
     fn nic() -> NicSpec {
         NicSpec {
-            mac_generated: false,
             bridge: "lan".into(),
             mac: "52:54:00:00:00:07".into(),
-            model: Default::default(),
-            vlan: None,
-            mtu: None,
-            link_down: None,
+            ..NicSpec::default()
         }
     }
 

@@ -18,6 +18,7 @@ use crate::client::{CliError, Connection};
 use crate::commands::{image, volume};
 use crate::output::{self, Format};
 use crate::upload::{Checksum, ImageFormat};
+use crate::value_error::ValueError;
 
 /// `vm create`.
 #[derive(Debug, clap::Args)]
@@ -338,19 +339,21 @@ async fn equip(
     Ok(())
 }
 
-pub(super) fn transport(word: &str) -> Result<Transport, String> {
+pub(super) fn transport(word: &str) -> Result<Transport, ValueError> {
     let known = Transport::of_word(word).filter(|how| *how != Transport::Usual);
-    known.ok_or_else(|| "expected tcp, compression, multichannel or rdma".into())
+    known.ok_or(ValueError::Expected(
+        "tcp, compression, multichannel or rdma",
+    ))
 }
 
-pub(super) fn hot_guest(word: &str) -> Result<HotGuest, String> {
+pub(super) fn hot_guest(word: &str) -> Result<HotGuest, ValueError> {
     let known = HotGuest::of_word(word).filter(|what| *what != HotGuest::Usual);
-    known.ok_or_else(|| "expected slow, leave, stop or post-copy".into())
+    known.ok_or(ValueError::Expected("slow, leave, stop or post-copy"))
 }
 
 /// What `--on-reboot` and `--on-crash` take.
-pub(super) fn on_end(word: &str) -> Result<OnEnd, String> {
-    OnEnd::of_word(word).ok_or_else(|| "expected restart or stop".into())
+pub(super) fn on_end(word: &str) -> Result<OnEnd, ValueError> {
+    OnEnd::of_word(word).ok_or(ValueError::Expected("restart or stop"))
 }
 
 /// Runs the command.

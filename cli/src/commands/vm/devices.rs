@@ -12,6 +12,8 @@ use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::image;
 use crate::output;
+use crate::span;
+use crate::value_error::ValueError;
 
 /// Where these options stand in the help.
 const PC: &str = "Virtual hardware (QEMU guests)";
@@ -67,11 +69,11 @@ pub struct PcArgs {
     #[arg(long, help_heading = PC, value_name = "NUMBER")]
     hardware_revision: Option<u32>,
     /// Wait this long for the guest to shut down before powering it off, up to 1h. Default: 5m.
-    #[arg(long, help_heading = PC, value_name = "DURATION", value_parser = seconds)]
+    #[arg(long, help_heading = PC, value_name = "DURATION", value_parser = span::timeout_s)]
     shutdown_timeout: Option<u32>,
     /// Wait this long for the guest agent to freeze file systems for a snapshot or backup, up to
     /// 5m. Default: 90s.
-    #[arg(long, help_heading = PC, value_name = "DURATION", value_parser = seconds)]
+    #[arg(long, help_heading = PC, value_name = "DURATION", value_parser = span::timeout_s)]
     freeze_timeout: Option<u32>,
     /// Apply --on-crash when a running guest agent stops answering for this long: 30s to 1h, or off.
     /// Default: off.
@@ -79,19 +81,16 @@ pub struct PcArgs {
     agent_timeout: Option<u32>,
 }
 
-fn seconds_or_off(text: &str) -> Result<u32, String> {
+fn seconds_or_off(text: &str) -> Result<u32, ValueError> {
     match text {
         "off" | "0" => Ok(0),
-        _ => seconds(text).map_err(|_| "expected a duration from 30s to 1h, or off".into()),
+        _ => span::timeout_s(text)
+            .map_err(|_| ValueError::Expected("a duration from 30s to 1h, or off")),
     }
 }
 
-fn seconds(text: &str) -> Result<u32, String> {
-    u32::try_from(crate::span::patience_s(text)?).map_err(|error| error.to_string())
-}
-
 /// Keeps a clone or a restored VM on the hardware of its original. A spec recorded without a revision has revision 1.
-pub(super) fn keep_revision(spec: &mut VmSpec) {
+pub(crate) fn keep_revision(spec: &mut VmSpec) {
     if let Some(Boot::Disk(pc)) = &mut spec.boot {
         pc.hardware_revision.get_or_insert(1);
     }
@@ -206,20 +205,21 @@ impl Disk {
     }
 }
 
-pub(super) fn bus(word: &str) -> Result<Bus, String> {
-    Bus::of_word(word).ok_or_else(|| "the bus must be virtio, scsi or sata".into())
+pub(super) fn bus(word: &str) -> Result<Bus, ValueError> {
+    Bus::of_word(word).ok_or(ValueError::Property("bus", "virtio, scsi or sata"))
 }
 
-pub(super) fn boolean(word: &str) -> Result<bool, String> {
-    word.parse().map_err(|_| "expected true or false".into())
+pub(super) fn boolean(word: &str) -> Result<bool, ValueError> {
+    word.parse()
+        .map_err(|_| ValueError::Expected("true or false"))
 }
 
 /// Whether a link state means "disconnected".
-pub(super) fn is_link_down(word: &str) -> Result<bool, String> {
+pub(super) fn is_link_down(word: &str) -> Result<bool, ValueError> {
     match word {
         "up" => Ok(false),
         "down" => Ok(true),
-        _ => Err("the link must be up or down".into()),
+        _ => Err(ValueError::Property("link", "up or down")),
     }
 }
 
@@ -264,7 +264,7 @@ pub(super) async fn require_agent_timeout(
     Ok(())
 }
 
-pub(super) fn disk(text: &str) -> Result<Disk, String> {
+pub(super) fn disk(text: &str) -> Result<Disk, ValueError> {
     let (mut text, mut chosen_bus, mut serial, mut read_only) = (text, None, None, None);
     // Options are taken from the end, because an image's path may contain commas.
     while let Some((rest, option)) = text.rsplit_once(',') {
@@ -279,7 +279,7 @@ pub(super) fn disk(text: &str) -> Result<Disk, String> {
     let mut parts = text.splitn(3, ':');
     let volume = parts.next().filter(|volume| !volume.is_empty());
     let volume = volume
-        .ok_or("expected VOLUME:SIZE, for example vol-a:40GiB")?
+        .ok_or(ValueError::Expected("VOLUME:SIZE, for example vol-a:40GiB"))?
         .to_owned();
     // A new one gets the name of its file from the cluster.
     let mut spec = DiskSpec {
@@ -292,9 +292,9 @@ pub(super) fn disk(text: &str) -> Result<Disk, String> {
         // A device has a size of its own; the cluster says where the volume is none.
         (None, _) => {}
         (Some("existing"), None) => {
-            return Err(
-                "expected VOLUME:existing:FILE; see: clusterctl volume files VOLUME".into(),
-            );
+            return Err(ValueError::Expected(
+                "VOLUME:existing:FILE; see: clusterctl volume files VOLUME",
+            ));
         }
         (Some("existing"), Some(file)) => (spec.existing, spec.path) = (true, file.to_owned()),
         (Some(size), image) => {
@@ -327,7 +327,7 @@ impl Nic {
     }
 }
 
-pub(super) fn nic(text: &str) -> Result<Nic, String> {
+pub(super) fn nic(text: &str) -> Result<Nic, ValueError> {
     let mut parts = text.split(',');
     let bridge = parts.next().unwrap_or_default().to_owned();
     let (mut spec, mut model) = (
@@ -346,24 +346,25 @@ pub(super) fn nic(text: &str) -> Result<Nic, String> {
                 spec.vlan = Some(
                     number
                         .parse()
-                        .map_err(|_| "the VLAN must be a number from 1 to 4094")?,
+                        .map_err(|_| ValueError::Property("VLAN", "a number from 1 to 4094"))?,
                 )
             }
             ("mtu", bytes) => {
                 spec.mtu = Some(
                     bytes
                         .parse()
-                        .map_err(|_| "the MTU must be a number of bytes")?,
+                        .map_err(|_| ValueError::Property("MTU", "a number of bytes"))?,
                 )
             }
             ("link", word) => spec.link_down = Some(is_link_down(word)?),
             ("model", word) => {
-                model = Some(NicModel::of_word(word).ok_or("the model must be virtio or e1000e")?)
+                model = Some(
+                    NicModel::of_word(word)
+                        .ok_or(ValueError::Property("model", "virtio or e1000e"))?,
+                )
             }
             (other, _) => {
-                return Err(format!(
-                    "unknown option `{other}`; expected mac, vlan, mtu, link or model"
-                ));
+                return Err(ValueError::UnknownNicOption(other.into()));
             }
         }
     }

@@ -18,7 +18,7 @@ mod ovf;
 mod proxmox;
 mod report;
 mod settings;
-mod source_vm;
+pub(crate) mod source_vm;
 #[cfg(test)]
 mod tests;
 mod vmx;

@@ -4,8 +4,9 @@ use std::process::ExitCode;
 
 use proto::admin::{VmShutdownRequest, VmState, VmView, VmWishRequest, Wish};
 
-use super::{find, stop, wait_for, watch};
+use super::{find, wait_for, watch};
 use crate::client::{CliError, Connection};
+use crate::compat::shutdown;
 use crate::{Context, operations};
 
 /// Has a machine do that, and waits for it. With `force` a guest that has not shut down in time is switched off.
@@ -20,13 +21,11 @@ pub(super) async fn run(
     if wish == Wish::Shutdown && before.state() == VmState::Stopped {
         return c.tell(&before, format!("✔ {name} is stopped"));
     }
-    if wish == Wish::Shutdown && operations::are_available(&mut connection).await? {
-        return shut_down_on_server(c, &mut connection, name, force).await;
-    }
-    if force && c.no_wait {
-        return Err(CliError::local(
-            "--force with --no-wait needs format level 3; see: clusterctl cluster upgrade status",
-        ));
+    if wish == Wish::Shutdown {
+        if operations::are_available(&mut connection).await? {
+            return shut_down_on_server(c, &mut connection, name, force).await;
+        }
+        shutdown::check_options(c, force)?;
     }
     let request = VmWishRequest {
         change: c.change(),
@@ -47,13 +46,7 @@ pub(super) async fn run(
         ),
         Wish::Resume | Wish::Unknown => (carried_out(c, &mut connection, name).await?, "runs"),
         Wish::Reset => (carried_out(c, &mut connection, name).await?, "was reset"),
-        Wish::Shutdown => match shut_down(c, &mut connection, &before, wish).await {
-            Err(CliError::Refused { code, .. }) if force && code == "E-TIMEOUT" => {
-                let off = stop::power_off(c, &mut connection, name);
-                (off.await?, "did not shut down, and was powered off")
-            }
-            down => (down?, "has shut down"),
-        },
+        Wish::Shutdown => shutdown::wait(c, &mut connection, name, &before, force).await?,
         Wish::Reboot => {
             shut_down(c, &mut connection, &before, wish).await?;
             (
@@ -97,7 +90,7 @@ async fn shut_down_on_server(
 }
 
 /// Waits until the guest that ran `before` is gone.
-async fn shut_down(
+pub(crate) async fn shut_down(
     c: &Context,
     connection: &mut Connection,
     before: &VmView,

@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use proto::admin::{OperationView, VmRestoreRequest, VmSpec};
+use proto::admin::{OperationView, VmRestoreRequest};
 use vm_backup::{BackupError, DiskBackup, Manifest, Repository};
 
-use super::{clone, create, find};
+use super::clone;
 use crate::client::{CliError, Connection};
-use crate::upload::{self, DiskSource, Local};
+use crate::compat::restore::restore_in_steps;
+use crate::upload::{DiskSource, Local};
 use crate::{Context, backup_directory, operations};
 
 /// `vm restore`.
@@ -26,13 +27,13 @@ pub struct RestoreArgs {
     from_volume: Option<String>,
     /// The VM's name. Under a new name, it gets a new UUID and MAC addresses. Default: the name in the backup.
     #[arg(long, value_name = "NAME")]
-    name: Option<String>,
+    pub(crate) name: Option<String>,
     /// The volume for all disks. Default: the volumes named in the backup.
     #[arg(long, value_name = "VOLUME")]
-    volume: Option<String>,
+    pub(crate) volume: Option<String>,
     /// Do not start the VM.
     #[arg(long)]
-    no_start: bool,
+    pub(crate) no_start: bool,
 }
 
 /// Restores the backup, and waits until the VM is running.
@@ -135,34 +136,4 @@ async fn open_disk(
         ),
         Err(error) => Err(error.into()),
     }
-}
-
-/// Below format level 3, this process uploads the disks and then creates the VM.
-async fn restore_in_steps(
-    c: &Context,
-    connection: &mut Connection,
-    args: RestoreArgs,
-    manifest: Manifest,
-    disks: Vec<DiskSource>,
-) -> Result<ExitCode, CliError> {
-    let name = args.name.unwrap_or_else(|| manifest.vm.clone());
-    super::require_name(&name, "give one with --name")?;
-    let mut spec: VmSpec = serde_json::from_value(manifest.spec)?;
-    if name != manifest.vm {
-        create::for_another(&mut spec);
-    }
-    if find(connection, &name).await.is_ok() {
-        return Err(CliError::Local(format!(
-            "a VM named {name} exists; choose another name with --name"
-        )));
-    }
-    let volumes = spec
-        .disks
-        .iter()
-        .map(|it| args.volume.as_ref().unwrap_or(&it.volume).clone());
-    let sources = disks.into_iter().zip(volumes).map(Ok);
-    let disks = upload::sources(c, connection, &name, sources).await?;
-    clone::take_disks(&mut spec, &disks);
-    super::devices::keep_revision(&mut spec);
-    clone::make(c, connection, (&name, spec, !args.no_start), &disks).await
 }

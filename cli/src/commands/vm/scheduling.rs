@@ -3,6 +3,7 @@
 use proto::admin::{SchedulingPolicy, VmSpec};
 
 use crate::span;
+use crate::value_error::ValueError;
 
 #[derive(Debug, Default, PartialEq, clap::Args)]
 #[command(next_help_heading = "Scheduling")]
@@ -34,7 +35,7 @@ pub(super) struct SchedulingArgs {
     ready_timeout: Option<u32>,
 }
 
-fn delay_s(text: &str) -> Result<u32, String> {
+fn delay_s(text: &str) -> Result<u32, ValueError> {
     match text {
         "0" | "0s" => Ok(0),
         _ => span::timeout_s(text),

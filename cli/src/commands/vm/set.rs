@@ -11,6 +11,7 @@ use super::sizes::parse_mib;
 use super::{changes, find, is_understood, power};
 use crate::Context;
 use crate::client::{CliError, Connection};
+use crate::value_error::ValueError;
 
 /// `vm set`.
 #[derive(Debug, clap::Args)]
@@ -114,12 +115,12 @@ pub struct SetArgs {
 /// Parses `DEVICE=VALUE`.
 fn device_value<T>(
     text: &str,
-    example: &str,
-    parse: fn(&str) -> Result<T, String>,
-) -> Result<(String, T), String> {
+    example: &'static str,
+    parse: fn(&str) -> Result<T, ValueError>,
+) -> Result<(String, T), ValueError> {
     let (device, value) = text
         .split_once('=')
-        .ok_or_else(|| format!("expected a device's number and a value, such as {example}"))?;
+        .ok_or(ValueError::DeviceValue { example })?;
     Ok((device.to_owned(), parse(value)?))
 }
 

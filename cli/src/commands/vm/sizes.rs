@@ -2,6 +2,8 @@
 
 use user_text::quantity;
 
+use crate::value_error::ValueError;
+
 /// Parses a size in bytes.
 ///
 /// # Errors
@@ -11,8 +13,8 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
 }
 
 /// Parses the size of a disk, rounded up to whole sectors.
-pub(super) fn parse_disk_bytes(text: &str) -> Result<u64, String> {
-    quantity::disk_bytes(text).map_err(|error| error.to_string())
+pub(super) fn parse_disk_bytes(text: &str) -> Result<u64, ValueError> {
+    Ok(quantity::disk_bytes(text)?)
 }
 
 /// Parses a size, rounded up to whole MiB. A plain number is MiB.
@@ -24,6 +26,6 @@ pub fn parse_mib(text: &str) -> Result<u64, String> {
 }
 
 /// [`parse_mib`] for a 32-bit field.
-pub(super) fn parse_mib_u32(text: &str) -> Result<u32, String> {
-    u32::try_from(parse_mib(text)?).map_err(|_| format!("`{text}` is too large"))
+pub(super) fn parse_mib_u32(text: &str) -> Result<u32, ValueError> {
+    u32::try_from(quantity::mib(text)?).map_err(|_| ValueError::TooLarge(text.into()))
 }

@@ -242,7 +242,7 @@ pub async fn take(
 }
 
 /// Takes a snapshot that the cluster may delete if this process dies before it has.
-pub(super) async fn take_temporary(
+pub(crate) async fn take_temporary(
     c: &Context,
     connection: &mut Connection,
     vm: &str,

@@ -52,7 +52,7 @@ pub(super) async fn run(c: &Context, name: &str, force: bool) -> Result<ExitCode
 }
 
 /// Powers a VM off without asking the guest, and waits until it has stopped.
-pub(super) async fn power_off(
+pub(crate) async fn power_off(
     c: &Context,
     connection: &mut Connection,
     name: &str,

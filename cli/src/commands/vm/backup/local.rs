@@ -4,8 +4,8 @@ use std::path::Path;
 
 use proto::admin::operation_report_request::Report;
 use proto::admin::{
-    BackedUpDisk, BackupFinished, ClientTransfer, OperationView, SnapshotAction,
-    VmBackupCreateRequest, VmBackupRequest, VmView,
+    BackedUpDisk, BackupFinished, ClientTransfer, OperationView, VmBackupCreateRequest,
+    VmBackupRequest, VmView,
 };
 use vm_backup::{DiskBackup, DiskPlan, Layer, Manifest, Repository};
 
@@ -13,8 +13,9 @@ use super::BackupArgs;
 use super::download::Download;
 use crate::backup_directory::{self, Lock};
 use crate::client::{CliError, Connection};
-use crate::commands::vm::{find, snapshot};
-use crate::{Context, operations, output, span};
+use crate::commands::vm::find;
+use crate::compat::backup::back_up_in_steps;
+use crate::{Context, operations, output};
 
 pub(super) async fn back_up(
     c: &Context,
@@ -92,75 +93,18 @@ pub(super) async fn back_up(
     result
 }
 
-/// Below format level 3, this process takes and deletes the snapshots itself.
-async fn back_up_in_steps(
-    c: &Context,
-    connection: &mut Connection,
-    (repository, full): (&Repository, bool),
-    vm: &VmView,
-) -> Result<Manifest, CliError> {
-    let now_ms = span::now_ms();
-    let digits: String = output::utc(now_ms).matches(char::is_numeric).collect();
-    let stamp = format!("{digits}{:03}", now_ms % 1_000);
-    let trackers = vm.snapshots.iter().filter(|it| it.changes_only && it.taken);
-    let transfer = ClientTransfer {
-        vm_id: vm.name.clone(),
-        snapshot: format!("backup-{stamp}"),
-        tracker: format!("changes-{stamp}"),
-        earlier_trackers: trackers.map(|tracker| tracker.name.clone()).collect(),
-        ..ClientTransfer::default()
-    };
-    let job = Job {
-        repository,
-        name: &format!("{}-{stamp}", vm.name),
-        full,
-        transfer: &transfer,
-        operation: None,
-    };
-    let write = async {
-        // The tracker comes first, so that the next backup misses no write.
-        snapshot::take(c, connection, &vm.name, &transfer.tracker, true).await?;
-        snapshot::take_temporary(c, connection, &vm.name, &transfer.snapshot).await?;
-        job.write(connection).await
-    };
-    let result = tokio::select! {
-        biased;
-        result = write => result,
-        signal = output::told_to_end() => {
-            signal.and(Err(CliError::Interrupted("cancelled the backup".into())))
-        }
-    };
-    let useless = match &result {
-        Ok((_, replaces)) => replaces.as_ref(),
-        Err(_) => {
-            let _ = repository.clean_up(job.name).await;
-            Some(&transfer.tracker)
-        }
-    };
-    let existing = find(connection, &vm.name)
-        .await
-        .map(|vm| vm.snapshots)
-        .unwrap_or_default();
-    for name in useless.into_iter().chain([&transfer.snapshot]) {
-        if existing.iter().any(|snapshot| snapshot.name == *name) {
-            snapshot::ask(c, connection, &vm.name, SnapshotAction::Delete, name).await?;
-        }
-    }
-    result.map(|(manifest, _)| manifest)
-}
-
 /// A backup whose snapshots exist.
-struct Job<'a> {
-    repository: &'a Repository,
-    name: &'a str,
-    full: bool,
-    transfer: &'a ClientTransfer,
-    operation: Option<&'a OperationView>,
+pub(crate) struct Job<'a> {
+    pub repository: &'a Repository,
+    pub name: &'a str,
+    pub full: bool,
+    pub transfer: &'a ClientTransfer,
+    pub operation: Option<&'a OperationView>,
 }
 
 impl Job<'_> {
     /// Returns the manifest, and the change tracker that the backup replaces.
-    async fn write(
+    pub(crate) async fn write(
         &self,
         connection: &mut Connection,
     ) -> Result<(Manifest, Option<String>), CliError> {

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use super::hyperv;
 use super::source_vm::Os;
+use crate::value_error::ValueError;
 
 /// `vm import`.
 #[derive(Debug, clap::Args)]
@@ -84,10 +85,10 @@ To write app.json, run this in PowerShell on the Hyper-V host:
     )
 }
 
-fn pair(text: &str, expected: &str) -> Result<(String, String), String> {
+fn pair(text: &str, expected: &'static str) -> Result<(String, String), ValueError> {
     let pair = text
         .split_once('=')
         .filter(|(old, new)| !old.is_empty() && !new.is_empty());
-    let (old, new) = pair.ok_or_else(|| format!("expected {expected}"))?;
+    let (old, new) = pair.ok_or(ValueError::Expected(expected))?;
     Ok((old.to_owned(), new.to_owned()))
 }

@@ -11,6 +11,7 @@ use super::source_vm::{Disk, Nic, SourceVm};
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::vm::{devices, find, list};
+use crate::compat::import::drop_level_3_settings;
 use crate::operations;
 
 /// The names of the cluster's networks; none if the cluster is too old to have any, or the caller may not list them.
@@ -86,45 +87,6 @@ pub(super) async fn validate(
             error => error,
         }),
     }
-}
-
-/// Removes what a cluster below format level 3 cannot record. A disconnected NIC must not come up, so it is refused.
-fn drop_level_3_settings(vm: &mut SourceVm) -> Result<(), CliError> {
-    if vm.nics.iter().any(|nic| nic.link_down) {
-        return Err(CliError::Local(
-            "the VM has a disconnected NIC, which needs format level 3; remove the NIC from the definition, or see: clusterctl explain E-LEVEL".into(),
-        ));
-    }
-    let mut lost = Vec::new();
-    lost.extend(vm.uuid.take().map(|_| "the UUID".to_owned()));
-    lost.extend(
-        vm.smbios_serial
-            .take()
-            .map(|_| "the SMBIOS serial number".to_owned()),
-    );
-    for disk in &mut vm.disks {
-        lost.extend(
-            disk.serial
-                .take()
-                .map(|_| format!("the serial number of disk {}", disk.id)),
-        );
-        lost.extend(
-            std::mem::take(&mut disk.read_only)
-                .then(|| format!("the read-only flag of disk {}", disk.id)),
-        );
-    }
-    for nic in &mut vm.nics {
-        lost.extend(
-            nic.mtu
-                .take()
-                .map(|_| format!("the MTU of the interface on {}", nic.bridge)),
-        );
-    }
-    vm.dropped.extend(
-        lost.iter()
-            .map(|what| format!("{what}, which needs format level 3")),
-    );
-    Ok(())
 }
 
 /// The VM's specification, with blank disks in place of the imported ones.

@@ -32,7 +32,7 @@ impl Disk {
         self.id == name || self.location == name
     }
 
-    pub fn problem(&self, problem: impl Into<String>) -> ImportError {
+    pub(super) fn problem(&self, problem: impl Into<String>) -> ImportError {
         ImportError::Disk {
             disk: self.id.clone(),
             problem: problem.into(),

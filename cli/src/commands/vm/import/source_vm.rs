@@ -22,7 +22,7 @@ const LINUX: &str = "linux l24 l26 alma alpine centos coreos debian fedora gento
 
 /// A VM as Baton will create it. Its JSON form is the output of a dry run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(super) struct SourceVm {
+pub(crate) struct SourceVm {
     pub name: String,
     pub vcpus: u32,
     pub memory_mib: u64,
@@ -62,7 +62,7 @@ pub(super) struct SourceVm {
 /// The profile that is nearest to its guest OS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Os {
+pub(crate) enum Os {
     Linux,
     #[serde(rename = "windows-11")]
     #[value(name = "windows-11")]
@@ -92,7 +92,7 @@ impl From<Os> for proto::admin::Os {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(super) struct Disk {
+pub(crate) struct Disk {
     /// Its name in the source, such as `scsi0` or `vda`.
     pub id: String,
     pub content: Content,
@@ -119,7 +119,7 @@ pub(super) struct Disk {
 /// What a disk is filled from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Content {
+pub(crate) enum Content {
     /// A file of this host.
     File(PathBuf),
     /// A file of the package that the definition came in.
@@ -137,7 +137,7 @@ impl Default for Content {
 
 /// What a package says about a disk's file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Packed {
+pub(crate) struct Packed {
     pub name: String,
     /// The size of the file, if it is stated.
     pub file_bytes: Option<u64>,
@@ -151,7 +151,7 @@ pub(super) struct Packed {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(super) struct Nic {
+pub(crate) struct Nic {
     /// Empty if the source does not connect it to a network.
     pub bridge: String,
     pub mac: Option<String>,
@@ -167,7 +167,7 @@ pub(super) struct Nic {
 
 impl SourceVm {
     /// Sets the guest OS from any system's spelling: `win11`, `win/2k22`, `windows2019srv_64Guest`, `Debian_64`.
-    pub fn set_os(&mut self, system: &str) -> Result<(), ImportError> {
+    pub(super) fn set_os(&mut self, system: &str) -> Result<(), ImportError> {
         let name = system.to_ascii_lowercase();
         let mut words = name.split(|c: char| !c.is_ascii_alphanumeric());
         let others = ["arm", "aarch64", "ppc", "s390"];
@@ -223,7 +223,7 @@ impl SourceVm {
     }
 
     /// Adds a disk that was on such a controller. A guest without virtio may lack the driver, so it gets SATA.
-    pub fn add_disk(&mut self, mut disk: Disk, controller: &str) -> Result<(), ImportError> {
+    pub(super) fn add_disk(&mut self, mut disk: Disk, controller: &str) -> Result<(), ImportError> {
         if self.disks.len() == DEVICES_MAX {
             return Err(ImportError::TooMany {
                 what: "disks",
@@ -270,7 +270,7 @@ impl SourceVm {
     }
 
     /// Adds a NIC that was such a card. A guest without virtio may lack the driver, so it gets an e1000e.
-    pub fn add_nic(&mut self, mut nic: Nic, card: &str) -> Result<(), ImportError> {
+    pub(super) fn add_nic(&mut self, mut nic: Nic, card: &str) -> Result<(), ImportError> {
         if self.nics.len() == DEVICES_MAX {
             return Err(ImportError::TooMany {
                 what: "NICs",
@@ -313,7 +313,7 @@ impl SourceVm {
     }
 
     /// Drops a NIC that is in several VLANs. Without them it would be in a network where it never was.
-    pub fn drop_trunk(&mut self, nic: &Setting) {
+    pub(super) fn drop_trunk(&mut self, nic: &Setting) {
         let nic_summary = nic.summary().unwrap_or_default();
         self.dropped.push(format!(
             "a trunk or private VLAN interface; add one interface for each VLAN: {nic_summary}"
@@ -330,7 +330,7 @@ impl SourceVm {
     }
 
     /// Reports the settings that the importer has not read.
-    pub fn account_for(mut self, definition: &Setting) -> SourceVm {
+    pub(super) fn account_for(mut self, definition: &Setting) -> SourceVm {
         let remainder = definition.remainder();
         self.dropped.extend(remainder.dropped);
         self.ignored.extend(remainder.ignored);

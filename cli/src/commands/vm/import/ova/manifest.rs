@@ -55,7 +55,7 @@ impl Manifest {
         while let length @ 1.. = content.read(&mut piece)? {
             sum.update(&piece[..length]);
         }
-        match hex(sum.finish()) == *expected {
+        match hex::encode(sum.finish()) == *expected {
             true => Ok(()),
             false => Err(io::Error::other(
                 "the checksum does not match the manifest: the file was damaged or changed; copy it again",
@@ -69,12 +69,4 @@ fn key(name: &str) -> String {
     percent_decode_str(name.trim_start_matches("./"))
         .decode_utf8_lossy()
         .into_owned()
-}
-
-/// A checksum as a manifest has it.
-pub(super) fn hex(sum: digest::Digest) -> String {
-    sum.as_ref()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
 }

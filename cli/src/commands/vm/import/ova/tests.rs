@@ -4,7 +4,6 @@ use std::process::Command;
 
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 
-use super::manifest::hex;
 use super::*;
 
 const OVF: &str = include_str!("../ovf/virtualbox.ovf");
@@ -69,8 +68,8 @@ fn refused(outcome: Result<Vec<u8>, String>, words: &str) {
 fn description_and_disks_are_compared_with_the_manifest() {
     let manifest = format!(
         "SHA1 (box.ovf) = {}\r\nSHA256(box.vmdk)= {}\n",
-        hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, OVF.as_bytes())),
-        hex(digest(&SHA256, DISK))
+        hex::encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, OVF.as_bytes())),
+        hex::encode(digest(&SHA256, DISK))
     );
     assert_eq!(check(OVF, &manifest, DISK).unwrap(), DISK);
     refused(
@@ -182,7 +181,7 @@ fn chunks_are_verified_and_joined() {
     let ovf = OVF.replace("<File ", "<File ovf:chunkSize='9' ovf:size='17' ");
     let manifest = format!(
         "SHA256(box.vmdk.000000001)= {}",
-        hex(digest(&SHA256, &DISK[9..]))
+        hex::encode(digest(&SHA256, &DISK[9..]))
     );
     let with_last = |name, chunk| {
         disk_in(&archive(&[

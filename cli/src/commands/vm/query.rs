@@ -1,0 +1,134 @@
+//! Looks up VMs, and waits for changes of their state.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use proto::admin::{VmListRequest, VmState, VmView};
+
+use crate::Context;
+use crate::client::{CliError, Connection};
+use crate::output::{self, Format};
+
+pub(super) const LOOK: Duration = Duration::from_millis(50);
+
+pub(super) async fn list(connection: &mut Connection, name: &str) -> Result<Vec<VmView>, CliError> {
+    proto::pages::all(async |page| {
+        let name = name.to_owned();
+        let request = VmListRequest { name, page };
+        let reply = connection.api.vm_list(request).await?.into_inner();
+        Ok((reply.vms, reply.next_page))
+    })
+    .await
+}
+
+/// The machine of that name.
+///
+/// # Errors
+/// When there is none.
+pub async fn find(connection: &mut Connection, name: &str) -> Result<VmView, CliError> {
+    // In a list request, an empty name selects every VM.
+    if name.is_empty() {
+        return Err(CliError::Refused {
+            code: "E-NOTFOUND".into(),
+            message: "the VM name is empty; list the VMs: clusterctl vm list".into(),
+        });
+    }
+    list(connection, name)
+        .await?
+        .pop()
+        .ok_or_else(|| CliError::Refused {
+            code: "E-NOTFOUND".into(),
+            message: format!("there is no VM {name}; try: clusterctl vm list"),
+        })
+}
+
+/// Waits until the machine is in that state and prints it.
+pub(super) async fn settle(
+    c: &Context,
+    connection: &mut Connection,
+    name: &str,
+    state: VmState,
+) -> Result<ExitCode, CliError> {
+    let vm = if c.no_wait {
+        find(connection, name).await?
+    } else {
+        wait_for(connection, name, state, c.timeout).await?
+    };
+    match c.output {
+        Format::Json => output::json(&vm)?,
+        Format::Table if c.no_wait => output::text(format!(
+            "{name} is {}, and should be {state}; see: clusterctl vm show {name}",
+            vm.state()
+        ))?,
+        Format::Table if state == VmState::Running => {
+            output::text(format!(
+                "✔ {name} runs on {} with fencing token t{}",
+                vm.node, vm.token
+            ))?;
+        }
+        Format::Table => output::text(format!("✔ {name} is {state}"))?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Waits until a machine is in a state; a machine that is held will not get there.
+///
+/// # Errors
+/// When it is held, or the time is over.
+pub async fn wait_for(
+    connection: &mut Connection,
+    name: &str,
+    state: VmState,
+    timeout: Duration,
+) -> Result<VmView, CliError> {
+    let is_stuck = |vm: &VmView| {
+        state == VmState::Running && (!vm.held.is_empty() || vm.state() == VmState::Paused)
+    };
+    let vm = watch(connection, name, timeout, |vm| {
+        vm.state() == state || is_stuck(vm)
+    })
+    .await?;
+    let (code, message) = match vm.state() {
+        now if now == state => return Ok(vm),
+        VmState::Paused if is_stuck(&vm) => (
+            "E-PAUSED",
+            format!("{name} is paused; to resume it: clusterctl vm resume {name}"),
+        ),
+        _ if is_stuck(&vm) => ("E-HELD", format!("{name} is held: {}", vm.held)),
+        now => (
+            "E-TIMEOUT",
+            format!(
+                "{name} is {now}, not {state}, after {} s; see: clusterctl why vm/{name}",
+                timeout.as_secs()
+            ),
+        ),
+    };
+    Err(CliError::Refused {
+        code: code.into(),
+        message,
+    })
+}
+
+/// Looks at a machine until that is so or the time is over; answers how it was last.
+pub(super) async fn watch(
+    connection: &mut Connection,
+    name: &str,
+    timeout: Duration,
+    is_so: impl Fn(&VmView) -> bool,
+) -> Result<VmView, CliError> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let vm = match find(connection, name).await {
+            // The node that was asked is gone: another one knows as much.
+            Err(error) if error.is_about_the_connection() && Instant::now() < deadline => {
+                connection.open_again().await?;
+                continue;
+            }
+            found => found?,
+        };
+        if is_so(&vm) || Instant::now() > deadline {
+            return Ok(vm);
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}
