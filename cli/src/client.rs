@@ -21,22 +21,22 @@ use tonic::transport::Channel;
 pub(crate) use credentials::join_token;
 pub use credentials::{Bearer, TOKEN_BYTES_MAX, token, token_file};
 pub use error::{CliError, exit};
-pub use quorum::{Noted, ask as ask_confirmed, unconfirmed_since};
+pub use quorum::{QuorumChannel, ask as ask_confirmed, unconfirmed_since};
 pub(crate) use quorum::{take_warnings, warn};
 
 /// The socket of the node on this host, as its package sets it up.
 pub const LOCAL_SOCKET: &str = "/var/lib/baton/clusterd.sock";
 /// How long a watcher looks for another node when the one that it asked is gone.
-pub const OTHER_NODE_PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often it tries.
-const OTHER_NODE_PAUSE: Duration = Duration::from_millis(200);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 /// The head start of each server over the next one, so that a dead host costs no connect timeout.
 const HEAD_START: Duration = Duration::from_millis(250);
 /// The largest answer read: a list of 100,000 machines fits.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The generated client over a connection that shows the token with every call.
-pub type Api = AdminClient<InterceptedService<Noted, Bearer>>;
+pub type Api = AdminClient<InterceptedService<QuorumChannel, Bearer>>;
 
 /// Where a cluster answers, and what is shown there.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,12 +98,12 @@ pub struct Client {
     /// The generated client; its methods are the API.
     pub api: Api,
     /// The API for operations, VM backups and schedules.
-    pub operations: OperationsClient<InterceptedService<Noted, Bearer>>,
+    pub operations: OperationsClient<InterceptedService<QuorumChannel, Bearer>>,
     /// Every server that may be asked, and the token.
     /// Pairing, and moves between clusters.
-    pub remotes: RemotesClient<InterceptedService<Noted, Bearer>>,
+    pub remotes: RemotesClient<InterceptedService<QuorumChannel, Bearer>>,
     /// Sign-in links for the web console.
-    pub sessions: SessionsClient<InterceptedService<Noted, Bearer>>,
+    pub sessions: SessionsClient<InterceptedService<QuorumChannel, Bearer>>,
     endpoint: Endpoint,
 }
 
@@ -118,12 +118,21 @@ impl Client {
         let servers = Server::parse_all(&endpoint.servers)?;
         let several = servers.len() > 1;
         let client = |channel: Channel| Client {
-            operations: OperationsClient::with_interceptor(Noted(channel.clone()), bearer.clone())
-                .max_decoding_message_size(MESSAGE_BYTES_MAX),
-            remotes: RemotesClient::with_interceptor(Noted(channel.clone()), bearer.clone())
-                .max_decoding_message_size(MESSAGE_BYTES_MAX),
-            sessions: SessionsClient::with_interceptor(Noted(channel.clone()), bearer.clone()),
-            api: AdminClient::with_interceptor(Noted(channel), bearer.clone())
+            operations: OperationsClient::with_interceptor(
+                QuorumChannel(channel.clone()),
+                bearer.clone(),
+            )
+            .max_decoding_message_size(MESSAGE_BYTES_MAX),
+            remotes: RemotesClient::with_interceptor(
+                QuorumChannel(channel.clone()),
+                bearer.clone(),
+            )
+            .max_decoding_message_size(MESSAGE_BYTES_MAX),
+            sessions: SessionsClient::with_interceptor(
+                QuorumChannel(channel.clone()),
+                bearer.clone(),
+            ),
+            api: AdminClient::with_interceptor(QuorumChannel(channel), bearer.clone())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
             endpoint: endpoint.clone(),
         };
@@ -152,9 +161,7 @@ impl Client {
             return Ok(client(channel));
         }
         // A wrong certificate or a missing token says more than a host that is down.
-        let first_error = errors
-            .into_iter()
-            .min_by_key(CliError::is_about_the_connection);
+        let first_error = errors.into_iter().min_by_key(CliError::is_connection_error);
         Err(match first_error {
             Some(CliError::Connect { cause, .. }) if several => CliError::Connect {
                 server: endpoint.servers.clone(),
@@ -171,7 +178,7 @@ impl Client {
     /// # Errors
     /// Nothing answers in that time, or what answers is not the cluster.
     pub async fn open_again(&mut self) -> Result<(), CliError> {
-        let deadline = tokio::time::Instant::now() + OTHER_NODE_PATIENCE;
+        let deadline = tokio::time::Instant::now() + RECONNECT_TIMEOUT;
         loop {
             match Client::open(&self.endpoint).await {
                 Ok(client) => {
@@ -179,12 +186,11 @@ impl Client {
                     return Ok(());
                 }
                 Err(error)
-                    if !error.is_about_the_connection()
-                        || tokio::time::Instant::now() > deadline =>
+                    if !error.is_connection_error() || tokio::time::Instant::now() > deadline =>
                 {
                     return Err(error);
                 }
-                Err(_) => tokio::time::sleep(OTHER_NODE_PAUSE).await,
+                Err(_) => tokio::time::sleep(RECONNECT_INTERVAL).await,
             }
         }
     }
@@ -216,7 +222,7 @@ async fn is_ready(channel: Channel, bearer: Bearer) -> bool {
         Ok(reply) => !reply.metadata().contains_key(proto::confirm::HEARD),
         Err(status) => {
             status.code() != tonic::Code::Unavailable
-                && !CliError::from(status).is_about_the_connection()
+                && !CliError::from(status).is_connection_error()
         }
     }
 }
@@ -249,6 +255,12 @@ pub fn change(request_id: Option<String>, reason: &str) -> Change {
         actor: user,
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::QuorumChannel as Noted;
+#[doc(hidden)]
+pub use crate::compat::OTHER_NODE_PATIENCE;
 
 #[cfg(test)]
 mod tests;

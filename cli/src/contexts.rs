@@ -192,7 +192,7 @@ fn parse(path: &Path, text: &str) -> Result<Contexts, CliError> {
 
 /// What was given on the command line or in the environment, each `None` when it was not.
 #[derive(Clone, Debug, Default)]
-pub struct Given {
+pub struct ConnectionOptions {
     /// `--server`, else `CLUSTERCTL_SERVER`.
     pub server: Option<String>,
     /// `--token` or `--token-file`, else `CLUSTERCTL_TOKEN`.
@@ -201,7 +201,7 @@ pub struct Given {
     pub context: Option<String>,
 }
 
-impl Given {
+impl ConnectionOptions {
     /// Where to connect and what to show: what is given wins over the context that is named, that over the
     /// current one, that over this host's own socket. A given network server gets the context's token. That is safe
     /// for a server of another cluster: the token is sent only after TLS has verified the cluster's root certificate.
@@ -259,6 +259,10 @@ impl Given {
         }
     }
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::ConnectionOptions as Given;
 
 #[cfg(test)]
 mod tests;

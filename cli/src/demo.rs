@@ -29,16 +29,16 @@ use crate::local::{LocalCluster, Plan};
 use crate::output::{self, Format};
 use guests::{Check, Witness};
 use image::Image;
-use report::{Detour, Drain, Failover, Migration, Report, Tenure};
+use report::{Drain, Failover, Migration, Ownership, Redirect, Report};
 
 /// How long any one step may take.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// How often a waiting step looks again.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The machine that is moved first.
 const FIRST: &str = "web-1";
 /// The demo's machines: name, memory MiB, working set MiB, dirty rate MiB/s.
-const MACHINES: [(&str, u64, u32, u32); 2] = [(FIRST, 256, 64, 20), ("db-1", 512, 128, 40)];
+const VMS: [(&str, u64, u32, u32); 2] = [(FIRST, 256, 64, 20), ("db-1", 512, 128, 40)];
 /// Each machine's disk.
 const DISK_BYTES: u64 = 64 << 20;
 
@@ -102,19 +102,19 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let links = Relay::start(&plan.relay_pairs(3)).await?;
     match host_util::guests::kvm() {
         _ if image.is_some() => {
-            say("Baton: three nodes on this host, one NFS server, and your image on QEMU.")
+            narrate("Baton: three nodes on this host, one NFS server, and your image on QEMU.")
         }
-        Ok(_) => say(
+        Ok(_) => narrate(
             "Baton: three nodes on this host, real KVM guests, one NFS server. Nothing is simulated.",
         ),
-        Err(error) => say(&format!(
+        Err(error) => narrate(&format!(
             "Baton: three nodes on this host, and one NFS server. /dev/kvm cannot be opened ({error}), so the two\ntest guests run in user mode, inside their VMM processes; everything else works as in production.\n  for KVM: load kvm_intel or kvm_amd; add yourself to the group kvm; in a VM, enable nested virtualization"
         )),
     }
-    say(
+    narrate(
         "Every connection uses TLS 1.3. Nodes authenticate with certificates from the cluster's CA, and the demo with an access token.",
     );
-    let mut cluster = LocalCluster::up(plan, 3, |step| say(&format!("  {step}"))).await?;
+    let mut cluster = LocalCluster::up(plan, 3, |step| narrate(&format!("  {step}"))).await?;
     let performance = async {
         match image {
             Some(image) => image.perform(c, &mut cluster).await,
@@ -135,14 +135,14 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         let _ = std::fs::rename(&folder, &kept);
         cluster.plan.folder = folder.clone();
         std::fs::create_dir_all(&folder)?;
-        say(&format!("logs and data: {}", kept.display()));
+        narrate(&format!("logs and data: {}", kept.display()));
     }
     cluster.down()?;
     let report = outcome?;
     if args.json || c.output == Format::Json {
         output::json(&report)?;
     } else {
-        output::text(report.screen())?;
+        output::text(report.summary_text())?;
     }
     Ok(if report.ok {
         ExitCode::SUCCESS
@@ -151,7 +151,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     })
 }
 
-fn say(line: &str) {
+fn narrate(line: &str) {
     eprintln!("{line}");
 }
 
@@ -169,7 +169,7 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
         1,
         "Two VMs, each with a disk on the shared volume. Their guests continuously verify their memory and disks.",
     );
-    for (name, memory, working_set, dirty) in MACHINES {
+    for (name, memory, working_set, dirty) in VMS {
         create(
             &mut connection,
             name,
@@ -180,16 +180,16 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
         )
         .await?;
     }
-    for (name, ..) in MACHINES {
+    for (name, ..) in VMS {
         let view = vm::wait_for(&mut connection, name, VmState::Running, STEP_TIMEOUT).await?;
         guests::wait_for_progress(&mut connection, name, None)
             .await
             .map_err(CliError::local)?;
-        say(&format!(
+        narrate(&format!(
             "  {name} runs on {} with fencing token t{}: only that token may write its disk",
             view.node, view.token
         ));
-        report.tenures.push(Tenure::of(&view, "started"));
+        report.tenures.push(Ownership::of(&view, "started"));
     }
 
     heading(
@@ -198,7 +198,7 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
     );
     let before = vm::find(&mut connection, FIRST).await?;
     let to = other_node(&mut connection, &before.node).await?;
-    migrate(&mut report, &mut connection, &Check::ItsOwn, &to, "").await?;
+    migrate(&mut report, &mut connection, &Check::SelfCheck, &to, "").await?;
 
     heading(
         3,
@@ -218,25 +218,32 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
     migrate(
         &mut report,
         &mut connection,
-        &Check::ItsOwn,
+        &Check::SelfCheck,
         &to,
         OWN_VOLUME,
     )
     .await?;
-    migrate(&mut report, &mut connection, &Check::ItsOwn, &to, "vol-a").await?;
+    migrate(
+        &mut report,
+        &mut connection,
+        &Check::SelfCheck,
+        &to,
+        "vol-a",
+    )
+    .await?;
 
     heading(
         4,
         "Storage path failure. A node loses its link to the NFS server, and redirects its VM's I/O through another node.",
     );
-    detour(&mut report, cluster, links, &mut connection).await?;
+    redirect_storage(&mut report, cluster, links, &mut connection).await?;
 
     heading(
         5,
         "Drain. All VMs are live-migrated off a node, as before a kernel update.",
     );
     let drained = vm::find(&mut connection, "db-1").await?.node;
-    drain(&mut report, &mut connection, &Check::ItsOwn, &drained).await?;
+    drain(&mut report, &mut connection, &Check::SelfCheck, &drained).await?;
 
     heading(
         6,
@@ -269,24 +276,24 @@ async fn redirected(
     loop {
         let request = connection.api.volume_list(VolumeListRequest {});
         let volumes = request.await?.into_inner().volumes;
-        let way = volumes
+        let redirect = volumes
             .into_iter()
             .flat_map(|volume| volume.redirected)
             .next();
-        if way.is_some() == any {
-            return Ok(way);
+        if redirect.is_some() == any {
+            return Ok(redirect);
         }
         if Instant::now() > deadline {
             return Err(CliError::Local(
                 "the storage path did not change in time".into(),
             ));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Cuts the way of web-1's node to the storage server, and heals it.
-async fn detour(
+async fn redirect_storage(
     report: &mut Report,
     cluster: &LocalCluster,
     links: &Relay,
@@ -295,7 +302,7 @@ async fn detour(
     let before = vm::find(connection, FIRST).await?;
     let at = cluster.index_of(&before.node)?;
     let (node, server) = (cluster.nodes[at].address.ip(), cluster.nfs.address.ip());
-    say(&format!(
+    narrate(&format!(
         "  cut the link between {} and the NFS server",
         before.node
     ));
@@ -303,13 +310,13 @@ async fn detour(
     let cut = Instant::now();
     // The node itself would ask its server first.
     let mut other = cluster.connect((at + 1) % cluster.nodes.len()).await?;
-    let way = redirected(&mut other, true).await?.unwrap_or_default();
+    let redirect = redirected(&mut other, true).await?.unwrap_or_default();
     let found_ms = cut.elapsed().as_millis() as u64;
-    say(&format!(
+    narrate(&format!(
         "  after {}, {} redirects its I/O through {}, with the same fencing token",
         output::millis(found_ms),
-        way.node,
-        way.through
+        redirect.node,
+        redirect.through
     ));
     let guest = guests::wait_for_progress(connection, FIRST, None).await;
     links.heal(node, server);
@@ -321,16 +328,16 @@ async fn detour(
     let after = vm::find(connection, FIRST).await?;
     let longest_gap_us = guest.as_ref().map_or(0, |guest| guest.longest_gap_us);
     match &guest {
-        Ok(_) => say(&format!(
+        Ok(_) => narrate(&format!(
             "  the link is restored and stable, so I/O is direct again. web-1 stayed on {}; its longest pause was {}",
             after.node,
             output::micros(longest_gap_us)
         )),
-        Err(problem) => say(&format!("  web-1: {problem}")),
+        Err(problem) => narrate(&format!("  web-1: {problem}")),
     }
-    report.detour = Some(Detour {
-        node: way.node,
-        through: way.through,
+    report.detour = Some(Redirect {
+        node: redirect.node,
+        through: redirect.through,
         found_ms,
         longest_gap_ms: longest_gap_us as f64 / 1e3,
         verified: guest.is_ok() && after.node == before.node,
@@ -338,7 +345,7 @@ async fn detour(
     if after.token != before.token {
         report
             .tenures
-            .push(Tenure::of(&after, "its storage path was cut"));
+            .push(Ownership::of(&after, "its storage path was cut"));
     }
     Ok(())
 }
@@ -365,7 +372,7 @@ async fn migrate(
         .ok_or_else(|| CliError::Local("the migration has no id".into()))?;
     let end = migration::follow(connection, &id, STEP_TIMEOUT).await?;
     let end = with_summary(connection, end).await?;
-    say(&indent(&migration::describe(&end)));
+    narrate(&indent(&migration::describe(&end)));
     record_migration(report, connection, check, &end).await
 }
 
@@ -433,7 +440,7 @@ async fn with_summary(
                 return Ok(view);
             }
             _ if Instant::now() > deadline => return Ok(end),
-            _ => tokio::time::sleep(LOOK).await,
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -449,7 +456,7 @@ async fn record_migration(
     report.migrations.push(Migration::of(end, verified));
     if moved {
         let view = vm::find(connection, &end.vm).await?;
-        report.tenures.push(Tenure::of(
+        report.tenures.push(Ownership::of(
             &view,
             &format!("migrated, entry {}", end.cutover_index),
         ));
@@ -470,7 +477,7 @@ async fn drain(
         ..Default::default()
     };
     let plan = connection.api.node_drain(ask(true)).await?.into_inner();
-    say(&indent(&node::plan_text(&plan)));
+    narrate(&indent(&node::plan_text(&plan)));
     let known = report
         .migrations
         .iter()
@@ -478,7 +485,7 @@ async fn drain(
         .collect::<Vec<_>>();
     connection.api.node_drain(ask(false)).await?;
     let status = node::watch_drain(connection, drained, STEP_TIMEOUT).await?;
-    say(&format!(
+    narrate(&format!(
         "  {drained} is {}: {} migrated in {}, longest downtime {}",
         status.state(),
         output::counted(status.gone, "VM"),
@@ -499,7 +506,7 @@ async fn drain(
             continue;
         }
         let end = with_summary(connection, end).await?;
-        say(&indent(&migration::describe(&end)));
+        narrate(&indent(&migration::describe(&end)));
         record_migration(report, connection, check, &end).await?;
     }
     report.drain = Some(Drain {
@@ -515,7 +522,7 @@ async fn drain(
         failback: false,
     };
     connection.api.node_uncordon(request).await?;
-    say(&format!("  {drained} accepts VMs again"));
+    narrate(&format!("  {drained} accepts VMs again"));
     Ok(())
 }
 
@@ -526,13 +533,13 @@ async fn kill(
     victims: &str,
 ) -> Result<(Instant, u64), CliError> {
     let at = cluster.index_of(node)?;
-    say(&format!("  {node} runs {victims}; killing it now"));
+    narrate(&format!("  {node} runs {victims}; killing it now"));
     let killed = Instant::now();
     cluster.kill_node(at);
     let mut connection = cluster.connect_any().await?;
     let detected = guests::wait_for_loss(&mut connection, node, STEP_TIMEOUT).await?;
     let detected_ms = (detected - killed).as_millis() as u64;
-    say(&format!(
+    narrate(&format!(
         "  after {}, the leader declares {node} lost; had its VMs survived, they would already be paused",
         output::millis(detected_ms)
     ));
@@ -559,7 +566,7 @@ async fn failover(
         let guest = guests::wait_for_progress(&mut connection, name, Some(1)).await;
         let found = guest.as_ref().map_or(0, |guest| guest.found_at_boot);
         let verified = guest.is_ok() && found >= promised;
-        say(&format!(
+        narrate(&format!(
             "  {name} runs on {} with fencing token t{}; it had flushed block {promised} and found {found} on its disk: {}",
             view.node,
             view.token,
@@ -570,11 +577,11 @@ async fn failover(
             }
         ));
         if let Err(problem) = &guest {
-            say(&format!("  {name}: {problem}"));
+            narrate(&format!("  {name}: {problem}"));
         }
         report
             .tenures
-            .push(Tenure::of(&view, "restarted after the loss of its node"));
+            .push(Ownership::of(&view, "restarted after the loss of its node"));
         machines.push(report::Restarted {
             vm: name.clone(),
             to: view.node,

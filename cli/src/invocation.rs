@@ -3,13 +3,13 @@
 use std::process::ExitCode;
 
 use crate::client::{self, CliError, Connection, Endpoint};
-use crate::contexts::{self, Contexts, Given};
+use crate::contexts::{self, ConnectionOptions, Contexts};
 use crate::output::{self, Format};
 
 /// What every command may use: the flags that stand above all of them.
 pub struct Context {
     /// Where to connect and what to show there, as far as it was given.
-    pub given: Given,
+    pub given: ConnectionOptions,
     /// How to print.
     pub output: Format,
     /// `--reason`.
@@ -59,7 +59,7 @@ impl Context {
     ///
     /// # Errors
     /// When stdout is closed.
-    pub fn tell(
+    pub(crate) fn print(
         &self,
         value: &impl serde::Serialize,
         words: impl std::fmt::Display,

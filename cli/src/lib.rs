@@ -68,7 +68,7 @@ use commands::{
     audit, backup, balance, capacity, cluster, context, cpu, dev, events, explain, ha, image,
     lease, migration, network, node, operation, plan, rule, token, ui, vm, volume, why,
 };
-use contexts::Given;
+use contexts::ConnectionOptions;
 pub use invocation::Context;
 use output::Format;
 use proto::token::Secret;
@@ -140,7 +140,7 @@ pub struct Args {
         default_value = "table",
         help_heading = GLOBAL
     )]
-    output: output::Asked,
+    output: output::OutputOption,
     /// Shortcut for --output json.
     #[arg(long, global = true, hide = true)]
     json: bool,
@@ -300,7 +300,7 @@ pub fn main_with_version(version: &'static str) -> ExitCode {
     let mut args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     args.timeout_given = matches.value_source("timeout") == Some(ValueSource::CommandLine);
     if args.json {
-        args.output = output::Asked::Json;
+        args.output = output::OutputOption::Json;
     }
     let output = args.output.take_effect();
     if !args.stale_ok {
@@ -328,7 +328,7 @@ pub fn main_with_version(version: &'static str) -> ExitCode {
         }
     }
     match outcome {
-        Ok(code) => confirmed(output).unwrap_or(code),
+        Ok(code) => report_unconfirmed(output).unwrap_or(code),
         // As `head` wants it: no word, no harm.
         Err(CliError::OutputClosed) => ExitCode::SUCCESS,
         Err(error) => {
@@ -358,7 +358,7 @@ fn usage_error(error: &clap::Error) -> ExitCode {
 }
 
 /// Says so when what was printed is not what most voters know, and ends otherwise than well.
-fn confirmed(output: Format) -> Option<ExitCode> {
+fn report_unconfirmed(output: Format) -> Option<ExitCode> {
     let since_ms = client::unconfirmed_since()?;
     let since = output::utc(since_ms);
     match output {
@@ -382,7 +382,7 @@ fn man(folder: &std::path::Path) -> Result<(), CliError> {
 
 /// What was given of server, token and context. The token's variable is read here: it must be no default that
 /// the help shows, and a flag wins over it.
-fn given(args: &Args) -> Result<Given, CliError> {
+fn connection_options(args: &Args) -> Result<ConnectionOptions, CliError> {
     let token = match (&args.token, &args.token_file) {
         (Some(text), _) => Some(client::token(text.expose())?),
         (None, Some(path)) => Some(client::token_file(path)?),
@@ -392,14 +392,14 @@ fn given(args: &Args) -> Result<Given, CliError> {
         },
     };
     // A variable that is set to nothing says nothing.
-    let said = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-    let (server, context) = (said(&args.server), said(&args.context));
+    let non_empty = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
+    let (server, context) = (non_empty(&args.server), non_empty(&args.context));
     if let (Some(server), Some(context)) = (&server, &context) {
         eprintln!(
             "note: connecting to {server} (--server or CLUSTERCTL_SERVER); only the token of context {context} is used"
         );
     }
-    Ok(Given {
+    Ok(ConnectionOptions {
         server,
         token,
         context,
@@ -410,8 +410,8 @@ async fn run(args: Args, output: Format, version: &str) -> Result<ExitCode, CliE
     let context = Context {
         // A malformed token must not prevent `explain E-TOKEN`.
         given: match args.command {
-            Command::Explain(_) => Given::default(),
-            _ => given(&args)?,
+            Command::Explain(_) => ConnectionOptions::default(),
+            _ => connection_options(&args)?,
         },
         output,
         reason: args.reason,
@@ -528,7 +528,7 @@ mod tests {
         let words = ["clusterctl", "--token", "BT1.hidden", "status"];
         let args = Args::try_parse_from(words).expect("a line");
         assert!(!format!("{args:?}").contains("hidden"));
-        let error = given(&args).expect_err("no token").to_string();
+        let error = connection_options(&args).expect_err("no token").to_string();
         assert!(
             error.contains("E-TOKEN") && !error.contains("hidden"),
             "{error}"

@@ -125,7 +125,7 @@ impl Plan {
     }
 
     /// The address under which others know it.
-    pub fn told_ip(&self, number: u8) -> IpAddr {
+    pub(crate) fn advertised_ip(&self, number: u8) -> IpAddr {
         let relay = self.relay.filter(|_| self.is_relayed(number));
         self.ip_in(relay.unwrap_or(self.subnet), number)
     }
@@ -177,7 +177,7 @@ impl Plan {
     pub fn relay_pairs(&self, nodes: u8) -> Vec<(SocketAddr, SocketAddr)> {
         let pair = |number: u8, port: u16| {
             (
-                SocketAddr::from((self.told_ip(number), port)),
+                SocketAddr::from((self.advertised_ip(number), port)),
                 SocketAddr::from((self.ip(number), port)),
             )
         };
@@ -196,7 +196,7 @@ impl LocalCluster {
         if let Some(volume) = &self.plan.volume {
             return volume.clone();
         }
-        let server = SocketAddr::new(self.plan.told_ip(0), self.nfs.address.port());
+        let server = SocketAddr::new(self.plan.advertised_ip(0), self.nfs.address.port());
         format!("nfs://{server}/baton")
     }
 
@@ -206,7 +206,7 @@ impl LocalCluster {
     }
 
     /// Where the NFS server keeps the certificates that it made for itself.
-    fn nfs_tls_folder(&self) -> PathBuf {
+    fn nfs_tls_directory(&self) -> PathBuf {
         self.nfs.folder.join("tls")
     }
 
@@ -291,9 +291,11 @@ impl LocalCluster {
             .arg(&root)
             .args(["--export", "/baton"]);
         if self.plan.nfs_tls {
-            command.arg("--tls-self-signed").arg(self.nfs_tls_folder());
+            command
+                .arg("--tls-self-signed")
+                .arg(self.nfs_tls_directory());
             if self.plan.relay.is_some() {
-                command.args(["--tls-name", &self.plan.told_ip(0).to_string()]);
+                command.args(["--tls-name", &self.plan.advertised_ip(0).to_string()]);
             }
         }
         self.nfs.pid = spawn(&mut command, &self.nfs.folder.join("log"))?;
@@ -310,7 +312,7 @@ impl LocalCluster {
         fs::create_dir_all(&node.folder)?;
         let ip = node.address.ip();
         let number = u8::try_from(at + 1).map_err(CliError::local)?;
-        let told = plan.told_ip(number);
+        let advertised = plan.advertised_ip(number);
         let at_port = |ip, port| SocketAddr::new(ip, port).to_string();
         let mut command = plan.command_of(&node.name, "clusterd")?;
         // An installed configuration belongs to this host's real node, with its watchdog and fence agents.
@@ -322,7 +324,7 @@ impl LocalCluster {
             .arg(&node.folder)
             .args(["--name", &node.name])
             .args(["--listen", &node.address.to_string()])
-            .args(["--advertise", &at_port(told, API_PORT)])
+            .args(["--advertise", &at_port(advertised, API_PORT)])
             .args(["--metrics-listen", &at_port(ip, METRICS_PORT)])
             .args([
                 "--migration-ports",
@@ -337,7 +339,7 @@ impl LocalCluster {
         match plan.is_relayed(number) {
             true => command
                 .args(["--migration-listen", &ip.to_string()])
-                .args(["--migration-advertise", &told.to_string()]),
+                .args(["--migration-advertise", &advertised.to_string()]),
             // Programs of its own may be older ones, that take one address.
             false if plan.programs.contains_key(&node.name) => {
                 command.args(["--migration-listen", &ip.to_string()])
@@ -402,7 +404,7 @@ impl LocalCluster {
                 return;
             }
             for pid in left {
-                process::end(pid, &self.nodes[at].folder);
+                process::kill(pid, &self.nodes[at].folder);
             }
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -412,8 +414,8 @@ impl LocalCluster {
     pub fn kill_clusterd(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         if node.pid != 0 {
-            let killed = process::end(node.pid, &node.folder);
-            reap(node.pid, patience_after(killed));
+            let killed = process::kill(node.pid, &node.folder);
+            reap(node.pid, reap_timeout(killed));
             node.pid = 0;
         }
     }
@@ -434,9 +436,9 @@ impl LocalCluster {
         }
         let mut killed = false;
         for pid in programs_of(&self.nfs.folder) {
-            killed |= process::end(pid, &self.nfs.folder);
+            killed |= process::kill(pid, &self.nfs.folder);
         }
-        reap(self.nfs.pid, patience_after(killed));
+        reap(self.nfs.pid, reap_timeout(killed));
         let _ = fs::remove_file(self.plan.folder.join("cluster.json"));
     }
 
@@ -475,17 +477,17 @@ impl LocalCluster {
 }
 
 /// How long a process is waited for: one that was not killed may be anybody's.
-fn patience_after(killed: bool) -> Duration {
+fn reap_timeout(killed: bool) -> Duration {
     if killed { STOP_TIMEOUT } else { Duration::ZERO }
 }
 
 /// Connects once somebody answers.
-async fn open_within(patience: Duration, endpoint: &Endpoint) -> Result<Connection, CliError> {
-    let deadline = Instant::now() + patience;
+async fn open_within(timeout: Duration, endpoint: &Endpoint) -> Result<Connection, CliError> {
+    let deadline = Instant::now() + timeout;
     loop {
         match Connection::open(endpoint).await {
             Ok(connection) => return Ok(connection),
-            Err(error) if Instant::now() > deadline || !error.is_about_the_connection() => {
+            Err(error) if Instant::now() > deadline || !error.is_connection_error() => {
                 return Err(error);
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,

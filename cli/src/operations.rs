@@ -68,10 +68,10 @@ pub(crate) async fn conclude(
     operation: OperationView,
 ) -> Result<ExitCode, CliError> {
     if c.no_wait {
-        return c.tell(&operation, started(&operation));
+        return c.print(&operation, started(&operation));
     }
     let ended = wait(connection, operation, timeout(c)).await?;
-    c.tell(&ended, succeeded(&ended))
+    c.print(&ended, succeeded(&ended))
 }
 
 pub(crate) fn succeeded(operation: &OperationView) -> String {
@@ -188,7 +188,7 @@ pub(crate) fn is_transient(error: &CliError) -> bool {
         "E-TIMEOUT",
         "E-NOCLUSTER",
     ];
-    error.is_about_the_connection()
+    error.is_connection_error()
         || matches!(error, CliError::Refused { code, .. } if codes.contains(&code.as_str()))
 }
 
@@ -226,7 +226,7 @@ pub(crate) async fn report(
 }
 
 /// Runs the client's part of an operation, and ends the operation if that fails or is interrupted.
-pub(crate) async fn take_part<T>(
+pub(crate) async fn run_client_part<T>(
     c: &Context,
     connection: &mut Connection,
     operation: &OperationView,
@@ -236,16 +236,12 @@ pub(crate) async fn take_part<T>(
     let result = tokio::select! {
         biased;
         result = part(connection) => result,
-        signal = output::told_to_end() => {
+        signal = output::termination_signal() => {
             signal.and(Err(CliError::Interrupted(format!("cancelled {id}"))))
         }
     };
     // After a lost connection the operation stays open, so that the command can resume it.
-    if let Some(error) = result
-        .as_ref()
-        .err()
-        .filter(|it| !it.is_about_the_connection())
-    {
+    if let Some(error) = result.as_ref().err().filter(|it| !it.is_connection_error()) {
         let _ = tokio::time::timeout(GIVE_UP_TIMEOUT, give_up(c, connection, id, error)).await;
     }
     result

@@ -24,7 +24,7 @@ pub enum Format {
 
 /// `--output`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Asked {
+pub enum OutputOption {
     /// A human-readable table.
     Table,
     /// One JSON value.
@@ -36,13 +36,13 @@ pub enum Asked {
 /// Whether values are written as YAML: to a command they are JSON all the same.
 static YAML: AtomicBool = AtomicBool::new(false);
 
-impl Asked {
+impl OutputOption {
     /// From now on results are printed so.
     pub fn take_effect(self) -> Format {
-        YAML.store(self == Asked::Yaml, Ordering::Relaxed);
+        YAML.store(self == OutputOption::Yaml, Ordering::Relaxed);
         match self {
-            Asked::Table => Format::Table,
-            Asked::Json | Asked::Yaml => Format::Json,
+            OutputOption::Table => Format::Table,
+            OutputOption::Json | OutputOption::Yaml => Format::Json,
         }
     }
 }
@@ -153,7 +153,7 @@ pub fn table_string(header: &[&str], rows: Vec<Vec<String>>) -> String {
 }
 
 /// How far a text is indented that stands below its head.
-const UNDER: usize = 4;
+const BLOCK_INDENT: usize = 4;
 /// What lies between columns.
 const GAP: usize = 2;
 /// A column narrower than that is not folded: it would read worse.
@@ -240,11 +240,11 @@ pub fn hanging(text: &str, indent: usize) -> String {
         }
         // Below it then, rather than broken in the middle of words.
         Some(width) if width >= FOLD_MIN && width < indent + text.chars().count() => {
-            let lines = fold(text, width - UNDER);
+            let lines = fold(text, width - BLOCK_INDENT);
             format!(
                 "\n{0}{1}",
-                " ".repeat(UNDER),
-                lines.join(&format!("\n{}", " ".repeat(UNDER)))
+                " ".repeat(BLOCK_INDENT),
+                lines.join(&format!("\n{}", " ".repeat(BLOCK_INDENT)))
             )
         }
         _ => text.to_owned(),
@@ -275,12 +275,12 @@ pub fn counted(count: impl Into<u64>, noun: &str) -> String {
 /// Those of what is waited for; [`CliError::Interrupted`].
 pub async fn unless_interrupted<T>(
     waiting: impl Future<Output = Result<T, CliError>>,
-    goes_on: impl FnOnce() -> String,
+    message: impl FnOnce() -> String,
 ) -> Result<T, CliError> {
     tokio::select! {
         biased;
         outcome = waiting => outcome,
-        _ = tokio::signal::ctrl_c() => Err(CliError::Interrupted(goes_on())),
+        _ = tokio::signal::ctrl_c() => Err(CliError::Interrupted(message())),
     }
 }
 
@@ -288,7 +288,7 @@ pub async fn unless_interrupted<T>(
 ///
 /// # Errors
 /// When signals cannot be received.
-pub async fn told_to_end() -> Result<(), CliError> {
+pub(crate) async fn termination_signal() -> Result<(), CliError> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hang_up = signal(SignalKind::hangup())?;
@@ -359,6 +359,12 @@ pub fn confirm(yes: bool, question: &str) -> Result<bool, CliError> {
     std::io::stdin().read_line(&mut answer)?;
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::OutputOption as Asked;
+#[doc(hidden)]
+pub use crate::compat::told_to_end;
 
 #[cfg(test)]
 mod tests {

@@ -10,7 +10,7 @@ use host_util::atomic_file;
 /// The mode that such a file has.
 pub const MODE: u32 = 0o600;
 /// What group and others may do with a file.
-const OF_OTHERS: u32 = 0o077;
+const GROUP_AND_OTHERS: u32 = 0o077;
 
 /// Why a file with secrets was not read.
 #[derive(Debug, thiserror::Error)]
@@ -59,7 +59,7 @@ pub fn read(path: &Path, bytes_max: u64) -> Result<Option<String>, ReadError> {
     };
     // Of the open file, not of whatever stands under its name by then.
     let mode = file.metadata().map_err(refused)?.mode() & 0o7777;
-    if mode & OF_OTHERS != 0 {
+    if mode & GROUP_AND_OTHERS != 0 {
         return Err(ReadError::Open { path: name(), mode });
     }
     match user_text::file::read_from(file, bytes_max) {

@@ -7,9 +7,9 @@ use nix::sys::termios::{self, LocalFlags, SetArg, Termios};
 use crate::client::{CliError, TOKEN_BYTES_MAX};
 
 /// Ctrl-C and Ctrl-D: the asked person wants none of it.
-const LEAVE: [u8; 2] = [0x03, 0x04];
+const CANCEL_KEYS: [u8; 2] = [0x03, 0x04];
 /// Backspace and delete: the last character was wrong.
-const RUB_OUT: [u8; 2] = [0x08, 0x7f];
+const ERASE_KEYS: [u8; 2] = [0x08, 0x7f];
 
 /// Asks; `instead` says how to give it where there is no terminal.
 ///
@@ -23,7 +23,7 @@ pub fn secret(question: &str, instead: &str) -> Result<String, CliError> {
         )));
     }
     // Before the prompt: a quick answer would otherwise be echoed and then discarded.
-    let quiet = Quiet::enter()?;
+    let quiet = HiddenInput::enter()?;
     eprint!("{question}: ");
     std::io::stderr().flush()?;
     let line = line(stdin.lock().bytes());
@@ -38,10 +38,10 @@ fn line(typed: impl Iterator<Item = std::io::Result<u8>>) -> Result<String, CliE
     for byte in typed {
         match byte? {
             b'\r' | b'\n' => break,
-            byte if LEAVE.contains(&byte) => {
+            byte if CANCEL_KEYS.contains(&byte) => {
                 return Err(CliError::Interrupted("nothing was done".into()));
             }
-            byte if RUB_OUT.contains(&byte) => {
+            byte if ERASE_KEYS.contains(&byte) => {
                 bytes.pop();
             }
             _ if bytes.len() >= TOKEN_BYTES_MAX => {
@@ -58,12 +58,12 @@ fn line(typed: impl Iterator<Item = std::io::Result<u8>>) -> Result<String, CliE
 }
 
 /// The terminal without echo, line editing (its lines end at 4,096 bytes) and signals, until it is dropped.
-struct Quiet {
+struct HiddenInput {
     before: Termios,
 }
 
-impl Quiet {
-    fn enter() -> Result<Quiet, CliError> {
+impl HiddenInput {
+    fn enter() -> Result<HiddenInput, CliError> {
         let stdin = std::io::stdin();
         let before = termios::tcgetattr(&stdin).map_err(CliError::local)?;
         let mut quiet = before.clone();
@@ -71,11 +71,11 @@ impl Quiet {
             .local_flags
             .remove(LocalFlags::ECHO | LocalFlags::ECHONL | LocalFlags::ICANON | LocalFlags::ISIG);
         termios::tcsetattr(&stdin, SetArg::TCSAFLUSH, &quiet).map_err(CliError::local)?;
-        Ok(Quiet { before })
+        Ok(HiddenInput { before })
     }
 }
 
-impl Drop for Quiet {
+impl Drop for HiddenInput {
     fn drop(&mut self) {
         let _ = termios::tcsetattr(std::io::stdin(), SetArg::TCSAFLUSH, &self.before);
     }

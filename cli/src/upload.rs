@@ -31,13 +31,13 @@ use tokio_stream::wrappers::ReceiverStream;
 pub use self::checksum::{Checksum, ChecksumError};
 pub(crate) use self::disk_source::DiskSource;
 pub(crate) use self::download::{Download, ImageUrl};
-pub use self::local::{Inspection, Local, inspect};
+pub use self::local::{Inspection, LocalImage, inspect};
 use crate::Context;
 use crate::client::{self, CliError, Connection};
 
 /// Where it goes.
 #[derive(Clone, Debug)]
-pub struct To {
+pub struct Destination {
     /// The image's name; of a disk what it is called until a machine has it.
     pub name: String,
     /// Onto which volume.
@@ -48,11 +48,11 @@ pub struct To {
     pub kind: ImageKind,
 }
 
-impl To {
+impl Destination {
     /// A disk for a machine of that name.
-    pub fn disk(vm: &str, number: usize, volume: &str) -> To {
+    pub fn disk(vm: &str, number: usize, volume: &str) -> Destination {
         let vm: String = vm.chars().take(40).collect();
-        To {
+        Destination {
             name: format!("{vm}-disk{number}-{:04x}", rand::random::<u16>()),
             volume: volume.to_owned(),
             as_disk: true,
@@ -60,7 +60,7 @@ impl To {
         }
     }
 
-    fn begins(&self, c: &Context, size_bytes: u64, from: Option<VmBackupRequest>) -> ImagePart {
+    fn header(&self, c: &Context, size_bytes: u64, from: Option<VmBackupRequest>) -> ImagePart {
         ImagePart {
             begins: Some(ImageBegins {
                 change: c.change_of(&self.name),
@@ -83,8 +83,8 @@ impl To {
 pub async fn file(
     c: &Context,
     connection: &mut Connection,
-    to: &To,
-    local: Local,
+    to: &Destination,
+    local: LocalImage,
 ) -> Result<ImageView, CliError> {
     source(c, connection, to, &DiskSource::File(local.into())).await
 }
@@ -92,12 +92,12 @@ pub async fn file(
 async fn source(
     c: &Context,
     connection: &mut Connection,
-    to: &To,
+    to: &Destination,
     source: &DiskSource,
 ) -> Result<ImageView, CliError> {
     let size_bytes = source.size_bytes();
     let (send, parts) = mpsc::channel(4);
-    let _ = send.send(to.begins(c, size_bytes, None)).await;
+    let _ = send.send(to.header(c, size_bytes, None)).await;
     let part = |chunk: proto::admin::DiskChunk| ImagePart {
         offset: chunk.offset,
         data: chunk.data.into(),
@@ -119,12 +119,12 @@ async fn source(
 pub async fn snapshot(
     c: &Context,
     connection: &mut Connection,
-    to: &To,
+    to: &Destination,
     size_bytes: u64,
     from: VmBackupRequest,
 ) -> Result<ImageView, CliError> {
     let (send, parts) = mpsc::channel(1);
-    let _ = send.send(to.begins(c, size_bytes, Some(from))).await;
+    let _ = send.send(to.header(c, size_bytes, Some(from))).await;
     // Kept open: a stream that ends here is one that was given up.
     let put = put(connection, to, size_bytes, parts).await;
     drop(send);
@@ -133,7 +133,7 @@ pub async fn snapshot(
 
 async fn put(
     connection: &mut Connection,
-    to: &To,
+    to: &Destination,
     size_bytes: u64,
     parts: mpsc::Receiver<ImagePart>,
 ) -> Result<ImageView, CliError> {
@@ -182,7 +182,7 @@ pub async fn disks(
     from: impl Iterator<Item = (PathBuf, String)>,
 ) -> Result<Vec<ImageView>, CliError> {
     let open = |(path, volume): (PathBuf, String)| {
-        Ok((DiskSource::File(Local::open(&path)?.into()), volume))
+        Ok((DiskSource::File(LocalImage::open(&path)?.into()), volume))
     };
     sources(c, connection, vm, from.map(open)).await
 }
@@ -204,12 +204,18 @@ pub(crate) async fn sources(
                     .into_iter()
                     .for_each(client::warn);
             }
-            source(c, connection, &To::disk(vm, number, &volume), &disk).await
+            source(
+                c,
+                connection,
+                &Destination::disk(vm, number, &volume),
+                &disk,
+            )
+            .await
         };
         match brought.await {
             Ok(disk) => disks.push(disk),
             Err(error) => {
-                give_up(c, connection, &disks).await;
+                delete_disks(c, connection, &disks).await;
                 return Err(error);
             }
         }
@@ -218,7 +224,7 @@ pub(crate) async fn sources(
 }
 
 /// Has disks deleted that no machine took.
-pub async fn give_up(c: &Context, connection: &mut Connection, disks: &[ImageView]) {
+pub(crate) async fn delete_disks(c: &Context, connection: &mut Connection, disks: &[ImageView]) {
     for disk in disks {
         let request = ImageDeleteRequest {
             change: c.change_of(&format!("gone-{}", disk.path)),
@@ -247,6 +253,12 @@ pub fn name_of(path: &Path) -> String {
     let name: String = stem.chars().map(plain).take(60).collect();
     name.trim_matches('-').to_owned()
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{Destination as To, LocalImage as Local};
+#[doc(hidden)]
+pub use crate::compat::give_up;
 
 #[cfg(test)]
 mod tests {

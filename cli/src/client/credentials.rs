@@ -83,7 +83,7 @@ impl Interceptor for Bearer {
                 .metadata_mut()
                 .insert("authorization", value.clone());
         }
-        let consistency = match super::quorum::asked() {
+        let consistency = match super::quorum::is_requested() {
             true => proto::confirm::ASKS,
             false => proto::confirm::STALE_OK,
         };

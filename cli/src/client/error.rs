@@ -156,7 +156,7 @@ impl CliError {
     }
 
     /// Whether another node may still answer.
-    pub fn is_about_the_connection(&self) -> bool {
+    pub(crate) fn is_connection_error(&self) -> bool {
         matches!(self, CliError::Connect { .. } | CliError::Broken(_))
     }
 }
@@ -186,7 +186,7 @@ impl From<Status> for CliError {
                 return CliError::Stranger("it speaks HTTP without gRPC".into());
             }
             if let Some(source) = std::error::Error::source(&status) {
-                return of_the_transport(source);
+                return transport_error(source);
             }
         }
         let code = code.unwrap_or(default_code(status.code())).to_owned();
@@ -201,7 +201,7 @@ impl From<Status> for CliError {
 }
 
 /// The connection broke, or was made again with somebody else.
-fn of_the_transport(source: &(dyn std::error::Error + 'static)) -> CliError {
+fn transport_error(source: &(dyn std::error::Error + 'static)) -> CliError {
     match find_tls_error(source) {
         Some(TlsError::Untrusted(why)) => CliError::Trust {
             server: "the node's address".into(),

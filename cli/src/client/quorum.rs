@@ -14,10 +14,10 @@ use tonic::codegen::{Service, http};
 use tonic::transport::{Channel, Error};
 
 /// No answer was unconfirmed.
-const NONE: u64 = u64::MAX;
+const ALL_CONFIRMED: u64 = u64::MAX;
 
-static ASKED: AtomicBool = AtomicBool::new(false);
-static HEARD_MS: AtomicU64 = AtomicU64::new(NONE);
+static CONFIRMATION_REQUESTED: AtomicBool = AtomicBool::new(false);
+static LAST_QUORUM_MS: AtomicU64 = AtomicU64::new(ALL_CONFIRMED);
 static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// Adds a warning to those that are printed when the command ends.
@@ -32,25 +32,25 @@ pub(crate) fn take_warnings() -> Vec<String> {
 
 /// From now on this process asks that answers be confirmed.
 pub fn ask() {
-    ASKED.store(true, Ordering::Relaxed);
+    CONFIRMATION_REQUESTED.store(true, Ordering::Relaxed);
 }
 
 /// Whether it does.
-pub(super) fn asked() -> bool {
-    ASKED.load(Ordering::Relaxed)
+pub(super) fn is_requested() -> bool {
+    CONFIRMATION_REQUESTED.load(Ordering::Relaxed)
 }
 
 /// When most voters had last been heard by whoever gave an answer that was not confirmed, ms since the Unix epoch;
 /// `None`: every answer was.
 pub fn unconfirmed_since() -> Option<u64> {
-    Some(HEARD_MS.load(Ordering::Relaxed)).filter(|ms| *ms != NONE)
+    Some(LAST_QUORUM_MS.load(Ordering::Relaxed)).filter(|ms| *ms != ALL_CONFIRMED)
 }
 
 /// A channel that notes which answers were not confirmed.
 #[derive(Clone, Debug)]
-pub struct Noted(pub(super) Channel);
+pub struct QuorumChannel(pub(super) Channel);
 
-impl Service<http::Request<Body>> for Noted {
+impl Service<http::Request<Body>> for QuorumChannel {
     type Response = http::Response<Body>;
     type Error = Error;
     type Future = Pin<Box<dyn Future<Output = Result<http::Response<Body>, Error>> + Send>>;
@@ -65,7 +65,7 @@ impl Service<http::Request<Body>> for Noted {
             let answer = answer.await?;
             let heard = answer.headers().get(HEARD);
             if let Some(ms) = heard.and_then(|ms| ms.to_str().ok()?.parse().ok()) {
-                HEARD_MS.store(ms, Ordering::Relaxed);
+                LAST_QUORUM_MS.store(ms, Ordering::Relaxed);
             }
             if let Some(warning) = answer
                 .headers()

@@ -65,12 +65,12 @@ impl Authority {
 
 /// Answers every call with a refusal, and notes the token that was shown.
 #[derive(Clone)]
-struct Doorman {
+struct RefusingService {
     answer: (Code, Option<&'static str>),
     shown: Arc<Mutex<Vec<String>>>,
 }
 
-impl Service<http::Request<tonic::body::Body>> for Doorman {
+impl Service<http::Request<tonic::body::Body>> for RefusingService {
     type Response = http::Response<tonic::body::Body>;
     type Error = Infallible;
     type Future = Ready<Result<Self::Response, Infallible>>;
@@ -98,7 +98,7 @@ impl Service<http::Request<tonic::body::Body>> for Doorman {
     }
 }
 
-impl tonic::server::NamedService for Doorman {
+impl tonic::server::NamedService for RefusingService {
     const NAME: &'static str = "baton.admin.v1.Admin";
 }
 
@@ -130,13 +130,13 @@ async fn node(authority: &Authority, answer: (Code, Option<&'static str>)) -> No
         }
     });
     let shown = Arc::<Mutex<Vec<String>>>::default();
-    let doorman = Doorman {
+    let service = RefusingService {
         answer,
         shown: shown.clone(),
     };
     tokio::spawn(
         tonic::transport::Server::builder()
-            .add_service(doorman)
+            .add_service(service)
             .serve_with_incoming(tokio_stream::wrappers::ReceiverStream::new(guests)),
     );
     Node { address, shown }
@@ -288,13 +288,13 @@ async fn a_socket_wants_no_token_and_says_who_may_open_it() {
         .await
         .expect("a socket");
     let shown = Arc::<Mutex<Vec<String>>>::default();
-    let doorman = Doorman {
+    let service = RefusingService {
         answer: (Code::NotFound, None),
         shown: shown.clone(),
     };
     tokio::spawn(
         tonic::transport::Server::builder()
-            .add_service(doorman)
+            .add_service(service)
             .serve_with_incoming(incoming),
     );
     let token = authority("c1").token();

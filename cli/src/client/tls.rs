@@ -21,7 +21,7 @@ use super::tls_error::{TlsError, find_tls_error, innermost};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// An answer that is not under way: how often a silent node is asked for a sign of life, and how long it
 /// may take.
-const SILENCE: Duration = Duration::from_secs(5);
+const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 /// A channel to `host:port`; connects now, and again after the connection broke.
 pub(super) async fn channel(address: &str, token: &AccessToken) -> Result<Channel, CliError> {
@@ -42,8 +42,8 @@ pub(super) async fn channel(address: &str, token: &AccessToken) -> Result<Channe
     // The connector does TLS itself, so tonic must not see `https`; the requests say it.
     Endpoint::from(uri("http")?)
         .origin(uri("https")?)
-        .http2_keep_alive_interval(SILENCE)
-        .keep_alive_timeout(SILENCE)
+        .http2_keep_alive_interval(KEEP_ALIVE)
+        .keep_alive_timeout(KEEP_ALIVE)
         .max_frame_size(proto::unix::FRAME_BYTES_MAX)
         .connect_with_connector(connector)
         .await

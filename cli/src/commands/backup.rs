@@ -32,7 +32,7 @@ Examples:
         vm: Option<String>,
         /// Where the backups are.
         #[command(flatten)]
-        place: Place,
+        place: LocationArgs,
     },
     /// Read a backup and its bases, and check their lengths and checksums.
     #[command(after_help = "\
@@ -43,7 +43,7 @@ Example:
         backup: String,
         /// Where the backups are.
         #[command(flatten)]
-        place: Place,
+        place: LocationArgs,
     },
     /// Remove a VM's expired backups, except those that others are based on.
     #[command(after_help = "\
@@ -54,10 +54,10 @@ Example:
         vm: String,
         /// Where the backups are.
         #[command(flatten)]
-        place: Place,
+        place: LocationArgs,
         /// What to keep.
         #[command(flatten)]
-        keep: Keep,
+        keep: RetentionArgs,
         /// Show what would be removed.
         #[arg(long)]
         dry_run: bool,
@@ -70,7 +70,7 @@ Example:
 /// Where the backups are.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-pub struct Place {
+pub struct LocationArgs {
     /// The volume that holds the backups. To read another cluster's, give its URL.
     #[arg(long, value_name = "VOLUME")]
     volume: Option<String>,
@@ -82,7 +82,7 @@ pub struct Place {
 /// What to keep. A backup stays if any rule keeps it.
 #[derive(Clone, Copy, Debug, clap::Args)]
 #[group(required = true, multiple = true)]
-pub struct Keep {
+pub struct RetentionArgs {
     /// Keep the newest N backups.
     #[arg(long, value_name = "N")]
     keep_last: Option<u32>,
@@ -97,7 +97,7 @@ pub struct Keep {
     keep_monthly: Option<u32>,
 }
 
-impl Keep {
+impl RetentionArgs {
     fn retention(self) -> Result<Retention, CliError> {
         let retention = Retention {
             last: self.keep_last.unwrap_or(0),
@@ -160,7 +160,7 @@ async fn list_directory(directory: &Path, vm: Option<&str>) -> Result<Vec<VmBack
 
 async fn list_volume(
     c: &Context,
-    place: &Place,
+    place: &LocationArgs,
     vm: String,
     retention: Option<Retention>,
 ) -> Result<Vec<VmBackupView>, CliError> {
@@ -257,7 +257,7 @@ fn print(c: &Context, backups: &[VmBackupView]) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn verify(c: &Context, backup: &str, place: Place) -> Result<ExitCode, CliError> {
+async fn verify(c: &Context, backup: &str, place: LocationArgs) -> Result<ExitCode, CliError> {
     let backup = backup.rsplit('/').next().unwrap_or(backup);
     let backup = backup.strip_suffix(".json").unwrap_or(backup);
     let Some(directory) = place.dir else {
@@ -302,13 +302,13 @@ async fn verify(c: &Context, backup: &str, place: Place) -> Result<ExitCode, Cli
     drop(bar);
     (result.state, result.summary) = ("succeeded".into(), summary.into());
     result.done_bytes = result.total_bytes;
-    c.tell(&result, operations::succeeded(&result))
+    c.print(&result, operations::succeeded(&result))
 }
 
 async fn prune(
     c: &Context,
     vm: String,
-    place: Place,
+    place: LocationArgs,
     retention: Retention,
     dry_run: bool,
 ) -> Result<ExitCode, CliError> {
@@ -361,7 +361,7 @@ async fn prune(
     }
     if let Some((repository, listing, verdicts, _lock)) = local {
         repository.prune(&vm, &listing, &verdicts).await?;
-        return c.tell(&backups, format!("✔ removed {expired}"));
+        return c.print(&backups, format!("✔ removed {expired}"));
     }
     let mut connection = c.connect().await?;
     let request = VmBackupPruneRequest {
@@ -376,5 +376,9 @@ async fn prune(
         .await?
         .into_inner();
     let ended = operations::wait(&mut connection, started, operations::timeout(c)).await?;
-    c.tell(&backups, format!("✔ {}", ended.summary))
+    c.print(&backups, format!("✔ {}", ended.summary))
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use self::{LocationArgs as Place, RetentionArgs as Keep};

@@ -33,7 +33,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         memory_mib: args.memory,
     };
     let reply = c.connect().await?.api.capacity(request).await?.into_inner();
-    c.tell(&reply, text(&request, &reply))
+    c.print(&reply, text(&request, &reply))
 }
 
 pub(super) fn text(size: &CapacityRequest, reply: &CapacityReply) -> String {

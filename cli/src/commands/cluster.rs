@@ -229,7 +229,7 @@ pub async fn status(c: &Context) -> Result<ExitCode, CliError> {
                 true => super::node::list(&mut connection).await.unwrap_or_default(),
                 false => Vec::new(),
             };
-            output::text(screen(&status, &nodes))?;
+            output::text(summary_text(&status, &nodes))?;
         }
     }
     Ok(if status.quorum {
@@ -251,7 +251,7 @@ fn exceptional_nodes(nodes: &[NodeView]) -> String {
     groups.collect::<Vec<_>>().concat()
 }
 
-fn screen(s: &ClusterStatusReply, nodes: &[NodeView]) -> String {
+fn summary_text(s: &ClusterStatusReply, nodes: &[NodeView]) -> String {
     let exceptions = match s.quorum {
         true => exceptional_nodes(nodes),
         false => " (last known)".to_owned(),
@@ -349,10 +349,10 @@ mod tests {
             nodes_all: 4,
             ..ClusterStatusReply::default()
         };
-        assert!(screen(&status, &nodes).contains("3 of 4 up · drained: n2 n4 · lost: n3\n"));
-        assert!(screen(&status, &nodes[..1]).contains("3 of 4 up\n"));
+        assert!(summary_text(&status, &nodes).contains("3 of 4 up · drained: n2 n4 · lost: n3\n"));
+        assert!(summary_text(&status, &nodes[..1]).contains("3 of 4 up\n"));
         status.quorum = false;
-        assert!(screen(&status, &[]).contains("3 of 4 up (last known)\n"));
+        assert!(summary_text(&status, &[]).contains("3 of 4 up (last known)\n"));
     }
 
     #[test]

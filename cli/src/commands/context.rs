@@ -106,7 +106,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             contexts.get(&name)?;
             contexts.current = Some(name.clone());
             contexts.save(&path)?;
-            say(
+            print_context(
                 c,
                 &contexts,
                 &name,
@@ -133,7 +133,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 shown_or_dash(&shown.token_id),
                 shown_or_dash(&shown.ca_sha256),
             );
-            say(c, &contexts, &name, &text)
+            print_context(c, &contexts, &name, &text)
         }
         Command::Remove { name } => {
             let mut contexts = Contexts::load(&path)?;
@@ -167,7 +167,12 @@ fn row(view: View) -> Vec<String> {
     ]
 }
 
-fn say(c: &Context, contexts: &Contexts, name: &str, text: &str) -> Result<ExitCode, CliError> {
+fn print_context(
+    c: &Context,
+    contexts: &Contexts,
+    name: &str,
+    text: &str,
+) -> Result<ExitCode, CliError> {
     match c.output {
         Format::Json => output::json(&view(contexts, name, contexts.get(name)?))?,
         Format::Table => output::text(text)?,
@@ -222,7 +227,7 @@ async fn add(
         )
     };
     let text = format!("✔ saved context {name} ({found})\n  {usage}");
-    say(c, &contexts, name, &text)
+    print_context(c, &contexts, name, &text)
 }
 
 /// Verifies the token, adds the voters to a network endpoint, and describes the cluster.

@@ -60,7 +60,7 @@ pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             reply.nodes_without_kvm.join(", ")
         ));
     }
-    c.tell(&reply, sections.join("\n\n"))
+    c.print(&reply, sections.join("\n\n"))
 }
 
 /// Refuses an older cluster, whose nodes would ignore the CPU options.

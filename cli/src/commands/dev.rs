@@ -115,7 +115,7 @@ fn default_folder() -> PathBuf {
 }
 
 /// Keeps the cluster as a context; says how it is meant on a command line.
-fn remember(cluster: &LocalCluster) -> Result<String, CliError> {
+fn save_context(cluster: &LocalCluster) -> Result<String, CliError> {
     let name = &context_name(&cluster.plan);
     let path = contexts::path()?;
     let mut contexts = Contexts::load(&path)?;
@@ -143,7 +143,7 @@ fn is_local(entry: &Entry) -> bool {
 }
 
 /// Forgets the context, if it is this cluster's.
-fn forget(name: &str, token: Option<&AccessToken>) -> Result<(), CliError> {
+fn remove_context(name: &str, token: Option<&AccessToken>) -> Result<(), CliError> {
     let path = contexts::path()?;
     let mut contexts = Contexts::load(&path)?;
     let kept = contexts.contexts.get(name).map(Entry::access);
@@ -162,7 +162,7 @@ fn console(cluster: &LocalCluster) -> String {
 }
 
 /// The cluster without its secrets.
-fn shown(cluster: &LocalCluster, kept: bool) -> serde_json::Value {
+fn public_json(cluster: &LocalCluster, kept: bool) -> serde_json::Value {
     serde_json::json!({
         "plan": cluster.plan,
         "nodes": cluster.nodes,
@@ -172,7 +172,7 @@ fn shown(cluster: &LocalCluster, kept: bool) -> serde_json::Value {
     })
 }
 
-fn screen(nodes: u8, cluster: &LocalCluster, ask: Result<String, CliError>) -> String {
+fn summary_text(nodes: u8, cluster: &LocalCluster, ask: Result<String, CliError>) -> String {
     let (name, folder) = (context_name(&cluster.plan), folder_option(&cluster.plan));
     let (how, with) = match ask.as_deref() {
         Ok("") => (
@@ -234,17 +234,17 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             };
             let _reservation = reserve_subnet(&mut plan)?;
             let cluster = LocalCluster::up(plan, nodes, |step| eprintln!("  {step}")).await?;
-            let ask = remember(&cluster);
+            let ask = save_context(&cluster);
             match c.output {
-                Format::Json => output::json(&shown(&cluster, ask.is_ok()))?,
-                Format::Table => output::text(screen(nodes, &cluster, ask))?,
+                Format::Json => output::json(&public_json(&cluster, ask.is_ok()))?,
+                Format::Table => output::text(summary_text(nodes, &cluster, ask))?,
             }
         }
         Command::Down { folder } => {
             let cluster = LocalCluster::load(&folder)?;
             let (name, token) = (context_name(&cluster.plan), cluster.token().ok());
             cluster.down()?;
-            if let Err(error) = forget(&name, token.as_ref()) {
+            if let Err(error) = remove_context(&name, token.as_ref()) {
                 eprintln!("note: cannot remove context {name}: {error}");
             }
             if c.output == Format::Table {
@@ -314,9 +314,9 @@ mod tests {
 
     #[test]
     fn what_is_printed_of_a_local_cluster_has_no_secret() {
-        let json = shown(&cluster(), true).to_string();
+        let json = public_json(&cluster(), true).to_string();
         assert!(json.contains("127.42.0.11:7440"), "{json}");
-        for text in [json, screen(1, &cluster(), Ok(" -C dev".into()))] {
+        for text in [json, summary_text(1, &cluster(), Ok(" -C dev".into()))] {
             assert!(
                 !text.contains("hidden") && !text.contains("RECOVER"),
                 "{text}"
@@ -326,11 +326,12 @@ mod tests {
 
     #[test]
     fn the_next_steps_name_the_context_only_where_they_must() {
-        assert!(screen(1, &cluster(), Ok(String::new())).contains("clusterctl vm create"));
+        assert!(summary_text(1, &cluster(), Ok(String::new())).contains("clusterctl vm create"));
         assert!(
-            screen(1, &cluster(), Ok(" -C dev".into())).contains("clusterctl -C dev vm create")
+            summary_text(1, &cluster(), Ok(" -C dev".into()))
+                .contains("clusterctl -C dev vm create")
         );
-        let unkept = screen(1, &cluster(), Err(CliError::Local("no home".into())));
+        let unkept = summary_text(1, &cluster(), Err(CliError::Local("no home".into())));
         assert!(
             unkept.contains("CLUSTERCTL_SERVER=/x/n1/clusterd.sock"),
             "{unkept}"

@@ -49,7 +49,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     loop {
         match print(c, &mut connection, &mut request).await {
             // The node that was asked is gone: another goes on where it stopped.
-            Err(error) if args.follow && error.is_about_the_connection() => {
+            Err(error) if args.follow && error.is_connection_error() => {
                 eprintln!("-- the node stopped answering; connecting to another --");
                 connection.open_again().await?;
             }

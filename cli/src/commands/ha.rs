@@ -69,21 +69,21 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Status => {
             let status = status(&mut connection).await?;
-            c.tell(&status, status_text(&status))
+            c.print(&status, status_text(&status))
         }
         Command::Simulate { lose, lose_domain } => {
             let request = HaSimulateRequest {
                 nodes: lose,
                 domains: lose_domain,
             };
-            tell_simulation(c, &connection.api.ha_simulate(request).await?.into_inner())
+            print_simulation(c, &connection.api.ha_simulate(request).await?.into_inner())
         }
         Command::Report { node } => {
             let mut reports = status(&mut connection).await?.failovers;
             reports.retain(|report| node.as_ref().is_none_or(|node| report.node == *node));
             let texts: Vec<String> = reports.iter().map(report_text).collect();
             match texts.is_empty() {
-                true => c.tell(
+                true => c.print(
                     &reports,
                     format!(
                         "no failover{} is recorded",
@@ -91,7 +91,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                             .unwrap_or_default()
                     ),
                 ),
-                false => c.tell(&reports, texts.join("\n\n")),
+                false => c.print(&reports, texts.join("\n\n")),
             }
         }
         Command::Disarm { duration_s } => {
@@ -102,14 +102,14 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                     duration_s,
                 })
                 .await?;
-            tell_when_followed(c, &mut connection).await
+            await_acknowledgements(c, &mut connection).await
         }
         Command::Arm => {
             connection
                 .api
                 .ha_arm(HaArmRequest { change: c.change() })
                 .await?;
-            tell_when_followed(c, &mut connection).await
+            await_acknowledgements(c, &mut connection).await
         }
     }
 }
@@ -123,7 +123,7 @@ async fn status(connection: &mut Connection) -> Result<HaStatusReply, CliError> 
 }
 
 /// Waits until every node has followed a disarming or arming, because only then is the network free to go down.
-async fn tell_when_followed(
+async fn await_acknowledgements(
     c: &Context,
     connection: &mut Connection,
 ) -> Result<ExitCode, CliError> {
@@ -131,7 +131,7 @@ async fn tell_when_followed(
     loop {
         let status = status(connection).await?;
         if status.pending_nodes.is_empty() || c.no_wait {
-            return c.tell(&status, format!("✔ failover is {}", armed_text(&status)));
+            return c.print(&status, format!("✔ failover is {}", armed_text(&status)));
         }
         if tokio::time::Instant::now() > deadline {
             let nodes = status.pending_nodes.join(", ");
@@ -231,7 +231,7 @@ fn report_text(report: &FailoverView) -> String {
     format!("{}\n{table}", heading(report))
 }
 
-pub(super) fn tell_simulation(c: &Context, reply: &HaSimulateReply) -> Result<ExitCode, CliError> {
+pub(super) fn print_simulation(c: &Context, reply: &HaSimulateReply) -> Result<ExitCode, CliError> {
     let nodes = reply.nodes.join(", ");
     let mut lines = vec![match reply.tolerated {
         true => format!("✔ the cluster tolerates the loss of {nodes}"),
@@ -257,7 +257,7 @@ pub(super) fn tell_simulation(c: &Context, reply: &HaSimulateReply) -> Result<Ex
             reply.vms.iter().map(row).collect(),
         ));
     }
-    c.tell(reply, lines.join("\n"))?;
+    c.print(reply, lines.join("\n"))?;
     Ok(if reply.tolerated {
         ExitCode::SUCCESS
     } else {

@@ -8,8 +8,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use proto::admin::{ImageDeleteRequest, ImageKind, ImageVerifyRequest, ImageView};
 
-pub use self::import::meant;
-pub(crate) use self::import::{Expected, find_or_import, parse_format};
+pub(crate) use self::import::{Expected, find_or_import, parse_format, resolve};
 use self::import::{Source, list};
 use crate::Context;
 use crate::client::CliError;
@@ -98,7 +97,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 ImageKind::Iso => format!("--cdrom {name}"),
                 ImageKind::Firmware => format!("--firmware-image {name}"),
             };
-            c.tell(
+            c.print(
                 &image,
                 format!("✔ image {name} on {volume}; to use it: clusterctl vm create NAME {flag}"),
             )?;
@@ -172,3 +171,7 @@ fn row(image: &ImageView) -> Vec<String> {
         content,
     ]
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use crate::compat::meant;

@@ -197,7 +197,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 keep,
                 force,
             };
-            c.tell(
+            c.print(
                 &connection
                     .remotes
                     .migration_resolve(request)
@@ -235,14 +235,14 @@ fn row(m: &MigrationView) -> Vec<String> {
         } else {
             format!("waiting for {}", m.remote)
         },
-        if let Some(disks) = copying(m) {
+        if let Some(disks) = pending_disk_copy(m) {
             output::bytes(disks.left_bytes)
         } else if active {
             output::bytes(m.remaining_bytes)
         } else {
             String::new()
         },
-        if let Some(disks) = copying(m) {
+        if let Some(disks) = pending_disk_copy(m) {
             format!("{}/s", output::bytes(disks.rate_bytes_s))
         } else if active {
             format!("{}/s", output::bytes(m.rate_bytes_s))
@@ -286,14 +286,14 @@ pub async fn follow(
     let mut last: Option<MigrationView> = None;
     let mut shown = |view: &MigrationView, last: Option<&MigrationView>| {
         bar.set_prefix(format!("{}  {} → {}", view.vm, view.from, view.to));
-        if let Some(disks) = copying(view) {
+        if let Some(disks) = pending_disk_copy(view) {
             bar.set_length(disks.total_bytes);
             bar.set_position(disks.total_bytes.saturating_sub(disks.left_bytes));
         } else if view.memory_total_bytes > 0 {
             bar.set_length(view.memory_total_bytes);
             bar.set_position(view.memory_total_bytes.saturating_sub(view.remaining_bytes));
         }
-        bar.set_message(user_text::escape::lines(&progress_words(view)));
+        bar.set_message(user_text::escape::lines(&progress_text(view)));
         let changed =
             last.is_none_or(|last| (&last.stage, &last.state) != (&view.stage, &view.state));
         if !interactive && changed {
@@ -303,7 +303,7 @@ pub async fn follow(
     let watching = async {
         loop {
             match watch_once(connection, id, &mut last, &mut shown).await {
-                Err(error) if error.is_about_the_connection() => connection.open_again().await?,
+                Err(error) if error.is_connection_error() => connection.open_again().await?,
                 outcome => return outcome,
             }
         }
@@ -381,13 +381,13 @@ fn stage(m: &MigrationView) -> &str {
 }
 
 /// The disks that go along, while the memory waits for them.
-fn copying(m: &MigrationView) -> Option<&DiskCopyView> {
+fn pending_disk_copy(m: &MigrationView) -> Option<&DiskCopyView> {
     let disks = m.disks.as_ref();
     disks.filter(|disks| !disks.mirrored && m.state() == MigrationState::Active)
 }
 
-fn progress_words(m: &MigrationView) -> String {
-    if let Some(disks) = copying(m) {
+fn progress_text(m: &MigrationView) -> String {
+    if let Some(disks) = pending_disk_copy(m) {
         let left_ms = disks.left_bytes.saturating_mul(1_000);
         let eta = match left_ms.checked_div(disks.rate_bytes_s) {
             None | Some(0) => String::new(),
@@ -454,7 +454,7 @@ pub fn print_end(c: &Context, end: &MigrationView) -> Result<ExitCode, CliError>
 }
 
 /// A migration in full sentences.
-pub fn describe(m: &MigrationView) -> String {
+pub(crate) fn describe(m: &MigrationView) -> String {
     let mut lines = Vec::new();
     match m.state() {
         MigrationState::CutOver if m.unfinished => lines.push(format!(
@@ -520,7 +520,7 @@ pub fn describe(m: &MigrationView) -> String {
             m.vm,
             m.from,
             m.to,
-            progress_words(m)
+            progress_text(m)
         )),
     }
     if !m.obstacle.is_empty() {

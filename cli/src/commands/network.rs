@@ -65,7 +65,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 .into_inner()
                 .networks;
             let rows = networks.iter().map(row).collect();
-            return c.tell(
+            return c.print(
                 &networks,
                 output::table_string(&["NAME", "BRIDGE", "VLAN", "VMS", "NODE BRIDGES"], rows),
             );
@@ -111,7 +111,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             eprintln!("warning: {warning}");
         }
     }
-    c.tell(&done, words)
+    c.print(&done, words)
 }
 
 fn row(network: &Network) -> Vec<String> {

@@ -20,7 +20,7 @@ use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
 
-pub(super) use drain::tell_plan;
+pub(super) use drain::print_plan;
 pub use drain::{DrainArgs, UncordonArgs, drain, uncordon, watch_drain};
 pub use drain_text::plan_text;
 pub(super) use labels::{label, labels_text};

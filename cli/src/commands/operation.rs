@@ -62,7 +62,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                     "there is no operation {id}; list them: clusterctl operation list"
                 ),
             })?;
-            c.tell(&operation, details(&operation))
+            c.print(&operation, details(&operation))
         }
         Command::Wait { id } => {
             let operation = OperationView {
@@ -73,7 +73,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             };
             let ended =
                 operations::wait(&mut connection, operation, operations::timeout(c)).await?;
-            c.tell(&ended, operations::succeeded(&ended))
+            c.print(&ended, operations::succeeded(&ended))
         }
         Command::Cancel { id } => {
             let request = OperationCancelRequest {
@@ -86,7 +86,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 .await?
                 .into_inner();
             let words = format!("✔ cancelled {}: {}", operation.id, operation.description);
-            c.tell(&operation, words)
+            c.print(&operation, words)
         }
     }
 }

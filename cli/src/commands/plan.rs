@@ -98,7 +98,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             nodes: args.lose,
             domains: args.lose_domain,
         };
-        return ha::tell_simulation(
+        return ha::print_simulation(
             c,
             &plans::ha_simulation(&state, &observed, &request).map_err(not_found)?,
         );
@@ -112,7 +112,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             )));
         }
         let reply = plans::capacity(&state, &observed, args.cpu, memory_mib);
-        return c.tell(
+        return c.print(
             &reply,
             capacity::text(
                 &CapacityRequest {
@@ -167,7 +167,7 @@ fn drain(
     let mut others = plans::drain_plans(state, observed, &nodes, false).map_err(CliError::local)?;
     let mut plan = others.remove(0);
     plan.others = others;
-    node::tell_plan(c, &plan)
+    node::print_plan(c, &plan)
 }
 
 fn overview(c: &Context, state: &ClusterState, observed: &Observed) -> Result<ExitCode, CliError> {
@@ -189,7 +189,7 @@ fn overview(c: &Context, state: &ClusterState, observed: &Observed) -> Result<Ex
             .map(|violation| format!("Violated   {violation}")),
     );
     lines.extend([String::new(), super::balance::text(&balance)]);
-    c.tell(
+    c.print(
         &serde_json::json!({ "ha": ha, "violations": violations, "balance": balance }),
         lines.join("\n"),
     )

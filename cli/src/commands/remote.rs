@@ -165,7 +165,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                     reply.cluster
                 ),
             };
-            c.tell(&reply, text)
+            c.print(&reply, text)
         }
         Command::Set { name, allowance } => {
             let before = find(&mut connection, &name, true).await?.allowance;
@@ -177,7 +177,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 name,
                 allowance,
             };
-            c.tell(
+            c.print(
                 &connection.remotes.remote_set(request).await?.into_inner(),
                 text,
             )
@@ -185,7 +185,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::List => {
             let remotes = list(&mut connection, false).await?;
             if c.output == Format::Json {
-                return c.tell(&remotes, "");
+                return c.print(&remotes, "");
             }
             let header = [
                 "NAME", "STATE", "NODES", "VMS", "MEMORY", "VCPUS", "SPARE", "SEND", "RECEIVE",
@@ -198,7 +198,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
         Command::Show { name } => {
             let remote = find(&mut connection, &name, false).await?;
-            c.tell(&remote, describe(&remote))
+            c.print(&remote, describe(&remote))
         }
         Command::Remove { name, force } => {
             if !output::confirm(c.yes, &format!("End the pairing with {name}?"))? {
@@ -210,7 +210,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 name,
                 force,
             };
-            c.tell(
+            c.print(
                 &connection
                     .remotes
                     .remote_remove(request)

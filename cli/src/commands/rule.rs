@@ -118,7 +118,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                     let listed = connection.api.rule_list(RuleListRequest {}).await;
                     let mut rules = listed.map(|it| it.into_inner().rules).unwrap_or_default();
                     rules.retain(|rule| rule.name == name);
-                    tell_violations(&rules)?;
+                    print_violations(&rules)?;
                 }
             }
         }
@@ -149,10 +149,10 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 Format::Table => {
                     let rows = rules
                         .iter()
-                        .map(|rule| vec![rule.name.clone(), words(rule)]);
+                        .map(|rule| vec![rule.name.clone(), describe(rule)]);
                     let rows = rows.collect();
                     output::table(&["NAME", "RULE"], rows)?;
-                    tell_violations(&rules)?;
+                    print_violations(&rules)?;
                 }
             }
         }
@@ -160,7 +160,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn tell_violations(rules: &[Rule]) -> Result<(), CliError> {
+fn print_violations(rules: &[Rule]) -> Result<(), CliError> {
     for rule in rules.iter().filter(|rule| !rule.violations.is_empty()) {
         output::text(format!(
             "! {} is violated at present: {}",
@@ -172,7 +172,7 @@ fn tell_violations(rules: &[Rule]) -> Result<(), CliError> {
 }
 
 /// What a rule asks for, in a sentence.
-fn words(rule: &Rule) -> String {
+fn describe(rule: &Rule) -> String {
     let tagged = rule.tags.iter().map(|tag| format!("the VMs tagged {tag}"));
     let vms = rule
         .vms

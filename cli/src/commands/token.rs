@@ -94,7 +94,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 Format::Json => output::json(&reply)?,
                 Format::Table => {
                     output::text(&reply.token)?;
-                    eprintln!("{}", made(&reply, &user, role, &tag));
+                    eprintln!("{}", creation_notice(&reply, &user, role, &tag));
                 }
             }
         }
@@ -141,7 +141,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
 }
 
 /// What is said beside a new token.
-fn made(reply: &TokenCreateReply, user: &str, role: Role, tags: &[String]) -> String {
+fn creation_notice(reply: &TokenCreateReply, user: &str, role: Role, tags: &[String]) -> String {
     let scope = if tags.is_empty() {
         "all VMs and the cluster".to_owned()
     } else {
@@ -183,12 +183,12 @@ mod tests {
             token: "BT1.secret".into(),
             expires_at_ms: 0,
         };
-        let text = made(&reply, "ada", Role::Operator, &["web".into(), "db".into()]);
+        let text = creation_notice(&reply, "ada", Role::Operator, &["web".into(), "db".into()]);
         assert!(text.contains("operator of VMs with the tag web or db"));
         assert!(text.contains("1970-01-01T00:00:00Z"));
         assert!(text.contains("token revoke t7"));
         assert!(!text.contains("secret"));
-        let all = made(&reply, "ada", Role::Admin, &[]);
+        let all = creation_notice(&reply, "ada", Role::Admin, &[]);
         assert!(all.contains("admin of all VMs and the cluster"));
     }
 

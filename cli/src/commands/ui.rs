@@ -25,5 +25,5 @@ pub async fn run(c: &Context) -> Result<ExitCode, CliError> {
     if c.output == Format::Table {
         eprintln!("Open this link in a browser. It signs you in once, within two minutes:");
     }
-    c.tell(&link, &link.url)
+    c.print(&link, &link.url)
 }

@@ -32,7 +32,7 @@ use proto::admin::{
     NetworkListRequest, VmDeleteRequest, VmResizeRequest, VmStartRequest, VmState, Wish,
 };
 
-use self::query::{LOOK, list, settle, watch};
+use self::query::{POLL_INTERVAL, await_and_print, list, watch};
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
@@ -228,7 +228,7 @@ Examples:
 
 /// A node of an older release passes over what it does not know of a request: it would carry out a dry run, and leave out a VLAN.
 /// So it is asked first for what came with these.
-async fn is_understood(connection: &mut Connection) -> Result<(), CliError> {
+async fn require_network_api(connection: &mut Connection) -> Result<(), CliError> {
     match connection
         .api
         .network_list(NetworkListRequest::default())
@@ -269,7 +269,7 @@ async fn resize(c: &Context, name: &str, size_bytes: u64, disk: u32) -> Result<E
                 c.timeout.as_secs()
             )));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         vm = Some(find(&mut connection, name).await?);
     };
     match c.output {
@@ -337,7 +337,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                     skip_admission,
                 })
                 .await?;
-            settle(c, &mut connection, &name, VmState::Running).await
+            await_and_print(c, &mut connection, &name, VmState::Running).await
         }
         Command::Stop { name, force } => stop::run(c, &name, force).await,
         Command::Delete { name, keep_disks } => {

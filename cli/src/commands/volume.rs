@@ -138,7 +138,7 @@ pub(super) async fn files(
 ///
 /// # Errors
 /// When there are several, or none.
-pub(super) async fn only_one(connection: &mut Connection) -> Result<String, CliError> {
+pub(super) async fn default_volume(connection: &mut Connection) -> Result<String, CliError> {
     let reply = connection.api.volume_list(VolumeListRequest {}).await?;
     let mut names: Vec<String> = reply
         .into_inner()
@@ -159,7 +159,7 @@ pub(super) async fn only_one(connection: &mut Connection) -> Result<String, CliE
 }
 
 /// What a volume's server enforces, and what follows.
-fn tell_fence(c: &Context, view: &VolumeView) -> Result<(), CliError> {
+fn print_fence(c: &Context, view: &VolumeView) -> Result<(), CliError> {
     if c.output == Format::Json {
         return output::json(view);
     }
@@ -214,7 +214,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                     connection.remotes.volume_add_shared(request).await?
                 }
             };
-            tell_fence(c, &view.into_inner())?;
+            print_fence(c, &view.into_inner())?;
         }
         Command::Share { name, with } => {
             let volumes = connection.api.volume_list(VolumeListRequest {}).await?;
@@ -229,7 +229,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 remote: with,
                 ..VolumeShareRequest::default()
             };
-            c.tell(
+            c.print(
                 &connection.remotes.volume_share(request).await?.into_inner(),
                 text,
             )?;
@@ -243,7 +243,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 unshare: true,
                 force,
             };
-            c.tell(
+            c.print(
                 &connection.remotes.volume_share(request).await?.into_inner(),
                 text,
             )?;
@@ -255,7 +255,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 thorough,
                 dry_run: false,
             };
-            tell_fence(c, &connection.api.volume_check(request).await?.into_inner())?;
+            print_fence(c, &connection.api.volume_check(request).await?.into_inner())?;
         }
         Command::List => {
             let volumes = connection
@@ -306,7 +306,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             }
         }
         Command::Adopt { volume, file } => {
-            leave(c, &mut connection, &volume, &file, true).await?;
+            keep_or_delete(c, &mut connection, &volume, &file, true).await?;
             if c.output == Format::Table {
                 output::text(format!(
                     "✔ {file} is retained on {volume}; to use it: clusterctl vm create NAME --disk {volume}:existing:{file}"
@@ -317,7 +317,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             if !output::confirm(c.yes, &format!("Permanently delete {file} on {volume}?"))? {
                 return Ok(ExitCode::FAILURE);
             }
-            leave(c, &mut connection, &volume, &file, false).await?;
+            keep_or_delete(c, &mut connection, &volume, &file, false).await?;
             if c.output == Format::Table {
                 output::text(format!("✔ {file} is being deleted from {volume}"))?;
             }
@@ -342,7 +342,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn leave(
+async fn keep_or_delete(
     c: &Context,
     connection: &mut Connection,
     volume: &str,
@@ -415,7 +415,7 @@ fn nodes(volume: &VolumeView) -> String {
     };
     let redirected = volume.redirected.iter();
     let redirected: Vec<String> = redirected
-        .map(|way| format!("{} through {}", way.node, way.through))
+        .map(|redirect| format!("{} through {}", redirect.node, redirect.through))
         .collect();
     if redirected.is_empty() {
         return all;

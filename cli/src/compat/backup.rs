@@ -42,7 +42,7 @@ pub(crate) async fn back_up_in_steps(
     let result = tokio::select! {
         biased;
         result = write => result,
-        signal = output::told_to_end() => {
+        signal = output::termination_signal() => {
             signal.and(Err(CliError::Interrupted("cancelled the backup".into())))
         }
     };
@@ -59,7 +59,7 @@ pub(crate) async fn back_up_in_steps(
         .unwrap_or_default();
     for name in useless.into_iter().chain([&transfer.snapshot]) {
         if existing.iter().any(|snapshot| snapshot.name == *name) {
-            snapshot::ask(c, connection, &vm.name, SnapshotAction::Delete, name).await?;
+            snapshot::send_action(c, connection, &vm.name, SnapshotAction::Delete, name).await?;
         }
     }
     result.map(|(manifest, _)| manifest)

@@ -5,7 +5,7 @@ use proto::admin::{ImageView, SnapshotAction, VmBackupRequest, VmView};
 use crate::client::{CliError, Connection};
 use crate::commands::vm::clone::CloneArgs;
 use crate::commands::vm::{find, snapshot};
-use crate::upload::{self, To};
+use crate::upload::{self, Destination};
 use crate::{Context, output};
 
 /// Copies the disks from a temporary snapshot, and deletes the copies if one fails.
@@ -21,7 +21,7 @@ pub(crate) async fn copy_disks(
         snapshot::take_temporary(c, connection, &vm.name, &snapshot_name).await?;
         for (number, disk) in vm.disks.iter().enumerate() {
             let volume = args.volume.as_ref().unwrap_or(&disk.volume);
-            let to = To::disk(&args.name, number, volume);
+            let to = Destination::disk(&args.name, number, volume);
             let from = VmBackupRequest {
                 name: vm.name.clone(),
                 snapshot: snapshot_name.clone(),
@@ -36,17 +36,17 @@ pub(crate) async fn copy_disks(
     let copied = tokio::select! {
         biased;
         copied = copying => copied,
-        signal = output::told_to_end() => {
+        signal = output::termination_signal() => {
             signal.and(Err(CliError::Interrupted("cancelled the clone".into())))
         }
     };
     let known = find(connection, &vm.name).await.map(|vm| vm.snapshots);
     if known.is_ok_and(|known| known.iter().any(|known| known.name == snapshot_name)) {
         let action = SnapshotAction::Delete;
-        snapshot::ask(c, connection, &vm.name, action, &snapshot_name).await?;
+        snapshot::send_action(c, connection, &vm.name, action, &snapshot_name).await?;
     }
     if let Err(error) = copied {
-        upload::give_up(c, connection, &disks).await;
+        upload::delete_disks(c, connection, &disks).await;
         return Err(error);
     }
     Ok(disks)

@@ -5,7 +5,7 @@ use proto::admin::{ImageKind, ImageView};
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::vm::import::source_vm::SourceVm;
-use crate::upload::{self, Local, To};
+use crate::upload::{self, Destination, LocalImage};
 
 /// Uploads an image in one request, which cannot be resumed.
 pub(crate) async fn upload_image(
@@ -14,9 +14,9 @@ pub(crate) async fn upload_image(
     name: String,
     volume: String,
     kind: ImageKind,
-    local: Local,
+    local: LocalImage,
 ) -> Result<ImageView, CliError> {
-    let to = To {
+    let to = Destination {
         name,
         volume,
         as_disk: false,

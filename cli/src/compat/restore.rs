@@ -23,7 +23,7 @@ pub(crate) async fn restore_in_steps(
     require_name(&name, "give one with --name")?;
     let mut spec: VmSpec = serde_json::from_value(manifest.spec)?;
     if name != manifest.vm {
-        create::for_another(&mut spec);
+        create::reset_identity(&mut spec);
     }
     if find(connection, &name).await.is_ok() {
         return Err(CliError::Local(format!(
@@ -36,7 +36,7 @@ pub(crate) async fn restore_in_steps(
         .map(|it| args.volume.as_ref().unwrap_or(&it.volume).clone());
     let sources = disks.into_iter().zip(volumes).map(Ok);
     let disks = upload::sources(c, connection, &name, sources).await?;
-    clone::take_disks(&mut spec, &disks);
+    clone::attach_disks(&mut spec, &disks);
     devices::keep_revision(&mut spec);
-    clone::make(c, connection, (&name, spec, !args.no_start), &disks).await
+    clone::create_with_disks(c, connection, (&name, spec, !args.no_start), &disks).await
 }

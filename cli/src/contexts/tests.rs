@@ -26,7 +26,7 @@ fn two() -> Contexts {
     contexts
 }
 
-fn chosen(given: &Given, contexts: Contexts) -> Endpoint {
+fn chosen(given: &ConnectionOptions, contexts: Contexts) -> Endpoint {
     given.endpoint(|| Ok(contexts)).expect("an endpoint")
 }
 
@@ -92,25 +92,25 @@ fn the_first_context_becomes_the_current_one_and_removal_leaves_none() {
 
 #[test]
 fn given_wins_over_named_over_current_over_the_local_socket() {
-    let nothing = Given::default();
+    let nothing = ConnectionOptions::default();
     assert_eq!(
         chosen(&nothing, Contexts::default()),
         Endpoint::socket(LOCAL_SOCKET)
     );
     assert_eq!(chosen(&nothing, two()), endpoint("lab:7440", "t-lab"));
-    let named = Given {
+    let named = ConnectionOptions {
         context: Some("prod".into()),
-        ..Given::default()
+        ..ConnectionOptions::default()
     };
     assert_eq!(chosen(&named, two()), endpoint("p1:7440,p2:7440", "t-prod"));
-    let server = Given {
+    let server = ConnectionOptions {
         server: Some("x:1".into()),
         token: Some(token("t-x")),
-        ..Given::default()
+        ..ConnectionOptions::default()
     };
     let unread = server.endpoint(|| panic!("no context is needed"));
     assert_eq!(unread.expect("an endpoint"), endpoint("x:1", "t-x"));
-    let all = Given {
+    let all = ConnectionOptions {
         context: named.context.clone(),
         ..server
     };
@@ -119,33 +119,33 @@ fn given_wins_over_named_over_current_over_the_local_socket() {
 
 #[test]
 fn a_given_network_server_gets_the_token_of_the_named_or_current_context() {
-    let server = Given {
+    let server = ConnectionOptions {
         server: Some("p3:7440".into()),
-        ..Given::default()
+        ..ConnectionOptions::default()
     };
     assert_eq!(chosen(&server, two()), endpoint("p3:7440", "t-lab"));
-    let socket = Given {
+    let socket = ConnectionOptions {
         server: Some("/x/clusterd.sock".into()),
-        ..Given::default()
+        ..ConnectionOptions::default()
     };
     assert_eq!(chosen(&socket, two()).token, None);
-    let of_prod = Given {
+    let of_prod = ConnectionOptions {
         context: Some("prod".into()),
         ..server
     };
     assert_eq!(chosen(&of_prod, two()), endpoint("p3:7440", "t-prod"));
-    let token_alone = Given {
+    let token_alone = ConnectionOptions {
         token: Some(token("t-new")),
-        ..Given::default()
+        ..ConnectionOptions::default()
     };
     assert_eq!(chosen(&token_alone, two()), endpoint("lab:7440", "t-new"));
 }
 
 #[test]
 fn an_unknown_context_is_refused_with_those_that_there_are() {
-    let given = Given {
+    let given = ConnectionOptions {
         context: Some("prd".into()),
-        ..Given::default()
+        ..ConnectionOptions::default()
     };
     let error = given
         .endpoint(|| Ok(two()))
@@ -157,11 +157,13 @@ fn an_unknown_context_is_refused_with_those_that_there_are() {
 
 #[test]
 fn a_node_outside_of_clusters_is_asked_on_its_socket_alone() {
-    let at = |server: &str| Given {
+    let at = |server: &str| ConnectionOptions {
         server: Some(server.into()),
-        ..Given::default()
+        ..ConnectionOptions::default()
     };
-    let usual = Given::default().socket().expect("the usual one");
+    let usual = ConnectionOptions::default()
+        .socket()
+        .expect("the usual one");
     assert_eq!(usual, Endpoint::socket(LOCAL_SOCKET));
     assert_eq!(
         at("/x/clusterd.sock").socket().expect("a path"),

@@ -5,8 +5,8 @@ use std::time::Instant;
 use proto::admin::{Settings, SettingsSetRequest, VmMigrateRequest};
 
 use super::guests::Check;
-use super::report::{Balancing, Report, Tenure};
-use super::{FIRST, LOOK, MACHINES, STEP_TIMEOUT, say};
+use super::report::{Balancing, Ownership, Report};
+use super::{FIRST, POLL_INTERVAL, STEP_TIMEOUT, VMS, narrate};
 use crate::client::{CliError, Connection, change};
 use crate::commands::{migration, vm};
 use crate::output;
@@ -16,7 +16,7 @@ pub(super) async fn perform(
     report: &mut Report,
     connection: &mut Connection,
 ) -> Result<(), CliError> {
-    let crowded = vm::find(connection, MACHINES[1].0).await?.node;
+    let crowded = vm::find(connection, VMS[1].0).await?.node;
     if vm::find(connection, FIRST).await?.node != crowded {
         let request = VmMigrateRequest {
             change: Some(change(None, "demo")),
@@ -33,11 +33,12 @@ pub(super) async fn perform(
             .unwrap_or_default()
             .id;
         migration::follow(connection, &id, STEP_TIMEOUT).await?;
-        report
-            .tenures
-            .push(Tenure::of(&vm::find(connection, FIRST).await?, "migrated"));
+        report.tenures.push(Ownership::of(
+            &vm::find(connection, FIRST).await?,
+            "migrated",
+        ));
     }
-    say(&format!(
+    narrate(&format!(
         "  both VMs run on {crowded}; set balance_level=high, and shorten the balancer's timers from minutes to seconds"
     ));
     let eager = Settings {
@@ -51,7 +52,7 @@ pub(super) async fn perform(
     set(connection, eager).await?;
     let began = Instant::now();
     let moved = 'waiting: loop {
-        for (name, ..) in MACHINES {
+        for (name, ..) in VMS {
             let view = vm::find(connection, name).await?;
             if view.node != crowded && view.migration.is_none() {
                 break 'waiting view;
@@ -60,7 +61,7 @@ pub(super) async fn perform(
         if began.elapsed() > STEP_TIMEOUT {
             return Err(CliError::local("the balancer moved no VM"));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     let after_ms = began.elapsed().as_millis() as u64;
     set(
@@ -71,15 +72,15 @@ pub(super) async fn perform(
         },
     )
     .await?;
-    say(&format!(
+    narrate(&format!(
         "  after {}, the balancer has migrated {} to {}",
         output::millis(after_ms),
         moved.name,
         moved.node
     ));
-    report.tenures.push(Tenure::of(&moved, "balanced"));
+    report.tenures.push(Ownership::of(&moved, "balanced"));
     report.balancing = Some(Balancing {
-        verified: Check::ItsOwn.passes(connection, &moved.name).await,
+        verified: Check::SelfCheck.passes(connection, &moved.name).await,
         vm: moved.name,
         from: crowded,
         to: moved.node,

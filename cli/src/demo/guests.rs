@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use proto::admin::{GuestView, NodeListRequest, NodeState, VmListRequest, VmState, VmView};
 
-use super::liveness::Signs;
-use super::{LOOK, STEP_TIMEOUT, say};
+use super::liveness::Liveness;
+use super::{POLL_INTERVAL, STEP_TIMEOUT, narrate};
 use crate::client::{CliError, Connection};
 use crate::commands::vm;
 use crate::output;
@@ -15,11 +15,11 @@ use crate::output;
 /// How the demo learns that a guest is well.
 pub enum Check {
     /// It checks itself, and says so.
-    ItsOwn,
+    SelfCheck,
     /// It shows the sign of life that it showed at first; its disk lies in the folder `volume`.
-    FromOutside {
+    External {
         volume: PathBuf,
-        shown: fn(&Signs) -> bool,
+        shown: fn(&Liveness) -> bool,
     },
 }
 
@@ -27,7 +27,7 @@ impl Check {
     /// Whether that guest is well; says what was found.
     pub async fn passes(&self, connection: &mut Connection, name: &str) -> bool {
         let found = match self {
-            Check::ItsOwn => wait_for_progress(connection, name, None)
+            Check::SelfCheck => wait_for_progress(connection, name, None)
                 .await
                 .map(|guest| {
                     format!(
@@ -37,8 +37,8 @@ impl Check {
                         output::micros(guest.longest_gap_us)
                     )
                 }).map_err(|error| error.to_string()),
-            Check::FromOutside { volume, shown } => {
-                match Signs::watch(connection, name, volume, *shown).await {
+            Check::External { volume, shown } => {
+                match Liveness::watch(connection, name, volume, *shown).await {
                     Ok(signs) if shown(&signs) => Ok(format!("is alive: {signs}")),
                     Ok(signs) => Err(signs.to_string()),
                     Err(error) => Err(error.to_string()),
@@ -46,8 +46,8 @@ impl Check {
             }
         };
         match &found {
-            Ok(words) => say(&format!("  {name} {words}")),
-            Err(problem) => say(&format!("  {name}: {problem}")),
+            Ok(words) => narrate(&format!("  {name} {words}")),
+            Err(problem) => narrate(&format!("  {name}: {problem}")),
         }
         found.is_ok()
     }
@@ -128,7 +128,7 @@ pub async fn wait_for_progress(
         if Instant::now() > deadline {
             return Err(ProgressError::Stalled(state));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -177,7 +177,7 @@ pub async fn wait_for_loss(
                 timeout.as_secs()
             )));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -202,6 +202,6 @@ pub async fn wait_elsewhere(
                 timeout.as_secs()
             )));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -7,14 +7,14 @@ use proto::admin::vm_spec::Boot;
 use proto::admin::{DiskBoot, DiskSpec, Firmware, VmCreateRequest, VmSpec, VmState};
 
 use super::guests::{self, Check};
-use super::liveness::Signs;
-use super::report::{Evidence, Failover, Report, Restarted, Tenure};
-use super::{FIRST, STEP_TIMEOUT, drain, heading, kill, migrate, other_node, say};
+use super::liveness::Liveness;
+use super::report::{Evidence, Failover, Ownership, Report, Restarted};
+use super::{FIRST, STEP_TIMEOUT, drain, heading, kill, migrate, narrate, other_node};
 use crate::Context;
 use crate::client::{CliError, Connection, change};
 use crate::commands::vm;
 use crate::local::LocalCluster;
-use crate::upload::{self, Local, To};
+use crate::upload::{self, Destination, LocalImage};
 
 const QEMU: &str = "qemu-system-x86_64";
 /// What cloud images are content with.
@@ -22,7 +22,7 @@ const MEMORY_MIB: u64 = 1024;
 
 /// An image that may boot, on a host that can try.
 pub struct Image {
-    file: Local,
+    file: LocalImage,
     firmware: Firmware,
 }
 
@@ -34,7 +34,7 @@ impl Image {
                 "--guest needs QEMU, but {QEMU} cannot be run: {error}; on Debian: apt install qemu-system-x86 ovmf (on Debian 12 from its backports); on Fedora: dnf install qemu-kvm edk2-ovmf"
             )));
         }
-        let file = Local::open(path)?;
+        let file = LocalImage::open(path)?;
         let unread = |error| CliError::Local(format!("cannot read {}: {error}", path.display()));
         if !file.has_boot_record().map_err(unread)? {
             return Err(CliError::Local(format!(
@@ -63,11 +63,11 @@ impl Image {
         );
         self.create(c, &mut connection).await?;
         let view = vm::wait_for(&mut connection, FIRST, VmState::Running, STEP_TIMEOUT).await?;
-        say(&format!(
+        narrate(&format!(
             "  {FIRST} runs on {} with fencing token t{}: only that token may write its disk",
             view.node, view.token
         ));
-        report.tenures.push(Tenure::of(&view, "started"));
+        report.tenures.push(Ownership::of(&view, "started"));
         let check = wait_for_boot(cluster, &mut connection).await?;
 
         heading(
@@ -96,7 +96,7 @@ impl Image {
     }
 
     async fn create(self, c: &Context, connection: &mut Connection) -> Result<(), CliError> {
-        let to = To::disk(FIRST, 0, "vol-a");
+        let to = Destination::disk(FIRST, 0, "vol-a");
         let disk = upload::file(c, connection, &to, self.file).await?;
         let spec = VmSpec {
             vcpus: 1,
@@ -129,10 +129,10 @@ async fn wait_for_boot(
     cluster: &LocalCluster,
     connection: &mut Connection,
 ) -> Result<Check, CliError> {
-    say("  waiting for the guest to boot; with an emulated CPU, this can take minutes");
+    narrate("  waiting for the guest to boot; with an emulated CPU, this can take minutes");
     let volume = cluster.nfs_root();
-    let signs = Signs::watch(connection, FIRST, &volume, |signs| signs.prompts).await?;
-    let shown: fn(&Signs) -> bool = match (signs.prompts, signs.writes) {
+    let signs = Liveness::watch(connection, FIRST, &volume, |signs| signs.prompts).await?;
+    let shown: fn(&Liveness) -> bool = match (signs.prompts, signs.writes) {
         (true, _) => |signs| signs.prompts,
         (false, true) => |signs| signs.writes,
         (false, false) => {
@@ -141,8 +141,8 @@ async fn wait_for_boot(
             )));
         }
     };
-    say(&format!("  {FIRST} is alive: {signs}"));
-    Ok(Check::FromOutside { volume, shown })
+    narrate(&format!("  {FIRST} is alive: {signs}"));
+    Ok(Check::External { volume, shown })
 }
 
 async fn failover(
@@ -155,12 +155,12 @@ async fn failover(
     let mut connection = cluster.connect_any().await?;
     let view = guests::wait_elsewhere(&mut connection, FIRST, &node, STEP_TIMEOUT).await?;
     let running_ms = killed.elapsed().as_millis() as u64;
-    say(&format!(
+    narrate(&format!(
         "  {FIRST} boots on {} with fencing token t{}",
         view.node, view.token
     ));
     let verified = check.passes(&mut connection, FIRST).await;
-    let tenure = Tenure::of(&view, "restarted after the loss of its node");
+    let tenure = Ownership::of(&view, "restarted after the loss of its node");
     report.tenures.push(tenure);
     report.failover = Some(Failover {
         node,

@@ -18,13 +18,13 @@ const BOOT_MAX: Duration = Duration::from_secs(300);
 /// A console that is silent for so long is taken to be unused.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// How long the console is listened to before Enter is pressed again.
-const TURN: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// What is shown of a line, characters.
 const LINE_MAX: usize = 100;
 
 /// What was seen of a guest.
 #[derive(Debug, Default)]
-pub struct Signs {
+pub struct Liveness {
     /// Its console answers the Enter key with a prompt.
     pub prompts: bool,
     /// Its disk's file has changed at the storage server.
@@ -33,14 +33,14 @@ pub struct Signs {
     last_line: String,
 }
 
-impl Signs {
+impl Liveness {
     /// Watches a machine, whose disk lies in the folder `volume`, until there are enough of them or no more are to be expected.
     pub async fn watch(
         connection: &mut Connection,
         name: &str,
         volume: &Path,
-        enough: impl Fn(&Signs) -> bool,
-    ) -> Result<Signs, CliError> {
+        enough: impl Fn(&Liveness) -> bool,
+    ) -> Result<Liveness, CliError> {
         let disks = vm::find(connection, name).await?.disks;
         let changed = || -> std::io::Result<Vec<SystemTime>> {
             let files = disks.iter().map(|disk| volume.join(&disk.path));
@@ -50,7 +50,7 @@ impl Signs {
         let mut console = Console::open(connection, name).await?;
         let begun = Instant::now();
         let mut heard = begun;
-        let mut signs = Signs::default();
+        let mut signs = Liveness::default();
         while !enough(&signs) && begun.elapsed() < BOOT_MAX && heard.elapsed() < SILENCE_MAX {
             if let Some(line) = last_line(&console.press_enter().await?) {
                 // Once, it may be an old prompt, or the half of another line.
@@ -64,7 +64,7 @@ impl Signs {
     }
 }
 
-impl fmt::Display for Signs {
+impl fmt::Display for Liveness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.prompts, self.last_line.as_str()) {
             (true, line) => write!(f, "its console answers Enter with `{line}`"),
@@ -103,7 +103,7 @@ impl Console {
             data: b"\r".into(),
             ..Default::default()
         });
-        let end = Instant::now() + TURN;
+        let end = Instant::now() + PROBE_INTERVAL;
         let mut bytes = Vec::new();
         while let Ok(output) = timeout_at(end, self.printed.message()).await {
             let ended = || CliError::Local("the VM has stopped".into());

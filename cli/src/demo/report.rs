@@ -9,11 +9,11 @@ use crate::output;
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
     pub migrations: Vec<Migration>,
-    pub detour: Option<Detour>,
+    pub detour: Option<Redirect>,
     pub drain: Option<Drain>,
     pub balancing: Option<Balancing>,
     pub failover: Option<Failover>,
-    pub tenures: Vec<Tenure>,
+    pub tenures: Vec<Ownership>,
     pub evidence: Evidence,
     pub ok: bool,
 }
@@ -72,7 +72,7 @@ fn as_object<S: serde::Serializer>(
 
 /// A node that reached the storage server through another for a while.
 #[derive(Debug, Serialize)]
-pub struct Detour {
+pub struct Redirect {
     pub node: String,
     pub through: String,
     /// From the cut to the entry that sent it there.
@@ -114,7 +114,7 @@ pub struct Restarted {
 
 /// Who wrote a disk, under which token.
 #[derive(Debug, Serialize)]
-pub struct Tenure {
+pub struct Ownership {
     pub vm: String,
     pub disks: Vec<String>,
     pub token: u32,
@@ -147,9 +147,9 @@ impl Migration {
     }
 }
 
-impl Tenure {
-    pub fn of(vm: &VmView, how: &str) -> Tenure {
-        Tenure {
+impl Ownership {
+    pub fn of(vm: &VmView, how: &str) -> Ownership {
+        Ownership {
             vm: vm.name.clone(),
             disks: vm
                 .disks
@@ -185,7 +185,7 @@ impl Report {
     }
 
     /// The summary for people.
-    pub fn screen(&self) -> String {
+    pub(crate) fn summary_text(&self) -> String {
         let mut lines = vec![String::new(), "Summary".to_owned()];
         let rows = self
             .migrations

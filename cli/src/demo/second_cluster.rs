@@ -6,7 +6,7 @@ use proto::admin::{
 
 use super::guests::Check;
 use super::report::Report;
-use super::{FIRST, STEP_TIMEOUT, indent, record_migration, say};
+use super::{FIRST, STEP_TIMEOUT, indent, narrate, record_migration};
 use crate::client::{CliError, Connection, change};
 use crate::commands::{migration, vm};
 use crate::local::{LocalCluster, Plan};
@@ -26,7 +26,7 @@ pub(super) async fn perform(
         ..Plan::default()
     };
     let other = LocalCluster::up(other_plan, 1, |_| {}).await?;
-    say(&format!(
+    narrate(&format!(
         "  host-b ({}) has its own Raft log, certificate authority and storage",
         other.nodes[0].address
     ));
@@ -61,7 +61,7 @@ async fn round_trip(
     home.remotes
         .remote_add(add("host-b", invited.into_inner().token))
         .await?;
-    say("  paired the two with a single-use token");
+    narrate("  paired the two with a single-use token");
     send(report, home, &mut away, "host-b").await?;
     send(report, &mut away, home, "site-a").await
 }
@@ -88,10 +88,10 @@ async fn send(
     let queued = from.remotes.vm_migrate_remote(request).await?.into_inner();
     let id = queued.migration.unwrap_or_default().id;
     let end = migration::follow(from, &id, STEP_TIMEOUT).await?;
-    say(&indent(&migration::describe(&end)));
+    narrate(&indent(&migration::describe(&end)));
     if !end.reason.is_empty() {
         return Err(CliError::Local(end.reason));
     }
     vm::wait_for(to, FIRST, VmState::Running, STEP_TIMEOUT).await?;
-    record_migration(report, to, &Check::ItsOwn, &end).await
+    record_migration(report, to, &Check::SelfCheck, &end).await
 }

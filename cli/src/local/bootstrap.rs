@@ -11,7 +11,7 @@ use super::{API_PORT, LocalCluster, Member, NFS_PORT, NODES_MAX, Plan, START_TIM
 use crate::client::{CliError, Connection, join_token};
 
 /// A node that is not in by then will not come, seconds.
-const JOIN_TOKEN_LIFE_S: u64 = 600;
+const JOIN_TOKEN_TTL_S: u64 = 600;
 
 impl LocalCluster {
     /// Starts the NFS server and the nodes, makes the cluster, lets every node in and adds the volume
@@ -22,7 +22,7 @@ impl LocalCluster {
     pub async fn up(
         plan: Plan,
         nodes: u8,
-        mut tell: impl FnMut(&str),
+        mut progress: impl FnMut(&str),
     ) -> Result<LocalCluster, CliError> {
         if !(1..=NODES_MAX).contains(&nodes) {
             return Err(CliError::Local(format!(
@@ -67,7 +67,7 @@ impl LocalCluster {
                 )));
             }
         }
-        match cluster.assemble(&mut tell).await {
+        match cluster.assemble(&mut progress).await {
             Ok(()) => Ok(cluster),
             Err(error) => {
                 let logs = cluster.plan.folder.clone();
@@ -80,9 +80,9 @@ impl LocalCluster {
         }
     }
 
-    async fn assemble(&mut self, tell: &mut impl FnMut(&str)) -> Result<(), CliError> {
+    async fn assemble(&mut self, progress: &mut impl FnMut(&str)) -> Result<(), CliError> {
         if self.plan.volume.is_none() {
-            tell(&format!(
+            progress(&format!(
                 "NFS server on {} (embedded; stores file ownership and modes itself)",
                 self.nfs.address
             ));
@@ -109,7 +109,7 @@ impl LocalCluster {
         self.recovery_key = Some(Secret::from_text(&made.recovery_key));
         // The secrets cannot be asked for again.
         self.save()?;
-        tell(&format!(
+        progress(&format!(
             "cluster `local` created on n1 ({}), with its own certificate authority",
             self.nodes[0].address
         ));
@@ -118,7 +118,7 @@ impl LocalCluster {
                 change: change(),
                 name: self.nodes[at].name.clone(),
                 role: "voter".into(),
-                ttl_s: JOIN_TOKEN_LIFE_S,
+                ttl_s: JOIN_TOKEN_TTL_S,
             };
             let line = first.api.node_add(request).await?.into_inner();
             let request = proto::admin::NodeJoinRequest {
@@ -130,7 +130,7 @@ impl LocalCluster {
                 .api
                 .node_join(request)
                 .await?;
-            tell(&format!(
+            progress(&format!(
                 "{} joined ({}) with a single-use join token",
                 self.nodes[at].name, self.nodes[at].address
             ));
@@ -141,7 +141,7 @@ impl LocalCluster {
         wait_tcp(self.nfs.address).await?;
         let url = self.volume_url();
         let tls_ca = if self.plan.nfs_tls && self.plan.volume.is_none() {
-            std::fs::read_to_string(self.nfs_tls_folder().join("ca.pem"))?
+            std::fs::read_to_string(self.nfs_tls_directory().join("ca.pem"))?
         } else {
             String::new()
         };
@@ -153,7 +153,7 @@ impl LocalCluster {
             ..Default::default()
         };
         let volume = connection.api.volume_add(request).await?.into_inner();
-        tell(&format!(
+        progress(&format!(
             "volume vol-a at {url}, fence class {}",
             volume.fence_class
         ));

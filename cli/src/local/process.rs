@@ -62,11 +62,11 @@ pub(super) fn spawn(command: &mut Command, log: &Path) -> Result<i32, CliError> 
 }
 
 /// Waits so long until a child is gone.
-pub(super) fn reap(pid: i32, patience: Duration) {
+pub(super) fn reap(pid: i32, timeout: Duration) {
     if pid == 0 {
         return;
     }
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     let pid = Pid::from_raw(pid);
     loop {
         match nix::sys::wait::waitpid(pid, Some(nix::sys::wait::WaitPidFlag::WNOHANG)) {
@@ -84,14 +84,14 @@ const PROGRAMS: [&str; 3] = ["clusterd", "vmm", "storage-broker"];
 
 /// Ends one of Baton's processes that belongs to `folder`, whatever its number has become since it was noted: the
 /// process is held by a descriptor before it is looked at. Says whether it was one.
-pub(super) fn end(pid: i32, folder: &Path) -> bool {
+pub(super) fn kill(pid: i32, folder: &Path) -> bool {
     let Some(held) = rustix::process::Pid::from_raw(pid)
         .and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())
     else {
         return false;
     };
-    let deadline = Instant::now() + BECOMES_WITHIN;
-    while becomes_program_of(pid, folder) && Instant::now() < deadline {
+    let deadline = Instant::now() + EXEC_TIMEOUT;
+    while is_starting_program_of(pid, folder) && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(1));
     }
     let ours = is_program_of(pid, folder);
@@ -103,7 +103,7 @@ pub(super) fn end(pid: i32, folder: &Path) -> bool {
 }
 
 /// How long what starts one of the programs, as in a network of its own, takes to become it.
-const BECOMES_WITHIN: Duration = Duration::from_secs(2);
+const EXEC_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn is_program(argument: &[u8]) -> bool {
     let name = argument.rsplit(|&byte| byte == b'/').next();
@@ -118,7 +118,7 @@ fn is_program_of(pid: i32, folder: &Path) -> bool {
 }
 
 /// Whether that process is about to be one: it was only just started, by way of another program.
-fn becomes_program_of(pid: i32, folder: &Path) -> bool {
+fn is_starting_program_of(pid: i32, folder: &Path) -> bool {
     let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     if line.is_empty() {
         // Between two programs it has none; one that has ended has none for ever.
@@ -180,7 +180,7 @@ mod tests {
             .arg(&program)
             .spawn()
             .expect("a shell");
-        assert!(end(
+        assert!(kill(
             i32::try_from(child.id()).expect("a pid"),
             folder.path()
         ));
@@ -211,7 +211,7 @@ mod tests {
         assert!(!processes_of(&folder.path().join("other")).contains(&pid));
         // An operator's `tail` on a log is none of ours, and survives whatever the number was noted for.
         assert!(programs_of(folder.path()).is_empty());
-        end(pid, folder.path());
+        kill(pid, folder.path());
         assert_eq!(child.try_wait().expect("a child"), None);
         child.kill().expect("kill");
         child.wait().expect("wait");

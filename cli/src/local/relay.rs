@@ -23,14 +23,14 @@ const CHUNK: usize = 256 * 1024;
 const IN_FLIGHT: usize = 256;
 
 /// One direction of a link: from a party's address to another's.
-type Way = (IpAddr, IpAddr);
+type Direction = (IpAddr, IpAddr);
 
 /// The source of the way that admits connections to a party.
 const ANYONE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 /// The relay; dropping it closes every connection.
 pub struct Relay {
-    ways: Arc<Ways>,
+    links: Arc<Links>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -42,22 +42,23 @@ struct Link {
 }
 
 #[derive(Default)]
-struct Ways {
-    open: Mutex<HashMap<Way, watch::Sender<Link>>>,
+struct Links {
+    open: Mutex<HashMap<Direction, watch::Sender<Link>>>,
 }
 
-impl Ways {
-    fn link(&self, way: Way) -> watch::Sender<Link> {
+impl Links {
+    fn link(&self, direction: Direction) -> watch::Sender<Link> {
         let mut open = self.open.locked();
-        open.entry(way).or_default().clone()
+        open.entry(direction).or_default().clone()
     }
 
-    fn watch(&self, way: Way) -> watch::Receiver<Link> {
-        self.link(way).subscribe()
+    fn watch(&self, direction: Direction) -> watch::Receiver<Link> {
+        self.link(direction).subscribe()
     }
 
-    fn set(&self, way: Way, passes: bool) {
-        self.link(way).send_modify(|link| link.is_cut = !passes);
+    fn set(&self, direction: Direction, passes: bool) {
+        self.link(direction)
+            .send_modify(|link| link.is_cut = !passes);
     }
 }
 
@@ -67,16 +68,16 @@ impl Relay {
     /// # Errors
     /// When a front address cannot be bound.
     pub async fn start(pairs: &[(SocketAddr, SocketAddr)]) -> io::Result<Relay> {
-        let ways = Arc::new(Ways::default());
+        let links = Arc::new(Links::default());
         let mut tasks = Vec::new();
         for &(front, back) in pairs {
             let socket = TcpSocket::new_v4()?;
             socket.set_reuseaddr(true)?;
             socket.bind(front)?;
             let listener = socket.listen(1024)?;
-            tasks.push(tokio::spawn(accept(listener, back, ways.clone())));
+            tasks.push(tokio::spawn(accept(listener, back, links.clone())));
         }
-        Ok(Relay { ways, tasks })
+        Ok(Relay { links, tasks })
     }
 
     /// Cuts both ways between two parties.
@@ -87,32 +88,34 @@ impl Relay {
 
     /// Cuts what `from` sends to `to`.
     pub fn cut_one_way(&self, from: IpAddr, to: IpAddr) {
-        self.ways.set((from, to), false);
+        self.links.set((from, to), false);
     }
 
     /// Closes all connections to a party until [`Relay::heal_all`], like a firewall. Those that it opens still work.
     pub fn block_inbound(&self, to: IpAddr) {
-        self.ways.set((ANYONE, to), false);
+        self.links.set((ANYONE, to), false);
     }
 
     /// Delays the data between two parties by `one_way` in each direction. TCP's own handshake is not delayed.
     pub fn delay(&self, a: IpAddr, b: IpAddr, one_way: Duration) {
-        for way in [(a, b), (b, a)] {
-            self.ways.link(way).send_modify(|link| link.delay = one_way);
+        for direction in [(a, b), (b, a)] {
+            self.links
+                .link(direction)
+                .send_modify(|link| link.delay = one_way);
         }
     }
 
     /// Heals both ways.
     pub fn heal(&self, a: IpAddr, b: IpAddr) {
-        self.ways.set((a, b), true);
-        self.ways.set((b, a), true);
+        self.links.set((a, b), true);
+        self.links.set((b, a), true);
     }
 
     /// Heals everything.
     pub fn heal_all(&self) {
-        let open = self.ways.open.locked();
-        for way in open.values() {
-            way.send_modify(|link| link.is_cut = false);
+        let open = self.links.open.locked();
+        for direction in open.values() {
+            direction.send_modify(|link| link.is_cut = false);
         }
     }
 }
@@ -125,22 +128,22 @@ impl Drop for Relay {
     }
 }
 
-async fn accept(listener: TcpListener, back: SocketAddr, ways: Arc<Ways>) {
+async fn accept(listener: TcpListener, back: SocketAddr, links: Arc<Links>) {
     // Connections end with the listener's task: they are its children.
     let mut connections = tokio::task::JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => {
                 let Ok((client, from)) = accepted else { continue };
-                let there = ways.watch((from.ip(), back.ip()));
-                let home = ways.watch((back.ip(), from.ip()));
-                let mut admits = ways.watch((ANYONE, back.ip()));
+                let outbound = links.watch((from.ip(), back.ip()));
+                let inbound = links.watch((back.ip(), from.ip()));
+                let mut admits = links.watch((ANYONE, back.ip()));
                 connections.spawn(async move {
                     let blocked = async { admits.wait_for(|link| link.is_cut).await.is_ok() };
                     tokio::select! {
                         biased;
                         true = blocked => {}
-                        () = carry(client, from, back, there, home) => {}
+                        () = forward(client, from, back, outbound, inbound) => {}
                     }
                 });
             }
@@ -149,15 +152,15 @@ async fn accept(listener: TcpListener, back: SocketAddr, ways: Arc<Ways>) {
     }
 }
 
-async fn carry(
+async fn forward(
     client: TcpStream,
     from: SocketAddr,
     back: SocketAddr,
-    mut there: watch::Receiver<Link>,
-    home: watch::Receiver<Link>,
+    mut outbound: watch::Receiver<Link>,
+    inbound: watch::Receiver<Link>,
 ) {
     // A connect through a cut link hangs until the link is whole.
-    if there.wait_for(|link| !link.is_cut).await.is_err() {
+    if outbound.wait_for(|link| !link.is_cut).await.is_err() {
         return;
     }
     let connect = async {
@@ -170,22 +173,22 @@ async fn carry(
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     let (client_read, client_write) = client.into_split();
     let (server_read, server_write) = server.into_split();
-    let mut there = std::pin::pin!(pump(client_read, server_write, there));
-    let mut home = std::pin::pin!(pump(server_read, client_write, home));
+    let mut outbound = std::pin::pin!(pump(client_read, server_write, outbound));
+    let mut inbound = std::pin::pin!(pump(server_read, client_write, inbound));
     // Who has closed still has its last words delivered, as TCP does: an answer that finds nobody takes none of them away.
     tokio::select! {
-        end = &mut there => if end == End::NobodyListens { home.await; },
-        end = &mut home => if end == End::NobodyListens { there.await; },
+        end = &mut outbound => if end == StreamEnd::ReceiverClosed { inbound.await; },
+        end = &mut inbound => if end == StreamEnd::ReceiverClosed { outbound.await; },
     }
 }
 
 /// How one direction ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum StreamEnd {
     /// Who sent has closed, or the relay has.
     Closed,
     /// Who should hear it has.
-    NobodyListens,
+    ReceiverClosed,
 }
 
 /// Carries one direction until it ends.
@@ -193,26 +196,26 @@ async fn pump(
     mut from: tokio::net::tcp::OwnedReadHalf,
     mut to: tokio::net::tcp::OwnedWriteHalf,
     mut passes: watch::Receiver<Link>,
-) -> End {
+) -> StreamEnd {
     let mut chunk = vec![0; CHUNK];
     loop {
         let count = match from.read(&mut chunk).await {
             Ok(0) | Err(_) => {
                 // The news of an end does not pass a cut link either.
                 let _ = passes.wait_for(|link| !link.is_cut).await;
-                return End::Closed;
+                return StreamEnd::Closed;
             }
             Ok(count) => count,
         };
         if passes.wait_for(|link| !link.is_cut).await.is_err() {
-            return End::Closed;
+            return StreamEnd::Closed;
         }
         if !passes.borrow().delay.is_zero() {
             chunk.truncate(count);
             return pump_delayed(from, to, passes, chunk).await;
         }
         if to.write_all(&chunk[..count]).await.is_err() {
-            return End::NobodyListens;
+            return StreamEnd::ReceiverClosed;
         }
     }
 }
@@ -223,7 +226,7 @@ async fn pump_delayed(
     mut to: tokio::net::tcp::OwnedWriteHalf,
     mut passes: watch::Receiver<Link>,
     first: Vec<u8>,
-) -> End {
+) -> StreamEnd {
     let (queue, mut in_flight) = mpsc::channel(IN_FLIGHT);
     let read = async move {
         let (mut data, mut chunk) = (first, vec![0; CHUNK]);
@@ -244,10 +247,10 @@ async fn pump_delayed(
             };
             tokio::time::sleep_until(sent + delay).await;
             if to.write_all(&data).await.is_err() {
-                return End::NobodyListens;
+                return StreamEnd::ReceiverClosed;
             }
         }
-        End::Closed
+        StreamEnd::Closed
     };
     tokio::select! {
         end = read => end,

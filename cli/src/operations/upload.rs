@@ -4,7 +4,7 @@ use proto::admin::{DiskChunk, OperationUploadRequest, OperationView};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{is_transient, progress_bar, reconnect, take_part, watch};
+use super::{is_transient, progress_bar, reconnect, run_client_part, watch};
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::upload::DiskSource;
@@ -26,7 +26,7 @@ pub(crate) async fn upload(
     let send = async |connection: &mut Connection| {
         send_disks(connection, &started, disks, |_| false).await
     };
-    take_part(c, connection, &started, send).await
+    run_client_part(c, connection, &started, send).await
 }
 
 /// Uploads the disks, and waits until the operation has succeeded or satisfies the condition.

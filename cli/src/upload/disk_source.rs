@@ -7,7 +7,7 @@ use proto::admin::DiskChunk;
 use tokio::sync::mpsc;
 use vm_backup::{DiskBackup, Repository};
 
-use super::Local;
+use super::LocalImage;
 use crate::client::CliError;
 
 /// How much of an image file is read and sent at a time.
@@ -18,7 +18,7 @@ const BLOCK_BYTES: u64 = 64 << 10;
 const HOLE_BYTES_MAX: u64 = 1 << 30;
 
 pub(crate) enum DiskSource {
-    File(Arc<Local>),
+    File(Arc<LocalImage>),
     Backup(Arc<Repository>, DiskBackup),
 }
 
@@ -92,7 +92,7 @@ impl DiskSource {
 }
 
 /// The next chunk. An unallocated range is skipped without reading it.
-fn read(local: &Local, offset: u64) -> std::io::Result<DiskChunk> {
+fn read(local: &LocalImage, offset: u64) -> std::io::Result<DiskChunk> {
     let rest = (local.disk_bytes() - offset).min(HOLE_BYTES_MAX);
     let hole = match offset < local.image.size_bytes() {
         true => local.image.unallocated_bytes(offset, rest)? / BLOCK_BYTES * BLOCK_BYTES,
@@ -127,7 +127,7 @@ mod tests {
         file.as_file()
             .write_all_at(b"data", 4 * GIB + 70_000)
             .unwrap();
-        let local = Local::open(file.path()).unwrap().grow_to(10 * GIB);
+        let local = LocalImage::open(file.path()).unwrap().grow_to(10 * GIB);
         let (send, mut chunks) = mpsc::channel(100);
         let source = DiskSource::File(local.into());
         let receive = async {

@@ -25,7 +25,7 @@ const SECTOR_BYTES: u64 = 512;
 
 /// An open local image. Its temporary files have no names, and disappear with it.
 #[derive(Debug)]
-pub struct Local {
+pub struct LocalImage {
     pub(super) image: DiskImage,
     /// The file or URL, for messages.
     name: PathBuf,
@@ -63,21 +63,21 @@ pub fn inspect(path: &Path, declared: Option<ImageFormat>) -> Result<Inspection,
     })
 }
 
-impl Local {
+impl LocalImage {
     /// Opens an image in any supported format, compressed or not.
     ///
     /// # Errors
     /// If the file is not a usable disk image.
-    pub fn open(path: &Path) -> Result<Local, CliError> {
-        Local::open_as(path, None)
+    pub fn open(path: &Path) -> Result<LocalImage, CliError> {
+        LocalImage::open_as(path, None)
     }
 
     /// Like [`Local::open`], but requires the `declared` format.
     ///
     /// # Errors
     /// If the file is not a usable disk image of that format.
-    pub fn open_as(path: &Path, declared: Option<ImageFormat>) -> Result<Local, CliError> {
-        Local::open_named(path, path, declared)
+    pub fn open_as(path: &Path, declared: Option<ImageFormat>) -> Result<LocalImage, CliError> {
+        LocalImage::open_named(path, path, declared)
     }
 
     /// Opens a file that messages call `name`.
@@ -85,8 +85,8 @@ impl Local {
         path: &Path,
         name: &Path,
         declared: Option<ImageFormat>,
-    ) -> Result<Local, CliError> {
-        Ok(Local {
+    ) -> Result<LocalImage, CliError> {
+        Ok(LocalImage {
             image: open_image(path, declared).map_err(|error| error.renamed(path, name))?,
             name: name.to_owned(),
             disk_bytes_min: DISK_BYTES_MIN,
@@ -95,7 +95,7 @@ impl Local {
 
     /// Extends the disk with zeroes to at least `size_bytes`.
     #[must_use]
-    pub fn grow_to(mut self, size_bytes: u64) -> Local {
+    pub fn grow_to(mut self, size_bytes: u64) -> LocalImage {
         self.disk_bytes_min = self.disk_bytes_min.max(size_bytes);
         self
     }

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use proto::admin::{ScheduleListRequest, ScheduleSetRequest, ScheduleSpec, ScheduleView};
 
-use super::Keep;
+use super::RetentionArgs;
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
 use crate::value_error::ValueError;
@@ -71,7 +71,7 @@ pub struct SetArgs {
     #[arg(long, value_name = "DAY", value_parser = weekday)]
     on: Option<u32>,
     #[command(flatten)]
-    keep: Keep,
+    keep: RetentionArgs,
 }
 
 fn interval_s(text: &str) -> Result<u32, ValueError> {
@@ -135,14 +135,14 @@ pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
         .iter()
         .find(|it| it.name == name)
     {
-        None => c.tell(
+        None => c.print(
             &done,
             format!("✔ removed schedule {name}; its backups are kept"),
         ),
         Some(schedule) => {
             let vms = output::counted(schedule.results.len() as u64, "VM");
             let next = output::utc(schedule.next_at_ms);
-            c.tell(
+            c.print(
                 schedule,
                 format!("✔ schedule {name} covers {vms} with data; next run: {next}"),
             )
@@ -198,7 +198,7 @@ fn row(schedule: &ScheduleView) -> Vec<String> {
 
 fn print(c: &Context, schedules: &[ScheduleView]) -> Result<ExitCode, CliError> {
     if c.output == Format::Json || schedules.is_empty() {
-        return c.tell(&schedules, "no schedules");
+        return c.print(&schedules, "no schedules");
     }
     let header = [
         "NAME",

@@ -107,7 +107,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Verify { name } => {
             let request = BackupVerifyRequest { name: name.clone() };
             let verified = c.connect().await?.api.backup_verify(request).await?;
-            said(c, &name, "is intact", &verified.into_inner())?;
+            print_summary(c, &name, "is intact", &verified.into_inner())?;
         }
         Command::Restore {
             file,
@@ -134,7 +134,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             }
             let mut connection = Connection::open(&c.given.socket()?).await?;
             let restored = connection.api.backup_restore(request).await?.into_inner();
-            said(
+            print_summary(
                 c,
                 &restored.cluster_name,
                 "is restored on this node",
@@ -150,7 +150,12 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn said(c: &Context, what: &str, how: &str, found: &BackupVerifyReply) -> Result<(), CliError> {
+fn print_summary(
+    c: &Context,
+    what: &str,
+    how: &str,
+    found: &BackupVerifyReply,
+) -> Result<(), CliError> {
     match c.output {
         Format::Json => output::json(found),
         Format::Table => output::text(format!(

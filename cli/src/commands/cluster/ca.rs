@@ -52,7 +52,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 .into_inner();
             match c.output {
                 Format::Json => output::json(&reply)?,
-                Format::Table => output::text(screen(&reply))?,
+                Format::Table => output::text(summary_text(&reply))?,
             }
         }
         Command::Rotate {
@@ -104,7 +104,7 @@ pub(super) fn recovery_key(file: Option<PathBuf>) -> Result<Secret, CliError> {
     }
 }
 
-fn screen(reply: &CaShowReply) -> String {
+fn summary_text(reply: &CaShowReply) -> String {
     let mut lines: Vec<String> = reply
         .roots
         .iter()
@@ -166,14 +166,14 @@ mod tests {
             behind: vec!["n2".into(), "n3".into()],
             ..CaShowReply::default()
         };
-        let text = screen(&reply);
+        let text = summary_text(&reply);
         assert!(text.contains("aa") && text.contains("bb"));
         assert!(text.contains("n2, n3"));
         let level = CaShowReply {
             behind: Vec::new(),
             ..reply
         };
-        assert!(screen(&level).contains("all certificates"));
+        assert!(summary_text(&level).contains("all certificates"));
     }
 
     #[test]

@@ -80,7 +80,10 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             } else {
                 NEXT
             };
-            output::text(format!("{}\n{next}", screen(&args.name, &reply, &address)))?;
+            output::text(format!(
+                "{}\n{next}",
+                summary_text(&args.name, &reply, &address)
+            ))?;
             if let Some(url) = &args.takes_over {
                 output::text(format!(
                     "\nTo recover the VMs of the replaced cluster:\n  clusterctl volume add NAME {url}\n  clusterctl cluster recover --scan NAME"
@@ -148,7 +151,7 @@ async fn wait_until_up(connection: &mut Connection) {
 const RULE: &str =
     "════════════════════════════════════════════════════════════════════════════════";
 
-fn screen(name: &str, reply: &ClusterInitReply, address: &str) -> String {
+fn summary_text(name: &str, reply: &ClusterInitReply, address: &str) -> String {
     format!(
         "✔ cluster {name} ({id}) created, with its first node {node}\n\n\
          {RULE}\n\
@@ -182,7 +185,7 @@ mod tests {
             access_token: "BT1.first".into(),
             ca_sha256: "ab".repeat(32),
         };
-        let text = screen("lab", &reply, "10.0.0.11:7440") + NEXT;
+        let text = summary_text("lab", &reply, "10.0.0.11:7440") + NEXT;
         assert_eq!(text.matches("RECOVER-ME").count(), 1);
         assert_eq!(text.matches("BT1.first").count(), 1);
         for words in [

@@ -21,7 +21,7 @@ use proto::admin::{
 use self::report::{Finding, Report};
 use crate::client::{self, CliError, Connection};
 use crate::commands::vm::parse_mib;
-use crate::upload::{DiskSource, Local};
+use crate::upload::{DiskSource, LocalImage};
 use crate::value_error::ValueError;
 use crate::{Context, output, span};
 
@@ -113,7 +113,7 @@ pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         let fix = "upgrade all nodes, then run: clusterctl cluster upgrade finalize";
         report.add("cluster", Finding::skipped("level", detail, fix));
     }
-    c.tell(&report, report.text())?;
+    c.print(&report, report.text())?;
     Ok(report.exit_code().into())
 }
 
@@ -149,8 +149,8 @@ impl<'c> Plan<'c> {
         nodes.retain(|node| args.nodes.is_empty() || args.nodes.contains(&node.name));
         let image = args.image.clone();
         let open = move || match image {
-            Some(path) => Local::open(&path),
-            None => Local::open(guest::disk_file()?.path()),
+            Some(path) => LocalImage::open(&path),
+            None => LocalImage::open(guest::disk_file()?.path()),
         };
         let local = tokio::task::spawn_blocking(open)
             .await

@@ -9,7 +9,7 @@ use proto::admin::{ImageImportRequest, ImageKind, ImageListRequest, ImageView};
 use crate::client::{self, CliError, Connection};
 use crate::commands::volume;
 use crate::compat::import::upload_image;
-use crate::upload::{self, Checksum, DiskSource, Download, ImageFormat, ImageUrl, Local};
+use crate::upload::{self, Checksum, DiskSource, Download, ImageFormat, ImageUrl, LocalImage};
 use crate::{Context, operations};
 
 /// Where an image comes from.
@@ -172,7 +172,7 @@ async fn volume_or_default(
 ) -> Result<String, CliError> {
     match volume {
         Some(volume) => Ok(volume.to_owned()),
-        None => volume::only_one(connection).await,
+        None => volume::default_volume(connection).await,
     }
 }
 
@@ -190,7 +190,7 @@ async fn store(
         download,
     } = fetched;
     let (kind, format, label) = (expected.kind, expected.format, shown.clone());
-    let local = blocking(move || Local::open_named(&path, &label, format)).await??;
+    let local = blocking(move || LocalImage::open_named(&path, &label, format)).await??;
     drop(download);
     local
         .is(kind)
@@ -225,7 +225,7 @@ async fn store(
 ///
 /// # Errors
 /// If the text names nothing, or a file that is not such an image.
-pub async fn meant(
+pub(crate) async fn resolve(
     c: &Context,
     connection: &mut Connection,
     (text, kind): (&str, ImageKind),

@@ -55,7 +55,7 @@ pub(super) async fn run(c: &Context, args: AddArgs) -> Result<ExitCode, CliError
         Format::Json => output::json(&reply)?,
         Format::Table => {
             let line = join_line(&reply)?;
-            eprintln!("{}", talk(&reply, &args.name, role));
+            eprintln!("{}", instructions(&reply, &args.name, role));
             if !reply.notice.is_empty() {
                 eprintln!("! {}", reply.notice);
             }
@@ -70,7 +70,7 @@ fn join_line(reply: &NodeAddReply) -> Result<String, CliError> {
     Ok(format!("sudo clusterd join <<<{}", join_token(reply)?))
 }
 
-fn talk(reply: &NodeAddReply, name: &str, role: &str) -> String {
+fn instructions(reply: &NodeAddReply, name: &str, role: &str) -> String {
     format!(
         "Run this command on {name}, where clusterd must be running. It works once, only for a node named {name},\nwhich joins as {role}. It expires at {}. To revoke it: clusterctl node join-tokens revoke {}",
         output::utc(reply.expires_at_ms),
@@ -108,7 +108,7 @@ mod tests {
         for said in [token.clone(), wanted.clone()] {
             assert_eq!(join_line(&reply(said)).expect("a line"), wanted);
         }
-        let talk = talk(&reply(token.clone()), "n2", "voter");
+        let talk = instructions(&reply(token.clone()), "n2", "voter");
         assert!(talk.contains("1970-01-01T00:00:00Z"), "{talk}");
         assert!(talk.contains("join-tokens revoke j1"), "{talk}");
         assert!(!talk.contains(&token), "{talk}");

@@ -10,16 +10,16 @@ use proto::admin::{
     NodeDrainStatusRequest, NodeState, NodeUncordonRequest,
 };
 
-use super::drain_text::{drain_line, each_plan, moves_table, moving_words, plan_text};
+use super::drain_text::{drain_line, each_plan, moves_table, plan_text, progress_text};
 use crate::client::{CliError, Connection, exit};
 use crate::commands::remote::moves::{self, MappingArgs};
 use crate::output::{self, Format};
 use crate::{Context, span};
 
 /// How often a running drain is looked at.
-const DRAIN_LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long what the last move measured is waited for.
-const SUMMARY_PATIENCE: Duration = Duration::from_secs(2);
+const SUMMARY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `drain`.
 #[derive(Debug, clap::Args)]
@@ -161,7 +161,7 @@ pub async fn drain(c: &Context, mut args: DrainArgs) -> Result<ExitCode, CliErro
     };
     let plan = preview(&mut connection, &request).await?;
     if args.dry_run {
-        return tell_plan(c, &plan);
+        return print_plan(c, &plan);
     }
     if c.output == Format::Table {
         warn(&plan);
@@ -207,8 +207,8 @@ async fn follow_drains(
         .collect::<Vec<_>>()
         .join("\n");
     match &statuses[..] {
-        [only] if args.nodes.len() == 1 => c.tell(only, text)?,
-        all => c.tell(&all, text)?,
+        [only] if args.nodes.len() == 1 => c.print(only, text)?,
+        all => c.print(&all, text)?,
     };
     let count = |state: DrainState| {
         statuses
@@ -247,11 +247,11 @@ pub(super) fn warn(plan: &DrainPlan) {
 }
 
 /// Prints the plan of a dry run.
-pub(crate) fn tell_plan(c: &Context, plan: &DrainPlan) -> Result<ExitCode, CliError> {
+pub(crate) fn print_plan(c: &Context, plan: &DrainPlan) -> Result<ExitCode, CliError> {
     if c.output == Format::Table {
         warn(plan);
     }
-    c.tell(plan, plan_text(plan))?;
+    c.print(plan, plan_text(plan))?;
     Ok(match each_plan(plan).any(|plan| plan.cannot_move > 0) {
         true => ExitCode::from(exit::IN_PART),
         false => ExitCode::SUCCESS,
@@ -293,7 +293,7 @@ pub async fn watch_drain(
                 .await;
             let status = match asked.map_err(CliError::from) {
                 Ok(status) => status.into_inner(),
-                Err(error) if error.is_about_the_connection() => {
+                Err(error) if error.is_connection_error() => {
                     connection.open_again().await?;
                     continue;
                 }
@@ -301,7 +301,7 @@ pub async fn watch_drain(
             };
             bar.set_length(u64::from(status.machines));
             bar.set_position(u64::from(status.gone));
-            bar.set_message(user_text::escape::lines(&moving_words(&status)));
+            bar.set_message(user_text::escape::lines(&progress_text(&status)));
             for migration in status.moving.iter().filter(|_| !interactive) {
                 if told.insert(migration.id.clone()) {
                     eprintln!(
@@ -314,11 +314,11 @@ pub async fn watch_drain(
                 // What the last move measured comes a moment after it.
                 let ended = *ended.get_or_insert_with(Instant::now);
                 let told = status.gone <= status.shut_down || status.longest_blackout_us > 0;
-                if told || ended.elapsed() > SUMMARY_PATIENCE {
+                if told || ended.elapsed() > SUMMARY_TIMEOUT {
                     return Ok(status);
                 }
             }
-            tokio::time::sleep(DRAIN_LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     let watching = output::unless_interrupted(watching, || {

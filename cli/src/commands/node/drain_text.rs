@@ -4,7 +4,7 @@ use proto::admin::{DrainMove, DrainPlan, DrainState, DrainStatus};
 
 use crate::output;
 
-pub(super) fn moving_words(status: &DrainStatus) -> String {
+pub(super) fn progress_text(status: &DrainStatus) -> String {
     let mut words: Vec<String> = status
         .moving
         .iter()
@@ -167,7 +167,7 @@ fn drain_summary(status: &DrainStatus) -> String {
             "drain        {} of {} moved, {}",
             status.gone,
             status.machines,
-            moving_words(status)
+            progress_text(status)
         ),
         DrainState::NotDraining => format!("{node}: not-draining"),
     }

@@ -54,7 +54,7 @@ pub(super) async fn run(c: &Context, args: LabelArgs) -> Result<ExitCode, CliErr
     let nodes = super::list(&mut connection).await?;
     let labels = &super::named(&nodes, &args.node)?.labels;
     match labels.is_empty() {
-        true => c.tell(labels, format!("{} has no labels", args.node)),
-        false => c.tell(labels, format!("{}  {}", args.node, labels_text(labels))),
+        true => c.print(labels, format!("{} has no labels", args.node)),
+        false => c.print(labels, format!("{}  {}", args.node, labels_text(labels))),
     }
 }

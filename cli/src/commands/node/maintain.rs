@@ -92,7 +92,7 @@ pub(super) async fn run(c: &Context, args: MaintainArgs) -> Result<ExitCode, Cli
                 .map_err(|error| stopped(error, &names[at..]))?,
         );
     }
-    c.tell(&done, format!("✔ maintained {}", names.join(", ")))
+    c.print(&done, format!("✔ maintained {}", names.join(", ")))
 }
 
 /// Over the local socket, the reboot of this host would end the command halfway.
@@ -288,7 +288,7 @@ impl Maintenance<'_> {
                 match is_done(connection).await {
                     Ok(true) => return Ok(()),
                     Ok(false) => {}
-                    Err(error) if error.is_about_the_connection() => {
+                    Err(error) if error.is_connection_error() => {
                         drop(connection.open_again().await)
                     }
                     Err(error) if error.exit_code() == crate::client::exit::NO_QUORUM => {}

@@ -11,7 +11,7 @@ use proto::admin::{
 use crate::Context;
 use crate::client::{CliError, Connection, exit};
 use crate::commands::migration;
-use crate::contexts::Given;
+use crate::contexts::ConnectionOptions;
 use crate::output::{self, Format};
 
 /// The difference in memory use, in thousandths, from which another cluster is worth balancing too.
@@ -77,7 +77,7 @@ pub(crate) async fn migrate(
         .into_inner();
     let plan = reply.plan.unwrap_or_default();
     if dry_run {
-        c.tell(&plan, describe(&plan))?;
+        c.print(&plan, describe(&plan))?;
         return Ok(match plan.problem.is_empty() {
             true => ExitCode::SUCCESS,
             false => ExitCode::FAILURE,
@@ -155,7 +155,7 @@ pub(crate) async fn begin_drain(
         .filter(|it| !it.problem.is_empty())
         .count();
     if request.dry_run {
-        c.tell(&plan, describe_all(&plan))?;
+        c.print(&plan, describe_all(&plan))?;
         return Ok(Some(if refused == 0 {
             ExitCode::SUCCESS
         } else {
@@ -212,9 +212,9 @@ pub(crate) async fn balance(
         {
             continue;
         }
-        let given = Given {
+        let given = ConnectionOptions {
             context: Some(busier.name.clone()),
-            ..Given::default()
+            ..ConnectionOptions::default()
         };
         let Ok(endpoint) =
             given.endpoint(|| crate::contexts::Contexts::load(&crate::contexts::path()?))

@@ -78,7 +78,7 @@ pub(super) async fn run(c: &Context, args: ApplyArgs) -> Result<ExitCode, CliErr
     if outcome.created && !args.diff {
         return clone::show_created(c, &mut connection, &outcome.name, !args.no_start).await;
     }
-    c.tell(&outcome.changes, outcome.text)
+    c.print(&outcome.changes, outcome.text)
 }
 
 fn read(args: &ApplyArgs) -> Result<Vec<Document>, CliError> {
@@ -152,7 +152,7 @@ fn check_user_data(request: &VmApplyRequest, before: Option<&VmView>) -> Result<
             _ => None,
         }
     }
-    let before = before.map(changes::wanted);
+    let before = before.map(changes::desired_spec);
     match request.spec.as_ref().and_then(of) {
         Some(text) if !text.is_empty() && Some(text) != before.as_ref().and_then(of) => {
             user_data::check(text).map(drop).map_err(|error| {
@@ -240,7 +240,7 @@ async fn apply(
     let mut latest = after.clone();
     if !args.diff {
         if after.wish_waits {
-            power::carried_out(c, connection, &name).await?;
+            power::await_power_action(c, connection, &name).await?;
         }
         if let Some(operation) = reply.operation.filter(|_| !c.no_wait) {
             operations::wait(connection, operation, Some(c.timeout)).await?;
@@ -257,7 +257,7 @@ async fn apply(
     Ok(Outcome {
         name,
         created: false,
-        text: changes::in_words(&latest, &changes, args.diff),
+        text: changes::describe(&latest, &changes, args.diff),
         changes,
     })
 }

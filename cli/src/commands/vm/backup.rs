@@ -77,7 +77,7 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
                 .await?
                 .into_inner();
             if c.no_wait {
-                return c.tell(&started, operations::started(&started));
+                return c.print(&started, operations::started(&started));
             }
             let ended = operations::wait(&mut connection, started, operations::timeout(c)).await?;
             let manifest = manifest_on(&mut connection, &volume, &ended.backup).await?;
@@ -97,7 +97,7 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
         output::millis(began.elapsed().as_millis() as u64),
         snapshot::consistency(manifest.quiesced),
     );
-    c.tell(&manifest, words)
+    c.print(&manifest, words)
 }
 
 async fn warn_if_volume(connection: &mut Connection, directory: &Path) {

@@ -7,7 +7,7 @@ use proto::admin::{VmSpec, VmView};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::devices::{disk_in_words, nic_in_words};
+use super::devices::{describe_disk, describe_nic};
 use crate::output;
 
 /// Longer values are not shown: what cloud-init is told has pages.
@@ -41,7 +41,7 @@ impl fmt::Display for Change {
 }
 
 /// What a machine is to be from its next start on.
-pub fn wanted(vm: &VmView) -> VmSpec {
+pub(crate) fn desired_spec(vm: &VmView) -> VmSpec {
     vm.next.clone().or(vm.spec.clone()).unwrap_or_default()
 }
 
@@ -67,13 +67,13 @@ fn fields(spec: &VmSpec) -> BTreeMap<String, String> {
     let disks = spec.disks.iter().map(|disk| {
         (
             format!("disk {}:{}", disk.volume, disk.path),
-            disk_in_words(disk),
+            describe_disk(disk),
         )
     });
     let nics = spec
         .nics
         .iter()
-        .map(|nic| (format!("nic {}", nic.mac), nic_in_words(nic)));
+        .map(|nic| (format!("nic {}", nic.mac), describe_nic(nic)));
     let first = spec
         .disks
         .first()
@@ -122,7 +122,7 @@ pub fn of(before: &VmView, after: &VmView) -> Vec<Change> {
 /// The changes of a request that returned `after`, with their status in `latest`. Other changes in `latest` are not the request's.
 pub fn as_of(before: &VmView, after: &VmView, latest: &VmView) -> Vec<Change> {
     let now = latest.spec.as_ref().map(fields).unwrap_or_default();
-    let mut changes = between(&wanted(before), &wanted(after));
+    let mut changes = between(&desired_spec(before), &desired_spec(after));
     for change in &mut changes {
         change.at_next_start = now.get(&change.what) != change.to.as_ref()
             && !latest.hotplugging.contains(&change.what);
@@ -141,7 +141,7 @@ pub fn as_of(before: &VmView, after: &VmView, latest: &VmView) -> Vec<Change> {
 }
 
 /// As a table, and what there is left to do.
-pub fn in_words(vm: &VmView, changes: &[Change], is_plan: bool) -> String {
+pub(crate) fn describe(vm: &VmView, changes: &[Change], is_plan: bool) -> String {
     if changes.is_empty() {
         return format!("{} needs no changes", vm.name);
     }

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use proto::admin::{ImageView, OperationView, VmCloneRequest, VmCreateRequest, VmState};
 
-use super::{create, find, settle};
+use super::{await_and_print, create, find};
 use crate::client::{CliError, Connection};
 use crate::compat::clone::copy_disks;
 use crate::{Context, operations, upload};
@@ -58,7 +58,7 @@ pub(super) async fn await_creation(
     start: bool,
 ) -> Result<ExitCode, CliError> {
     if c.no_wait && started.transfer.is_none() && operations::is_open(&started) {
-        return c.tell(&started, operations::started(&started));
+        return c.print(&started, operations::started(&started));
     }
     let ended = operations::wait(connection, started, operations::timeout(c)).await?;
     show_created(c, connection, &ended.vm, start).await
@@ -71,10 +71,10 @@ pub(super) async fn show_created(
     start: bool,
 ) -> Result<ExitCode, CliError> {
     if start {
-        return settle(c, connection, name, VmState::Running).await;
+        return await_and_print(c, connection, name, VmState::Running).await;
     }
     let words = format!("✔ created {name}; to start it: clusterctl vm start {name}");
-    c.tell(&find(connection, name).await?, words)
+    c.print(&find(connection, name).await?, words)
 }
 
 /// Clones a VM without disks, or on a cluster below format level 3.
@@ -85,7 +85,7 @@ async fn clone_in_steps(
 ) -> Result<ExitCode, CliError> {
     let vm = find(&mut connection, &args.vm).await?;
     let mut spec = vm.spec.clone().unwrap_or_default();
-    create::for_another(&mut spec);
+    create::reset_identity(&mut spec);
     if find(&mut connection, &args.name).await.is_ok() {
         return Err(CliError::Local(format!(
             "a VM named {} already exists",
@@ -96,9 +96,9 @@ async fn clone_in_steps(
         true => Vec::new(),
         false => copy_disks(c, &mut connection, &vm, &args).await?,
     };
-    take_disks(&mut spec, &disks);
+    attach_disks(&mut spec, &disks);
     super::devices::keep_revision(&mut spec);
-    make(
+    create_with_disks(
         c,
         &mut connection,
         (&args.name, spec, !args.no_start),
@@ -108,7 +108,7 @@ async fn clone_in_steps(
 }
 
 /// Has a machine's disks be those that were brought in.
-pub fn take_disks(spec: &mut proto::admin::VmSpec, disks: &[ImageView]) {
+pub(crate) fn attach_disks(spec: &mut proto::admin::VmSpec, disks: &[ImageView]) {
     // These are copies of the test guest's own disks.
     if let Some(proto::admin::vm_spec::Boot::SelfCheck(guest)) = &mut spec.boot {
         guest.overwrite_disks = true;
@@ -126,17 +126,17 @@ pub fn take_disks(spec: &mut proto::admin::VmSpec, disks: &[ImageView]) {
 ///
 /// # Errors
 /// If the request fails.
-pub async fn make(
+pub(crate) async fn create_with_disks(
     c: &Context,
     connection: &mut Connection,
     (name, spec, start): (&str, proto::admin::VmSpec, bool),
     disks: &[ImageView],
 ) -> Result<ExitCode, CliError> {
     if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
-        super::is_understood(connection).await?;
+        super::require_network_api(connection).await?;
     }
     if let Err(error) = super::devices::require_device_options(connection, &spec).await {
-        upload::give_up(c, connection, disks).await;
+        upload::delete_disks(c, connection, disks).await;
         return Err(error);
     }
     let request = VmCreateRequest {
@@ -146,7 +146,7 @@ pub async fn make(
         start,
     };
     if let Err(status) = connection.api.vm_create(request).await {
-        upload::give_up(c, connection, disks).await;
+        upload::delete_disks(c, connection, disks).await;
         return Err(status.into());
     }
     show_created(c, connection, name, start).await

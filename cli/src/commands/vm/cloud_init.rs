@@ -66,7 +66,7 @@ impl CloudInitArgs {
     ///
     /// # Errors
     /// When a file cannot be read, or an address is none.
-    pub fn told(&self, nics: &[NicSpec]) -> Result<Option<CloudInit>, CliError> {
+    pub(crate) fn build(&self, nics: &[NicSpec]) -> Result<Option<CloudInit>, CliError> {
         if self.user_data.is_none() && self.ssh_key.is_empty() && self.address.is_empty() {
             return Ok(None);
         }
@@ -117,23 +117,23 @@ mod tests {
         let path = |name: &str| folder.path().join(name).display().to_string();
         std::fs::write(path("id.pub"), format!("# mine\n from=\"10.*\" {KEY}\n")).unwrap();
         std::fs::write(path("id"), "-----BEGIN OPENSSH PRIVATE KEY-----\n").unwrap();
-        let told = |keys: &[&str]| {
+        let build = |keys: &[&str]| {
             let args = CloudInitArgs {
                 ssh_key: keys.iter().map(|key| (*key).to_owned()).collect(),
                 user: Some("ann".into()),
                 ..CloudInitArgs::default()
             };
-            args.told(&[])
+            args.build(&[])
         };
-        let both = told(&[KEY, &path("id.pub")]).unwrap().unwrap().user_data;
+        let both = build(&[KEY, &path("id.pub")]).unwrap().unwrap().user_data;
         assert!(
             both.starts_with("#cloud-config\n{") && both.contains(r#""user":{"name":"ann"}"#),
             "{both}"
         );
         assert_eq!(both.matches(KEY).count(), 2);
-        assert!(told(&[]).unwrap().is_none());
+        assert!(build(&[]).unwrap().is_none());
         for bad in [path("id"), path("none")] {
-            assert!(told(&[&bad]).is_err());
+            assert!(build(&[&bad]).is_err());
         }
     }
 
@@ -159,14 +159,14 @@ mod tests {
             dns: vec![[9, 9, 9, 9].into()],
             ..CloudInitArgs::default()
         };
-        let told = args("10.0.0.5/24").told(&[nic()]).unwrap().unwrap();
+        let told = args("10.0.0.5/24").build(&[nic()]).unwrap().unwrap();
         let network: Value = serde_json::from_str(&told.network_config).unwrap();
         let card = &network["ethernets"]["first"];
         assert_eq!(card["match"]["macaddress"], "52:54:00:00:00:07");
         assert_eq!(card["routes"][0]["via"], "10.0.0.1");
         assert!(told.user_data.starts_with("#cloud-config"));
         for bad in ["10.0.0.5", "10.0.0.5/33", "here/24"] {
-            assert!(args(bad).told(&[nic()]).is_err(), "{bad}");
+            assert!(args(bad).build(&[nic()]).is_err(), "{bad}");
         }
     }
 }

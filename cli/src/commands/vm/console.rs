@@ -21,47 +21,47 @@ const CONSOLE_ESCAPE: u8 = 0x1d;
 /// Why a machine has an owner whose guest went on (`VmView.cause`).
 const LIVE_MIGRATION: &str = "live migration";
 /// How often it is looked where a machine has gone.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The longest that a machine may be on its way, or its node may take to be replaced.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a guest has to read what was typed, once nothing more comes.
-const LAST_WORDS: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What comes from the keyboard.
-enum Typed {
+enum InputEvent {
     Bytes(Vec<u8>),
     /// The person has read enough.
-    Leave,
+    Detach,
     /// It was no keyboard, and has ended.
-    Over,
+    Eof,
 }
 
 /// Who types: a person, or a script.
-struct Typing {
-    keys: mpsc::Receiver<Typed>,
+struct Input {
+    keys: mpsc::Receiver<InputEvent>,
     ahead: Typeahead,
     /// Nothing more comes, and so long is waited for the guest to read what came.
-    until: Option<Instant>,
+    drain_deadline: Option<Instant>,
 }
 
-impl Typing {
+impl Input {
     /// Takes the next of what is typed; answers whether that was the last.
     async fn next(&mut self) -> bool {
-        match self.until {
+        match self.drain_deadline {
             // A script waits for its guest; of a person's keys the one that leaves must be heard.
             None if self.ahead.is_full() && !std::io::stdin().is_terminal() => {
                 return std::future::pending().await;
             }
             None => {}
             Some(_) if self.ahead.is_empty() => return true,
-            Some(until) => {
-                tokio::time::sleep_until(until).await;
+            Some(drain_deadline) => {
+                tokio::time::sleep_until(drain_deadline).await;
                 return true;
             }
         }
         match self.keys.recv().await {
-            Some(Typed::Bytes(data)) => {
+            Some(InputEvent::Bytes(data)) => {
                 let lost = self.ahead.push(&data);
                 if lost > 0 {
                     eprint!(
@@ -70,9 +70,9 @@ impl Typing {
                 }
                 false
             }
-            Some(Typed::Leave) => true,
-            Some(Typed::Over) | None => {
-                self.until = Some(Instant::now() + LAST_WORDS);
+            Some(InputEvent::Detach) => true,
+            Some(InputEvent::Eof) | None => {
+                self.drain_deadline = Some(Instant::now() + DRAIN_TIMEOUT);
                 false
             }
         }
@@ -88,11 +88,11 @@ struct Session {
 }
 
 /// Why a console has ended.
-enum End {
+enum SessionEnd {
     /// The person has read enough.
-    Left,
+    Detached,
     /// The machine's monitor, or the node between, is gone.
-    Gone,
+    Disconnected,
 }
 
 /// `vm console`.
@@ -102,22 +102,22 @@ enum End {
 pub(super) async fn run(c: &Context, name: String) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let mut session = Session::open(&mut connection, &name).await?;
-    let mut seen = look(&mut connection, &name).await?;
+    let mut seen = fetch_vm(&mut connection, &name).await?;
     eprintln!("console of {name}; press Ctrl-] to disconnect");
     let raw = RawTerminal::enter();
-    let mut typing = Typing {
+    let mut input = Input {
         keys: keyboard(),
         ahead: Typeahead::default(),
-        until: None,
+        drain_deadline: None,
     };
     let result = loop {
-        match session.attend(&mut typing).await {
+        match session.relay(&mut input).await {
             Err(error) => break Err(error),
-            Ok(End::Left) => break Ok(()),
-            Ok(End::Gone) => {}
+            Ok(SessionEnd::Detached) => break Ok(()),
+            Ok(SessionEnd::Disconnected) => {}
         }
-        match follow(c, &name, &mut typing).await {
-            Ok(Found::Here(found)) => {
+        match follow(c, &name, &mut input).await {
+            Ok(Reconnection::Connected(found)) => {
                 let (new, vm) = *found;
                 let same = (&vm.node, vm.monitor_pid) == (&seen.node, seen.monitor_pid);
                 let shown = if same { session.shown } else { 0 };
@@ -126,7 +126,7 @@ pub(super) async fn run(c: &Context, name: String) -> Result<ExitCode, CliError>
                     eprint!("\r\n[{name} runs on {} now]\r\n", vm.node);
                 }
                 let same_boot = vm.token == seen.token || vm.cause == LIVE_MIGRATION;
-                let lost = typing.ahead.reconnect(same_boot);
+                let lost = input.ahead.reconnect(same_boot);
                 if lost > 0 {
                     eprint!(
                         "\r\n[{name} was restarted; {lost} bytes of earlier input did not reach it]\r\n"
@@ -134,8 +134,8 @@ pub(super) async fn run(c: &Context, name: String) -> Result<ExitCode, CliError>
                 }
                 seen = vm;
             }
-            Ok(Found::Left) => break Ok(()),
-            Ok(Found::Stopped) => {
+            Ok(Reconnection::Detached) => break Ok(()),
+            Ok(Reconnection::Stopped) => {
                 eprint!("\r\n[{name} is stopped]\r\n");
                 break Ok(());
             }
@@ -147,23 +147,23 @@ pub(super) async fn run(c: &Context, name: String) -> Result<ExitCode, CliError>
 }
 
 /// A blocking read of the terminal cannot be cancelled, so it has a thread of its own that ends with the process.
-fn keyboard() -> mpsc::Receiver<Typed> {
-    let (tell, typed) = mpsc::channel(CONSOLE_QUEUE);
+fn keyboard() -> mpsc::Receiver<InputEvent> {
+    let (sender, typed) = mpsc::channel(CONSOLE_QUEUE);
     std::thread::spawn(move || {
         let mut buffer = [0u8; 256];
         while let Ok(count @ 1..) = std::io::stdin().read(&mut buffer) {
             let bytes = &buffer[..count];
             let end = bytes.iter().position(|&byte| byte == CONSOLE_ESCAPE);
             let data = bytes[..end.unwrap_or(count)].to_vec();
-            if tell.blocking_send(Typed::Bytes(data)).is_err() {
+            if sender.blocking_send(InputEvent::Bytes(data)).is_err() {
                 return;
             }
             if end.is_some() {
-                let _ = tell.blocking_send(Typed::Leave);
+                let _ = sender.blocking_send(InputEvent::Detach);
                 return;
             }
         }
-        let _ = tell.blocking_send(Typed::Over);
+        let _ = sender.blocking_send(InputEvent::Eof);
     });
     typed
 }
@@ -188,36 +188,36 @@ impl Session {
     }
 
     /// Carries what is typed and what is printed until either side ends.
-    async fn attend(&mut self, typing: &mut Typing) -> Result<End, CliError> {
+    async fn relay(&mut self, input: &mut Input) -> Result<SessionEnd, CliError> {
         let mut next = None;
         loop {
-            next = next.or_else(|| typing.ahead.take_next());
+            next = next.or_else(|| input.ahead.take_next());
             tokio::select! {
                 message = self.from.message() => match message {
                     Ok(Some(output)) => {
-                        typing.ahead.acknowledge(&output);
+                        input.ahead.acknowledge(&output);
                         let mut out = std::io::stdout().lock();
                         out.write_all(fresh(&mut self.shown, &output))?;
                         out.flush()?;
                     }
-                    Ok(None) | Err(_) => return Ok(End::Gone),
+                    Ok(None) | Err(_) => return Ok(SessionEnd::Disconnected),
                 },
                 room = self.to.reserve(), if next.is_some() => match room {
                     Ok(room) => room.send(VmConsoleInput {
                         name: String::new(),
                         data: next.take().unwrap_or_default(),
                     }),
-                    Err(_) => return Ok(End::Gone),
+                    Err(_) => return Ok(SessionEnd::Disconnected),
                 },
-                over = typing.next() => if over {
-                    return Ok(End::Left);
+                over = input.next() => if over {
+                    return Ok(SessionEnd::Detached);
                 },
             }
         }
     }
 }
 
-async fn look(connection: &mut Connection, name: &str) -> Result<VmView, CliError> {
+async fn fetch_vm(connection: &mut Connection, name: &str) -> Result<VmView, CliError> {
     let request = VmListRequest {
         name: name.into(),
         ..Default::default()
@@ -229,47 +229,47 @@ async fn look(connection: &mut Connection, name: &str) -> Result<VmView, CliErro
 }
 
 /// What has become of a machine whose console ended.
-enum Found {
+enum Reconnection {
     /// Its console where it runs now, and how it stands.
-    Here(Box<(Session, VmView)>),
+    Connected(Box<(Session, VmView)>),
     /// It is to be off.
     Stopped,
     /// Nobody waits for it.
-    Left,
+    Detached,
 }
 
 /// Looks for the machine, unless the person has read enough.
-async fn follow(c: &Context, name: &str, typing: &mut Typing) -> Result<Found, CliError> {
+async fn follow(c: &Context, name: &str, input: &mut Input) -> Result<Reconnection, CliError> {
     let found = find(c, name);
     tokio::pin!(found);
     loop {
         tokio::select! {
             found = &mut found => return found,
-            over = typing.next() => if over {
-                return Ok(Found::Left);
+            over = input.next() => if over {
+                return Ok(Reconnection::Detached);
             },
         }
     }
 }
 
-async fn find(c: &Context, name: &str) -> Result<Found, CliError> {
-    let deadline = Instant::now() + PATIENCE;
+async fn find(c: &Context, name: &str) -> Result<Reconnection, CliError> {
+    let deadline = Instant::now() + RECONNECT_TIMEOUT;
     loop {
         let found = async {
             // Another node may have to be asked than before.
             let mut connection = c.connect().await?;
-            let vm = look(&mut connection, name).await?;
+            let vm = fetch_vm(&mut connection, name).await?;
             if vm.desired == "stopped" {
-                return Ok(Found::Stopped);
+                return Ok(Reconnection::Stopped);
             }
             let session = Session::open(&mut connection, name).await?;
             // As it stands by then.
-            let vm = look(&mut connection, name).await?;
-            Ok(Found::Here(Box::new((session, vm))))
+            let vm = fetch_vm(&mut connection, name).await?;
+            Ok(Reconnection::Connected(Box::new((session, vm))))
         };
         match found.await {
             Err(error) if Instant::now() > deadline => return Err(error),
-            Err(_) => tokio::time::sleep(LOOK).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             found => return found,
         }
     }

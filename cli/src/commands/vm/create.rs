@@ -9,10 +9,10 @@ use proto::admin::{
 };
 
 use super::cloud_init::CloudInitArgs;
-use super::devices::{self, Disk, Nic, PcArgs, Profile, random_mac};
+use super::devices::{self, Disk, Nic, Profile, QemuArgs, random_mac};
 use super::scheduling::SchedulingArgs;
 use super::sizes::{parse_mib, parse_mib_u32};
-use super::{disk_files, settle};
+use super::{await_and_print, disk_files};
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::{image, volume};
@@ -61,7 +61,7 @@ pub struct CreateArgs {
     #[arg(long, value_parser = devices::nic)]
     nic: Vec<Nic>,
     #[command(flatten)]
-    pc: PcArgs,
+    pc: QemuArgs,
     #[command(flatten)]
     cloud_init: CloudInitArgs,
     /// Boot this Linux kernel (ELF vmlinux or bzImage) directly. The path must exist on every node.
@@ -140,15 +140,15 @@ pub struct CreateArgs {
 }
 
 /// Has a machine's description be another machine's: what tells it from others is new.
-pub fn for_another(spec: &mut VmSpec) {
+pub(crate) fn reset_identity(spec: &mut VmSpec) {
     for nic in &mut spec.nics {
         (nic.mac, nic.mac_generated) = (random_mac(), true);
     }
     // Its address is the other one's.
     if let Some(Boot::Disk(disk)) = &mut spec.boot
-        && let Some(told) = &mut disk.cloud_init
+        && let Some(cloud_init) = &mut disk.cloud_init
     {
-        told.network_config.clear();
+        cloud_init.network_config.clear();
     }
     if let Some(Boot::Disk(disk)) = &mut spec.boot {
         disk.smbios_serial = None;
@@ -161,9 +161,9 @@ pub fn for_another(spec: &mut VmSpec) {
 fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
     let profile = Profile::of(args.pc.os.unwrap_or_default());
     let (bus, model) = profile.devices;
-    let nics: Vec<NicSpec> = args.nic.iter().map(|nic| nic.like(model)).collect();
-    let cloud_init = args.cloud_init.told(&nics)?;
-    let disks: Vec<DiskSpec> = args.disk.iter().map(|disk| disk.on(bus)).collect();
+    let nics: Vec<NicSpec> = args.nic.iter().map(|nic| nic.to_spec(model)).collect();
+    let cloud_init = args.cloud_init.build(&nics)?;
+    let disks: Vec<DiskSpec> = args.disk.iter().map(|disk| disk.to_spec(bus)).collect();
     let asks_for_pc = args.pc.are_given() || args.image.is_some() || cloud_init.is_some();
     if asks_for_pc && args.self_check {
         return Err(CliError::Local(
@@ -245,7 +245,7 @@ async fn has_device(connection: &mut Connection, args: &CreateArgs) -> Result<bo
     Ok(devices.any(|device| {
         args.disk
             .iter()
-            .any(|disk| disk.on(Bus::Virtio).volume == device.name)
+            .any(|disk| disk.to_spec(Bus::Virtio).volume == device.name)
     }))
 }
 
@@ -295,14 +295,14 @@ async fn choose_firmware(
 }
 
 /// Gives a PC what its options say, and the images that they name.
-async fn equip(
+async fn apply_qemu_options(
     c: &Context,
     connection: &mut Connection,
     args: &CreateArgs,
     spec: &mut VmSpec,
 ) -> Result<(), CliError> {
     let volume = spec.disks.first().map(|disk| disk.volume.clone());
-    let Ok(pc) = devices::pc_of(spec) else {
+    let Ok(pc) = devices::qemu_config(spec) else {
         return Ok(());
     };
     args.pc.apply(c, connection, pc, volume.as_deref()).await?;
@@ -365,9 +365,9 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
     let on_device = has_device(&mut connection, args).await?;
     let mut spec = spec(args, on_device)?;
     choose_firmware(c, &mut connection, args, on_device, &mut spec).await?;
-    equip(c, &mut connection, args, &mut spec).await?;
+    apply_qemu_options(c, &mut connection, args, &mut spec).await?;
     if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
-        super::is_understood(&mut connection).await?;
+        super::require_network_api(&mut connection).await?;
     }
     devices::require_device_options(&mut connection, &spec).await?;
     if spec.scheduling.is_some() {
@@ -393,8 +393,12 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
         }
         return Ok(ExitCode::SUCCESS);
     }
-    settle(c, &mut connection, &args.name, VmState::Running).await
+    await_and_print(c, &mut connection, &args.name, VmState::Running).await
 }
+
+// Public paths of earlier releases.
+#[doc(hidden)]
+pub use crate::compat::for_another;
 
 #[cfg(test)]
 mod tests {
@@ -435,7 +439,7 @@ mod tests {
             ),
             (Bus::Sata, Bus::Virtio, NicModel::E1000e)
         );
-        let pc = devices::pc_of(&mut spec).unwrap();
+        let pc = devices::qemu_config(&mut spec).unwrap();
         assert!(pc.tpm && pc.local_time && pc.firmware() == Firmware::UefiSecure);
         assert!(of("x w --os windows-11 --kernel /k").is_err());
     }
@@ -445,7 +449,7 @@ mod tests {
         for os in ["linux", "windows-11", "windows-2025", "other"] {
             let nic = "lan,52:54:00:00:00:07";
             let mut ours = of(&format!("x w --os {os} --disk v:1MiB --nic {nic}")).unwrap();
-            devices::pc_of(&mut ours)
+            devices::qemu_config(&mut ours)
                 .unwrap()
                 .set_os(proto::admin::Os::of_word(os).unwrap());
             let mut theirs = serde_json::from_value(serde_json::json!({

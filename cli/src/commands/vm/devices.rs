@@ -16,68 +16,68 @@ use crate::span;
 use crate::value_error::ValueError;
 
 /// Where these options stand in the help.
-const PC: &str = "Virtual hardware (QEMU guests)";
+const HEADING: &str = "Virtual hardware (QEMU guests)";
 
 /// Virtual hardware options for VMs that boot with firmware.
 #[derive(Debug, Default, PartialEq, clap::Args)]
-pub struct PcArgs {
+pub struct QemuArgs {
     /// The guest operating system: linux, windows-11, windows-2025 or other.
     ///
     /// Selects the defaults of a new VM. Windows gets Secure Boot, a TPM, local time, Hyper-V
     /// enlightenments and devices that its installer supports.
-    #[arg(long, help_heading = PC, value_parser = |word: &str| Os::of_word(word).ok_or("expected linux, windows-11, windows-2025 or other"))]
+    #[arg(long, help_heading = HEADING, value_parser = |word: &str| Os::of_word(word).ok_or("expected linux, windows-11, windows-2025 or other"))]
     pub os: Option<Os>,
     /// Boot from disk with this firmware: bios, uefi or uefi-secure (Secure Boot with Microsoft's
     /// keys).
-    #[arg(long, help_heading = PC, value_name = "KIND", value_parser = |word: &str| Firmware::of_word(word).ok_or("expected bios, uefi or uefi-secure"))]
+    #[arg(long, help_heading = HEADING, value_name = "KIND", value_parser = |word: &str| Firmware::of_word(word).ok_or("expected bios, uefi or uefi-secure"))]
     firmware: Option<Firmware>,
     /// Use custom firmware, from a cluster image or a local file, instead of the nodes' firmware.
-    #[arg(long, help_heading = PC, value_name = "IMAGE|FILE")]
+    #[arg(long, help_heading = HEADING, value_name = "IMAGE|FILE")]
     firmware_image: Option<String>,
     /// Insert an ISO image, from the cluster or a local file, into a CD drive. Specify twice to use
     /// both drives.
-    #[arg(long, help_heading = PC, value_name = "IMAGE|FILE")]
+    #[arg(long, help_heading = HEADING, value_name = "IMAGE|FILE")]
     cdrom: Vec<String>,
     /// The first boot device. Blank disks are skipped.
-    #[arg(long, help_heading = PC, value_parser = ["disk", "cdrom"])]
+    #[arg(long, help_heading = HEADING, value_parser = ["disk", "cdrom"])]
     boot: Option<String>,
     /// Add a TPM 2.0 device. Use --tpm=false for none.
-    #[arg(long, help_heading = PC, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, help_heading = HEADING, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     tpm: Option<bool>,
     /// Add a vsock device, whose address is the VM's ID. Use --vsock=false for none.
-    #[arg(long, help_heading = PC, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, help_heading = HEADING, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     vsock: Option<bool>,
     /// Add or remove CPU features, such as +pcid,-avx512f. Replaces the VM's list; an empty value
     /// clears it.
-    #[arg(long, help_heading = PC, value_name = "FLAGS", allow_hyphen_values = true)]
+    #[arg(long, help_heading = HEADING, value_name = "FLAGS", allow_hyphen_values = true)]
     cpu_flags: Option<String>,
     /// Enable nested virtualization. Use --nested=false to disable it.
-    #[arg(long, help_heading = PC, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, help_heading = HEADING, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     nested: Option<bool>,
     /// The time base of the real-time clock.
-    #[arg(long, help_heading = PC, value_parser = ["utc", "local"])]
+    #[arg(long, help_heading = HEADING, value_parser = ["utc", "local"])]
     rtc: Option<String>,
     /// The QEMU machine type, such as pc-q35-9.2. Default for a new VM: the newest that all its
     /// nodes support.
-    #[arg(long, help_heading = PC, value_name = "TYPE")]
+    #[arg(long, help_heading = HEADING, value_name = "TYPE")]
     machine_type: Option<String>,
     /// Set the system serial number in the SMBIOS tables. An empty value removes it.
-    #[arg(long, help_heading = PC, value_name = "TEXT")]
+    #[arg(long, help_heading = HEADING, value_name = "TEXT")]
     smbios_serial: Option<String>,
     /// Set the virtual hardware revision, 1 to 5; a change applies at the next start. Default for a
     /// new VM: the newest.
-    #[arg(long, help_heading = PC, value_name = "NUMBER")]
+    #[arg(long, help_heading = HEADING, value_name = "NUMBER")]
     hardware_revision: Option<u32>,
     /// Wait this long for the guest to shut down before powering it off, up to 1h. Default: 5m.
-    #[arg(long, help_heading = PC, value_name = "DURATION", value_parser = span::timeout_s)]
+    #[arg(long, help_heading = HEADING, value_name = "DURATION", value_parser = span::timeout_s)]
     shutdown_timeout: Option<u32>,
     /// Wait this long for the guest agent to freeze file systems for a snapshot or backup, up to
     /// 5m. Default: 90s.
-    #[arg(long, help_heading = PC, value_name = "DURATION", value_parser = span::timeout_s)]
+    #[arg(long, help_heading = HEADING, value_name = "DURATION", value_parser = span::timeout_s)]
     freeze_timeout: Option<u32>,
     /// Apply --on-crash when a running guest agent stops answering for this long: 30s to 1h, or off.
     /// Default: off.
-    #[arg(long, help_heading = PC, value_name = "DURATION", value_parser = seconds_or_off)]
+    #[arg(long, help_heading = HEADING, value_name = "DURATION", value_parser = seconds_or_off)]
     agent_timeout: Option<u32>,
 }
 
@@ -96,10 +96,10 @@ pub(crate) fn keep_revision(spec: &mut VmSpec) {
     }
 }
 
-impl PcArgs {
+impl QemuArgs {
     /// Whether any of them is given.
     pub fn are_given(&self) -> bool {
-        *self != PcArgs::default()
+        *self != QemuArgs::default()
     }
 
     /// Has a machine be as they say; files that they name are brought to `volume`.
@@ -138,14 +138,14 @@ impl PcArgs {
         }
         for text in &self.cdrom {
             pc.cdroms.push(
-                image::meant(c, connection, (text, ImageKind::Iso), volume)
+                image::resolve(c, connection, (text, ImageKind::Iso), volume)
                     .await?
                     .name,
             );
         }
         if let Some(text) = &self.firmware_image {
             pc.firmware_image = Some(
-                image::meant(c, connection, (text, ImageKind::Firmware), volume)
+                image::resolve(c, connection, (text, ImageKind::Firmware), volume)
                     .await?
                     .name,
             );
@@ -158,7 +158,7 @@ impl PcArgs {
 ///
 /// # Errors
 /// When it is none.
-pub fn pc_of(spec: &mut VmSpec) -> Result<&mut DiskBoot, CliError> {
+pub(crate) fn qemu_config(spec: &mut VmSpec) -> Result<&mut DiskBoot, CliError> {
     match &mut spec.boot {
         Some(Boot::Disk(pc)) => Ok(pc),
         _ => Err(CliError::Local(
@@ -175,7 +175,7 @@ pub fn pc_of(spec: &mut VmSpec) -> Result<&mut DiskBoot, CliError> {
 pub fn set_cpu_model(spec: &mut VmSpec, word: &str) -> Result<(), CliError> {
     let ours = CpuModel::of_word(word);
     spec.set_cpu_model(ours.unwrap_or_default());
-    match (pc_of(spec), ours) {
+    match (qemu_config(spec), ours) {
         (Ok(pc), ours) => pc.cpu = ours.is_none().then(|| word.to_owned()),
         (Err(_), Some(_)) => {}
         (Err(_), None) => {
@@ -197,9 +197,9 @@ pub struct Disk {
 
 impl Disk {
     /// On that bus, unless it says another.
-    pub fn on(&self, usual: Bus) -> DiskSpec {
+    pub(crate) fn to_spec(&self, default: Bus) -> DiskSpec {
         DiskSpec {
-            bus: self.bus.unwrap_or(usual).into(),
+            bus: self.bus.unwrap_or(default).into(),
             ..self.spec.clone()
         }
     }
@@ -319,9 +319,9 @@ pub struct Nic {
 
 impl Nic {
     /// Of that model, unless it says another.
-    pub fn like(&self, usual: NicModel) -> NicSpec {
+    pub(crate) fn to_spec(&self, default: NicModel) -> NicSpec {
         NicSpec {
-            model: self.model.unwrap_or(usual).into(),
+            model: self.model.unwrap_or(default).into(),
             ..self.spec.clone()
         }
     }
@@ -377,7 +377,7 @@ pub(super) fn random_mac() -> String {
     format!("52:54:00:{:02x}:{:02x}:{:02x}", tail[0], tail[1], tail[2])
 }
 
-pub(super) fn disk_in_words(disk: &DiskSpec) -> String {
+pub(super) fn describe_disk(disk: &DiskSpec) -> String {
     let serial = disk.serial.as_ref().map(|it| format!(", serial {it}"));
     format!(
         "{}, {}{}{}",
@@ -388,7 +388,7 @@ pub(super) fn disk_in_words(disk: &DiskSpec) -> String {
     )
 }
 
-pub(super) fn nic_in_words(nic: &NicSpec) -> String {
+pub(super) fn describe_nic(nic: &NicSpec) -> String {
     let vlan = nic.vlan.map(|vlan| format!(", VLAN {vlan}"));
     let mtu = nic.mtu.map(|mtu| format!(", MTU {mtu}"));
     format!(
@@ -407,7 +407,7 @@ mod tests {
 
     #[test]
     fn a_disk_names_its_volume_its_size_and_its_bus() {
-        let read = |text| disk(text).map(|disk| disk.on(Bus::Sata));
+        let read = |text| disk(text).map(|disk| disk.to_spec(Bus::Sata));
         let filled = read("vol-a:1GiB:/img/a.raw,bus=scsi").unwrap();
         assert_eq!(
             (
@@ -425,7 +425,7 @@ mod tests {
         );
         let data = read("vol-a:1GiB:/a,b.raw,serial=D1,read-only,bus=scsi").unwrap();
         assert_eq!(
-            (&*data.image, &*disk_in_words(&data)),
+            (&*data.image, &*describe_disk(&data)),
             ("/a,b.raw", "1 GiB, scsi, serial D1, read-only")
         );
         assert_eq!(read("lun-7").unwrap().size_bytes, 0);
@@ -438,9 +438,9 @@ mod tests {
     fn a_network_interface_names_its_network_and_whatever_else_in_any_order() {
         let read = nic("lan,vlan=20,52:54:00:00:00:01")
             .unwrap()
-            .like(NicModel::E1000e);
+            .to_spec(NicModel::E1000e);
         assert_eq!(
-            (&*read.mac, &*nic_in_words(&read)),
+            (&*read.mac, &*describe_nic(&read)),
             ("52:54:00:00:00:01", "in lan, VLAN 20, e1000e")
         );
         assert!(nic("lan,tag=20").is_err());

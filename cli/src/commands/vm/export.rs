@@ -26,7 +26,7 @@ use crate::output::{self, Format};
 /// The longest message of what a program says.
 const MESSAGE_BYTES: usize = 1 << 20;
 /// How often it is looked whether the disks are still served.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `vm export`.
 #[derive(Debug, clap::Args)]
@@ -57,11 +57,11 @@ impl Drop for Socket {
 }
 
 /// How serving disks has ended.
-enum End {
+enum ExportEnd {
     /// Because we have had enough, or could not go on: it is ours to end.
-    Ours(Result<ExitCode, CliError>),
+    ByClient(Result<ExitCode, CliError>),
     /// Somebody else has stopped it, or nobody can serve them: whose the machine is by now is not ours to say.
-    Theirs(CliError),
+    ByCluster(CliError),
 }
 
 /// Runs the command.
@@ -87,13 +87,13 @@ pub async fn run(c: &Context, args: ExportArgs) -> Result<ExitCode, CliError> {
     let export = started.vm.and_then(|vm| vm.export);
     let mut watching = connection.clone();
     let served = tokio::select! {
-        ended = serve(c, &mut connection, &args, &socket.0, programs) => End::Ours(ended),
-        error = is_over(&mut watching, &args.name, export) => End::Theirs(error),
+        ended = serve(c, &mut connection, &args, &socket.0, programs) => ExportEnd::ByClient(ended),
+        error = await_external_end(&mut watching, &args.name, export) => ExportEnd::ByCluster(error),
     };
     drop(socket);
     let ended = match served {
-        End::Ours(ended) => ended,
-        End::Theirs(error) => return Err(error),
+        ExportEnd::ByClient(ended) => ended,
+        ExportEnd::ByCluster(error) => return Err(error),
     };
     let request = VmExportRequest {
         change: crate::client::change(None, &c.reason).into(),
@@ -124,14 +124,14 @@ async fn serve(
     let vm = wait_for(connection, &args.name, VmState::Exported, c.timeout).await?;
     let address = |number| format!("nbd+unix:///{number}?socket={}", socket.display());
     let addresses: Vec<String> = (0..vm.disks.len()).map(address).collect();
-    say(c, &vm, &addresses)?;
+    print_addresses(c, &vm, &addresses)?;
     tokio::select! {
-        ended = ends(args.run.as_deref(), &addresses) => ended,
-        error = carry_all(connection.api.clone(), &args.name, programs) => Err(error),
+        ended = run_or_wait(args.run.as_deref(), &addresses) => ended,
+        error = forward_all(connection.api.clone(), &args.name, programs) => Err(error),
     }
 }
 
-fn say(c: &Context, vm: &VmView, addresses: &[String]) -> Result<(), CliError> {
+fn print_addresses(c: &Context, vm: &VmView, addresses: &[String]) -> Result<(), CliError> {
     if matches!(c.output, Format::Json) {
         return output::json(&json!({ "node": vm.node, "disks": addresses }));
     }
@@ -146,10 +146,10 @@ fn say(c: &Context, vm: &VmView, addresses: &[String]) -> Result<(), CliError> {
 }
 
 /// Returns when the program has ended, or somebody has had enough.
-async fn ends(program: Option<&str>, addresses: &[String]) -> Result<ExitCode, CliError> {
+async fn run_or_wait(program: Option<&str>, addresses: &[String]) -> Result<ExitCode, CliError> {
     let Some(program) = program else {
         eprintln!("press Ctrl-C to end the export");
-        output::told_to_end().await?;
+        output::termination_signal().await?;
         return Ok(ExitCode::SUCCESS);
     };
     let disks = addresses.iter().enumerate();
@@ -163,19 +163,19 @@ async fn ends(program: Option<&str>, addresses: &[String]) -> Result<ExitCode, C
             let code = ended?.code().and_then(|code| u8::try_from(code).ok());
             Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
         }
-        told = output::told_to_end() => {
-            told.and(Err(CliError::Interrupted("the command was terminated".into())))
+        signal = output::termination_signal() => {
+            signal.and(Err(CliError::Interrupted("the command was terminated".into())))
         }
     }
 }
 
 /// Carries what programs say, until the socket fails.
-async fn carry_all(api: Api, name: &str, mut programs: UnixListenerStream) -> CliError {
+async fn forward_all(api: Api, name: &str, mut programs: UnixListenerStream) -> CliError {
     let mut served = JoinSet::new();
     loop {
         tokio::select! {
             program = programs.next() => match program {
-                Some(Ok(program)) => drop(served.spawn(carry(api.clone(), (name.to_owned(), Served::Disks), program))),
+                Some(Ok(program)) => drop(served.spawn(forward(api.clone(), (name.to_owned(), TunnelTarget::Disks), program))),
                 Some(Err(error)) => return error.into(),
                 None => return CliError::Local("the export's socket was closed".into()),
             },
@@ -187,37 +187,37 @@ async fn carry_all(api: Api, name: &str, mut programs: UnixListenerStream) -> Cl
 }
 
 /// What a program has of a machine.
-pub(super) enum Served {
+pub(super) enum TunnelTarget {
     Disks,
     Screen,
 }
 
 /// Carries between one program and the machine of that name, until either has had enough.
-pub(super) async fn carry(
+pub(super) async fn forward(
     mut api: Api,
-    (name, what): (String, Served),
+    (name, what): (String, TunnelTarget),
     program: impl AsyncRead + AsyncWrite + Send + 'static,
 ) -> Result<(), CliError> {
-    let (asks, mut hears) = tokio::io::split(program);
+    let (requests, mut replies) = tokio::io::split(program);
     let first = VmDisksInput {
         name,
         data: Vec::new(),
     };
-    let asks = ReaderStream::with_capacity(asks, MESSAGE_BYTES);
+    let requests = ReaderStream::with_capacity(requests, MESSAGE_BYTES);
     // One that breaks off has gone.
-    let asks = asks.take_while(|asked| std::future::ready(asked.is_ok()));
-    let asks = asks.map(|asked| VmDisksInput {
+    let requests = requests.take_while(|asked| std::future::ready(asked.is_ok()));
+    let requests = requests.map(|asked| VmDisksInput {
         name: String::new(),
         data: asked.map(Vec::from).unwrap_or_default(),
     });
-    let asks = futures::stream::iter([first]).chain(asks);
+    let requests = futures::stream::iter([first]).chain(requests);
     let carried = async {
         let mut answers = match what {
-            Served::Disks => api.vm_disks(asks).await?.into_inner(),
-            Served::Screen => api.vm_screen(asks).await?.into_inner(),
+            TunnelTarget::Disks => api.vm_disks(requests).await?.into_inner(),
+            TunnelTarget::Screen => api.vm_screen(requests).await?.into_inner(),
         };
         while let Some(answer) = answers.message().await? {
-            if hears.write_all(&answer.data).await.is_err() {
+            if replies.write_all(&answer.data).await.is_err() {
                 break;
             }
         }
@@ -225,14 +225,18 @@ pub(super) async fn carry(
     };
     let carried = carried.await;
     // An error means that the program has gone first.
-    let _ = hears.shutdown().await;
+    let _ = replies.shutdown().await;
     carried
 }
 
 /// Returns when somebody else has stopped it, or its node is lost.
-async fn is_over(connection: &mut Connection, name: &str, export: Option<u64>) -> CliError {
+async fn await_external_end(
+    connection: &mut Connection,
+    name: &str,
+    export: Option<u64>,
+) -> CliError {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         match find(connection, name).await {
             // By now somebody may have started it.
             Ok(vm)
@@ -244,7 +248,7 @@ async fn is_over(connection: &mut Connection, name: &str, export: Option<u64>) -
                     "the export of {name} has ended; see: clusterctl why {name}"
                 ));
             }
-            Err(error) if !error.is_about_the_connection() => return error,
+            Err(error) if !error.is_connection_error() => return error,
             // Another node knows as much.
             Err(_) => drop(connection.open_again().await),
             Ok(_) => {}

@@ -9,7 +9,7 @@ use crate::Context;
 use crate::client::{CliError, Connection};
 
 /// A guest that releases a device at all does so within seconds.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the VM after the device changes that `after` has and `before` had not, or when the wait has ended.
 pub(super) async fn wait(
@@ -26,7 +26,7 @@ pub(super) async fn wait(
         return Ok(after.clone());
     }
     let name = &after.name;
-    let vm = watch(connection, name, c.timeout.min(PATIENCE), is_done).await?;
+    let vm = watch(connection, name, c.timeout.min(TIMEOUT), is_done).await?;
     if !vm.hotplug_failure.is_empty() {
         let why = &vm.hotplug_failure;
         eprintln!(

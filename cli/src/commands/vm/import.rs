@@ -41,7 +41,7 @@ use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::volume;
 use crate::output::{self, Format};
-use crate::upload::{self, DiskSource, Local};
+use crate::upload::{self, DiskSource, LocalImage};
 
 /// The longest definition. One with its licence in a dozen languages has a tenth of it.
 const DEFINITION_BYTES_MAX: u64 = 4 << 20;
@@ -269,7 +269,7 @@ async fn validate(
 ) -> Result<String, CliError> {
     let volume = match &args.volume {
         Some(volume) => volume.clone(),
-        None => volume::only_one(connection).await?,
+        None => volume::default_volume(connection).await?,
     };
     cluster::validate(c, connection, vm, (&volume, !args.no_start)).await?;
     Ok(volume)
@@ -326,7 +326,7 @@ async fn create(
     }
     let open = |(number, file): &(usize, PathBuf)| {
         let disk = &vm.disks[*number];
-        let mut local = Local::open_as(file, disk.format)?;
+        let mut local = LocalImage::open_as(file, disk.format)?;
         if let Content::Packed(packed) = &disk.content {
             // An OVF package may hold only the beginning of a disk.
             local = local.grow_to(disk_files::rounded(packed.size_bytes));
@@ -339,7 +339,7 @@ async fn create(
         let disk = &mut spec.disks[*number];
         (disk.path, disk.size_bytes, disk.existing) = (image.path.clone(), image.size_bytes, true);
     }
-    clone::make(c, connection, (&vm.name, spec, start), &uploaded).await
+    clone::create_with_disks(c, connection, (&vm.name, spec, start), &uploaded).await
 }
 
 /// Returns the report of each importer that accepts a definition. Reads no files.

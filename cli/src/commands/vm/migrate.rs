@@ -162,7 +162,7 @@ async fn move_stopped(
         .await?
         .into_inner();
     if dry_run {
-        return c.tell(
+        return c.print(
             &started,
             format!("✔ the disks of {name} can move to {to_volume}"),
         );

@@ -19,7 +19,7 @@ pub(super) async fn run(
     let mut connection = c.connect().await?;
     let before = find(&mut connection, name).await?;
     if wish == Wish::Shutdown && before.state() == VmState::Stopped {
-        return c.tell(&before, format!("✔ {name} is stopped"));
+        return c.print(&before, format!("✔ {name} is stopped"));
     }
     if wish == Wish::Shutdown {
         if operations::are_available(&mut connection).await? {
@@ -34,18 +34,23 @@ pub(super) async fn run(
     };
     let asked = connection.api.vm_wish(request).await?.into_inner().vm;
     if c.no_wait {
-        return c.tell(
+        return c.print(
             &asked,
             format!("sent the request to {name}; see: clusterctl vm show {name}"),
         );
     }
     let (vm, words) = match wish {
         Wish::Pause => (
-            carried_out(c, &mut connection, name).await?,
+            await_power_action(c, &mut connection, name).await?,
             "is paused; to continue: clusterctl vm resume",
         ),
-        Wish::Resume | Wish::Unknown => (carried_out(c, &mut connection, name).await?, "runs"),
-        Wish::Reset => (carried_out(c, &mut connection, name).await?, "was reset"),
+        Wish::Resume | Wish::Unknown => {
+            (await_power_action(c, &mut connection, name).await?, "runs")
+        }
+        Wish::Reset => (
+            await_power_action(c, &mut connection, name).await?,
+            "was reset",
+        ),
         Wish::Shutdown => shutdown::wait(c, &mut connection, name, &before, force).await?,
         Wish::Reboot => {
             shut_down(c, &mut connection, &before, wish).await?;
@@ -58,7 +63,7 @@ pub(super) async fn run(
     if wish == Wish::Reboot && vm.next.is_some() {
         eprintln!("changes are still pending; see: clusterctl why vm/{name}");
     }
-    c.tell(&vm, format!("✔ {name} {words}"))
+    c.print(&vm, format!("✔ {name} {words}"))
 }
 
 /// The cluster enforces the timeout, so it holds even if this process ends.
@@ -86,7 +91,7 @@ async fn shut_down_on_server(
         let ended = operations::wait(connection, started, None).await?;
         format!("✔ {name} {}", ended.summary)
     };
-    c.tell(&find(connection, name).await?, words)
+    c.print(&find(connection, name).await?, words)
 }
 
 /// Waits until the guest that ran `before` is gone.
@@ -114,7 +119,7 @@ pub(crate) async fn shut_down(
 }
 
 /// Waits until a machine's monitor has done what was last wanted of it.
-pub(super) async fn carried_out(
+pub(super) async fn await_power_action(
     c: &Context,
     connection: &mut Connection,
     name: &str,

@@ -9,7 +9,7 @@ use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
 
-pub(super) const LOOK: Duration = Duration::from_millis(50);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn list(connection: &mut Connection, name: &str) -> Result<Vec<VmView>, CliError> {
     proto::pages::all(async |page| {
@@ -43,7 +43,7 @@ pub async fn find(connection: &mut Connection, name: &str) -> Result<VmView, Cli
 }
 
 /// Waits until the machine is in that state and prints it.
-pub(super) async fn settle(
+pub(super) async fn await_and_print(
     c: &Context,
     connection: &mut Connection,
     name: &str,
@@ -114,21 +114,21 @@ pub(super) async fn watch(
     connection: &mut Connection,
     name: &str,
     timeout: Duration,
-    is_so: impl Fn(&VmView) -> bool,
+    condition: impl Fn(&VmView) -> bool,
 ) -> Result<VmView, CliError> {
     let deadline = Instant::now() + timeout;
     loop {
         let vm = match find(connection, name).await {
             // The node that was asked is gone: another one knows as much.
-            Err(error) if error.is_about_the_connection() && Instant::now() < deadline => {
+            Err(error) if error.is_connection_error() && Instant::now() < deadline => {
                 connection.open_again().await?;
                 continue;
             }
             found => found?,
         };
-        if is_so(&vm) || Instant::now() > deadline {
+        if condition(&vm) || Instant::now() > deadline {
             return Ok(vm);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

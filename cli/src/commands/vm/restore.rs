@@ -10,7 +10,7 @@ use vm_backup::{BackupError, DiskBackup, Manifest, Repository};
 use super::clone;
 use crate::client::{CliError, Connection};
 use crate::compat::restore::restore_in_steps;
-use crate::upload::{DiskSource, Local};
+use crate::upload::{DiskSource, LocalImage};
 use crate::{Context, backup_directory, operations};
 
 /// `vm restore`.
@@ -132,7 +132,7 @@ async fn open_disk(
         Ok(()) => Ok(DiskSource::Backup(repository.clone(), disk.clone())),
         // Without a checksum, a file that qemu-img has compressed or rebased is as good as the original.
         Err(BackupError::Converted { .. }) if disk.layer.checksum.is_none() => Ok(
-            DiskSource::File(Local::open(&directory.join(&disk.layer.file))?.into()),
+            DiskSource::File(LocalImage::open(&directory.join(&disk.layer.file))?.into()),
         ),
         Err(error) => Err(error.into()),
     }

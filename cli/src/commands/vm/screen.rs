@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::TcpListener;
 
-use super::export::{Served, carry};
+use super::export::{TunnelTarget, forward};
 use crate::Context;
 use crate::client::{Api, CliError};
 use crate::output;
@@ -20,7 +20,7 @@ const PORTS: std::ops::Range<u16> = 5900..6000;
 /// Pixels of a screen at most: 8K.
 const PIXELS_MAX: usize = 7_680 * 4_320;
 /// For a whole picture to come.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CAPTURE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Lets viewers on this host have the screen, until somebody has had enough.
 pub(super) async fn vnc(c: &Context, name: &str, port: Option<u16>) -> Result<ExitCode, CliError> {
@@ -38,15 +38,15 @@ pub(super) async fn vnc(c: &Context, name: &str, port: Option<u16>) -> Result<Ex
         ))
     })?;
     let here = listener.local_addr()?;
-    c.tell(&json!({ "address": here }), format!("vnc://{here}"))?;
+    c.print(&json!({ "address": here }), format!("vnc://{here}"))?;
     eprintln!(
         "Open this address in a VNC viewer, as the same user. Reconnect after {name} migrates. Press Ctrl-C to stop."
     );
-    let mut ended = std::pin::pin!(output::told_to_end());
+    let mut ended = std::pin::pin!(output::termination_signal());
     loop {
         let (viewer, from) = tokio::select! {
             accepted = listener.accept() => accepted?,
-            told = &mut ended => return told.map(|_| ExitCode::SUCCESS),
+            signal = &mut ended => return signal.map(|_| ExitCode::SUCCESS),
         };
         // The screen is a keyboard too, and the token is this user's alone.
         let sockets = ["tcp", "tcp6"]
@@ -56,7 +56,7 @@ pub(super) async fn vnc(c: &Context, name: &str, port: Option<u16>) -> Result<Ex
             continue;
         }
         viewer.set_nodelay(true)?;
-        let carried = carry(api.clone(), (name.to_owned(), Served::Screen), viewer);
+        let carried = forward(api.clone(), (name.to_owned(), TunnelTarget::Screen), viewer);
         tokio::spawn(async {
             carried
                 .await
@@ -102,17 +102,17 @@ pub(super) async fn screenshot(
     picture
         .write(&file)
         .map_err(|error| CliError::Local(format!("cannot write {}: {error}", file.display())))?;
-    let Picture { width, height, .. } = picture;
-    c.tell(
+    let Framebuffer { width, height, .. } = picture;
+    c.print(
         &json!({ "file": file, "width": width, "height": height }),
         format!("✔ {}, {width} × {height}", file.display()),
     )
 }
 
-async fn picture(api: Api, name: &str) -> Result<Picture, CliError> {
+async fn picture(api: Api, name: &str) -> Result<Framebuffer, CliError> {
     let (mut near, far) = tokio::io::duplex(1 << 20);
-    let carried = tokio::spawn(carry(api, (name.to_owned(), Served::Screen), far));
-    let seen = tokio::time::timeout(PATIENCE, Picture::ask(&mut near)).await;
+    let carried = tokio::spawn(forward(api, (name.to_owned(), TunnelTarget::Screen), far));
+    let seen = tokio::time::timeout(CAPTURE_TIMEOUT, Framebuffer::capture(&mut near)).await;
     let seen = seen.map_err(|_| {
         CliError::timed_out(format!(
             "timed out reading the screen of {name}; see: clusterctl vm show {name}"
@@ -129,13 +129,13 @@ async fn picture(api: Api, name: &str) -> Result<Picture, CliError> {
 }
 
 /// A screen: red, green and blue of each pixel, row by row.
-struct Picture {
+struct Framebuffer {
     width: usize,
     height: usize,
     pixels: Vec<u8>,
 }
 
-fn nonsense<T>(what: &str) -> io::Result<T> {
+fn invalid_data<T>(what: &str) -> io::Result<T> {
     Err(io::Error::new(io::ErrorKind::InvalidData, what))
 }
 
@@ -152,20 +152,20 @@ async fn pair(server: &mut DuplexStream) -> io::Result<(usize, usize)> {
     ))
 }
 
-impl Picture {
-    fn blank((width, height): (usize, usize)) -> io::Result<Picture> {
+impl Framebuffer {
+    fn blank((width, height): (usize, usize)) -> io::Result<Framebuffer> {
         match width * height {
-            pixels @ 1..=PIXELS_MAX => Ok(Picture {
+            pixels @ 1..=PIXELS_MAX => Ok(Framebuffer {
                 width,
                 height,
                 pixels: vec![0; 3 * pixels],
             }),
-            _ => nonsense("invalid screen size"),
+            _ => invalid_data("invalid screen size"),
         }
     }
 
     /// Asks a VNC server for all of its screen, as it is (RFC 6143, sections 7.1 to 7.7.1).
-    async fn ask(server: &mut DuplexStream) -> io::Result<Picture> {
+    async fn capture(server: &mut DuplexStream) -> io::Result<Framebuffer> {
         /// SetPixelFormat: 32 bits, little-endian, red first. SetEncodings: Raw, DesktopSize.
         const FORMAT: [u8; 20] = [
             0, 0, 0, 0, 32, 24, 0, 1, 0, 255, 0, 255, 0, 255, 0, 8, 16, 0, 0, 0,
@@ -178,9 +178,9 @@ impl Picture {
         // No password; and other viewers stay.
         server.write_all(&[1, 1]).await?;
         if server.read_u32().await? != 0 {
-            return nonsense("the VNC server requires a password");
+            return invalid_data("the VNC server requires a password");
         }
-        let mut picture = Picture::blank(pair(server).await?)?;
+        let mut picture = Framebuffer::blank(pair(server).await?)?;
         // Its own format, and its name, which is shorter than 64 KiB.
         bytes(server, 18).await?;
         let name = server.read_u16().await?;
@@ -204,20 +204,20 @@ impl Picture {
         const RAW: i32 = 0;
         const DESKTOP_SIZE: i32 = -223;
         let (0, rectangles) = pair(server).await? else {
-            return nonsense("the VNC server sent an unexpected message");
+            return invalid_data("the VNC server sent an unexpected message");
         };
         let mut brought = 0;
         for _ in 0..rectangles {
             let ((left, top), (width, height)) = (pair(server).await?, pair(server).await?);
             match server.read_i32().await? {
-                DESKTOP_SIZE => (*self, brought) = (Picture::blank((width, height))?, 0),
+                DESKTOP_SIZE => (*self, brought) = (Framebuffer::blank((width, height))?, 0),
                 RAW => {
                     for row in top..top + height {
                         self.draw((left, row), &bytes(server, 4 * width).await?);
                     }
                     brought += width * height;
                 }
-                _ => return nonsense("the VNC server used an unexpected encoding"),
+                _ => return invalid_data("the VNC server used an unexpected encoding"),
             }
         }
         Ok(brought >= self.width * self.height)

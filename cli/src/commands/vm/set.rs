@@ -5,10 +5,10 @@ use std::process::ExitCode;
 use proto::admin::{Bus, HotGuest, OnEnd, OnIsolation, Transport, VmChange, VmSetRequest, VmSpec};
 
 use super::create::{hot_guest, on_end, transport};
-use super::devices::{self, Disk, Nic, PcArgs, Profile, pc_of};
+use super::devices::{self, Disk, Nic, Profile, QemuArgs, qemu_config};
 use super::scheduling::SchedulingArgs;
 use super::sizes::parse_mib;
-use super::{changes, find, is_understood, power};
+use super::{changes, find, power, require_network_api};
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::value_error::ValueError;
@@ -100,7 +100,7 @@ pub struct SetArgs {
     #[arg(long)]
     new_nvram: bool,
     #[command(flatten)]
-    pc: PcArgs,
+    pc: QemuArgs,
     /// Only show the changes and when each would apply.
     #[arg(long)]
     dry_run: bool,
@@ -126,7 +126,7 @@ fn device_value<T>(
 
 /// Where among the `wanted` that one is which people mean: by its name, or by its number among those that are `shown`.
 /// A `name` is one within a volume or a network, which goes before it.
-fn place<T>(
+fn device_index<T>(
     text: &str,
     (shown, wanted): (&[T], &[T]),
     name: impl Fn(&T) -> (&str, &str),
@@ -135,13 +135,13 @@ fn place<T>(
         .parse()
         .ok()
         .and_then(|number: usize| shown.get(number));
-    let is_meant = |one: &T| numbered.map_or(name(one).1 == text, |it| name(it) == name(one));
-    if wanted.iter().filter(|one| is_meant(one)).count() > 1 {
+    let is_selected = |one: &T| numbered.map_or(name(one).1 == text, |it| name(it) == name(one));
+    if wanted.iter().filter(|one| is_selected(one)).count() > 1 {
         return Err(CliError::Local(format!(
             "several devices match `{text}`; use the number from: clusterctl vm show"
         )));
     }
-    let found = wanted.iter().position(is_meant);
+    let found = wanted.iter().position(is_selected);
     found.ok_or_else(|| CliError::Local(format!("the VM has no disk or interface `{text}`, or its removal is already pending. A pending addition has no number: use its file name or MAC address. See: clusterctl vm show")))
 }
 
@@ -167,14 +167,14 @@ impl SetArgs {
         let volume = spec.disks.first().map(|disk| disk.volume.clone());
         if self.pc.are_given() {
             self.pc
-                .apply(c, connection, pc_of(spec)?, volume.as_deref())
+                .apply(c, connection, qemu_config(spec)?, volume.as_deref())
                 .await?;
         }
         if let Some(proto::admin::vm_spec::Boot::SelfCheck(guest)) = &mut spec.boot {
             guest.overwrite_disks = self.self_check;
         }
         if self.eject {
-            pc_of(spec)?.cdroms.clear();
+            qemu_config(spec)?.cdroms.clear();
         }
         if let Some(word) = &self.cpu_model {
             devices::set_cpu_model(spec, word)?;
@@ -190,27 +190,28 @@ impl SetArgs {
     }
 
     fn edit_devices(&self, now: &VmSpec, spec: &mut VmSpec) -> Result<(), CliError> {
-        let (bus, model) = Profile::of(pc_of(spec).map(|pc| pc.os()).unwrap_or_default()).devices;
+        let (bus, model) =
+            Profile::of(qemu_config(spec).map(|pc| pc.os()).unwrap_or_default()).devices;
         let VmSpec { disks, nics, .. } = spec;
         for (text, bus) in &self.disk_bus {
-            let at = place(text, (&now.disks, disks), |disk| (&disk.volume, &disk.path))?;
+            let at = device_index(text, (&now.disks, disks), |disk| (&disk.volume, &disk.path))?;
             disks[at].set_bus(*bus);
         }
         for (text, serial) in &self.disk_serial {
-            let at = place(text, (&now.disks, disks), |disk| (&disk.volume, &disk.path))?;
+            let at = device_index(text, (&now.disks, disks), |disk| (&disk.volume, &disk.path))?;
             disks[at].serial = Some(serial.clone());
         }
         for (text, read_only) in &self.disk_read_only {
-            let at = place(text, (&now.disks, disks), |disk| (&disk.volume, &disk.path))?;
+            let at = device_index(text, (&now.disks, disks), |disk| (&disk.volume, &disk.path))?;
             disks[at].read_only = Some(*read_only);
         }
         for (text, is_down) in &self.nic_link {
-            let at = place(text, (&now.nics, nics), |nic| (&nic.bridge, &nic.mac))?;
+            let at = device_index(text, (&now.nics, nics), |nic| (&nic.bridge, &nic.mac))?;
             nics[at].link_down = Some(*is_down);
         }
         for text in &self.remove_disk {
             if disks
-                .remove(place(text, (&now.disks, disks), |disk| {
+                .remove(device_index(text, (&now.disks, disks), |disk| {
                     (&disk.volume, &disk.path)
                 })?)
                 .bus()
@@ -230,12 +231,12 @@ impl SetArgs {
         }
         for text in &self.remove_nic {
             let text = &stored_mac(text, nics);
-            nics.remove(place(text, (&now.nics, nics), |nic| {
+            nics.remove(device_index(text, (&now.nics, nics), |nic| {
                 (&nic.bridge, &nic.mac)
             })?);
         }
-        disks.extend(self.add_disk.iter().map(|disk| disk.on(bus)));
-        nics.extend(self.add_nic.iter().map(|nic| nic.like(model)));
+        disks.extend(self.add_disk.iter().map(|disk| disk.to_spec(bus)));
+        nics.extend(self.add_nic.iter().map(|nic| nic.to_spec(model)));
         Ok(())
     }
 }
@@ -276,8 +277,8 @@ pub(super) async fn rename(
         ..VmSetRequest::default()
     };
     let mut connection = c.connect().await?;
-    is_understood(&mut connection).await?;
-    c.tell(
+    require_network_api(&mut connection).await?;
+    c.print(
         &connection.api.vm_set(request).await?.into_inner().vm,
         words,
     )
@@ -290,7 +291,7 @@ pub(super) async fn rename(
 pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let before = find(&mut connection, &name).await?;
-    let mut spec = changes::wanted(&before);
+    let mut spec = changes::desired_spec(&before);
     args.edit(
         c,
         &mut connection,
@@ -300,9 +301,9 @@ pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<Exi
     .await?;
     devices::require_device_options(&mut connection, &spec).await?;
     // Where nothing rests on what was read, the same command is the same request again.
-    let spec = (spec != changes::wanted(&before)).then_some(spec);
+    let spec = (spec != changes::desired_spec(&before)).then_some(spec);
     if args.dry_run || spec.is_some() {
-        is_understood(&mut connection).await?;
+        require_network_api(&mut connection).await?;
     }
     let request = VmSetRequest {
         change: c.change(),
@@ -340,15 +341,18 @@ pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<Exi
     let (all, after) = (changes::as_of(&before, &after, &latest), latest);
     let words = match args.accept_disks {
         true => format!("✔ accepted the disk files of {name}"),
-        false => changes::in_words(&after, &all, args.dry_run),
+        false => changes::describe(&after, &all, args.dry_run),
     };
-    for mac in removed_static_nics(&changes::wanted(&before), &changes::wanted(&after)) {
+    for mac in removed_static_nics(
+        &changes::desired_spec(&before),
+        &changes::desired_spec(&after),
+    ) {
         eprintln!(
             "warning: the cloud-init network configuration of {name} still names the removed NIC {mac}, so no NIC gets its address; configure the address in the guest, or add a NIC with that MAC address: clusterctl vm set {name} --add-nic NETWORK,{mac}"
         );
     }
     if after.wish_waits && !args.dry_run {
-        power::carried_out(c, &mut connection, &name).await?;
+        power::await_power_action(c, &mut connection, &name).await?;
     }
-    c.tell(&after, words)
+    c.print(&after, words)
 }

@@ -4,7 +4,7 @@ use proto::admin::VmView;
 use proto::admin::vm_spec::Boot;
 
 use super::changes;
-use super::devices::nic_in_words;
+use super::devices::describe_nic;
 use crate::output;
 
 pub(super) fn row(vm: &VmView) -> Vec<String> {
@@ -221,7 +221,7 @@ fn hardware(vm: &VmView) -> Vec<String> {
     }
     let nics = spec.nics.iter().enumerate();
     lines.extend(
-        nics.map(|(number, nic)| format!("nic {number}        {} {}", nic.mac, nic_in_words(nic))),
+        nics.map(|(number, nic)| format!("nic {number}        {} {}", nic.mac, describe_nic(nic))),
     );
     lines.extend(vm.agent.then(|| match vm.addresses.is_empty() {
         true => "agent        running, reports no address".to_owned(),

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use clap::Subcommand;
 use proto::admin::{Change, SnapshotAction, SnapshotView, VmSnapshotRequest, VmView};
 
-use super::{LOOK, find};
+use super::{POLL_INTERVAL, find};
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
@@ -90,7 +90,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
         Command::List { vm, all } => {
             let mut snapshots =
-                match ask(c, &mut connection, &vm, SnapshotAction::Measure, "").await {
+                match send_action(c, &mut connection, &vm, SnapshotAction::Measure, "").await {
                     Ok(measured) => measured.snapshots,
                     // Viewers may not measure, and older servers cannot. Any other error repeats here.
                     Err(_) => find(&mut connection, &vm).await?.snapshots,
@@ -113,17 +113,18 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             if !output::confirm(c.yes, &format!("Delete snapshot {name} of {vm}?"))? {
                 return Ok(ExitCode::FAILURE);
             }
-            let changed = ask(c, &mut connection, &vm, SnapshotAction::Delete, &name).await?;
-            c.tell(&changed, format!("✔ snapshot {name} deleted"))?;
+            let changed =
+                send_action(c, &mut connection, &vm, SnapshotAction::Delete, &name).await?;
+            c.print(&changed, format!("✔ snapshot {name} deleted"))?;
         }
         Command::Revert {
             vm, cancel: true, ..
         } => {
-            let changed = ask(c, &mut connection, &vm, SnapshotAction::Stay, "").await?;
+            let changed = send_action(c, &mut connection, &vm, SnapshotAction::Stay, "").await?;
             let words = format!(
                 "✔ cancelled the revert of {vm}; if it had already begun, revert to a snapshot before you start the VM"
             );
-            c.tell(&changed, words)?;
+            c.print(&changed, words)?;
         }
         Command::Revert {
             vm,
@@ -144,7 +145,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             } else {
                 SnapshotAction::Revert
             };
-            let changed = ask(c, &mut connection, &vm, action, &name).await?;
+            let changed = send_action(c, &mut connection, &vm, action, &name).await?;
             let words = match changed.reverts_to.is_empty() {
                 _ if resumes => format!(
                     "✔ {vm} will resume from {name}, with its memory, at the next start: clusterctl vm start {vm}"
@@ -156,7 +157,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                     )
                 }
             };
-            c.tell(&changed, words)?;
+            c.print(&changed, words)?;
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -204,7 +205,7 @@ fn change(c: &Context, action: SnapshotAction, name: &str) -> Option<Change> {
 ///
 /// # Errors
 /// If the request fails.
-pub async fn ask(
+pub(crate) async fn send_action(
     c: &Context,
     connection: &mut Connection,
     vm: &str,
@@ -270,7 +271,7 @@ async fn take_as(
         ..kind
     };
     let reply = connection.api.vm_snapshot(request).await?.into_inner();
-    taken(c, connection, reply.vm.unwrap_or_default(), name).await
+    wait_until_taken(c, connection, reply.vm.unwrap_or_default(), name).await
 }
 
 async fn take_with_memory(
@@ -279,12 +280,12 @@ async fn take_with_memory(
     vm: &str,
     name: &str,
 ) -> Result<SnapshotView, CliError> {
-    let asked = ask(c, connection, vm, SnapshotAction::TakeWithMemory, name).await?;
+    let asked = send_action(c, connection, vm, SnapshotAction::TakeWithMemory, name).await?;
     eprintln!(
         "{vm} is paused while up to {} MiB of memory are saved",
         asked.memory_mib
     );
-    let snapshot = taken(c, connection, asked, name).await?;
+    let snapshot = wait_until_taken(c, connection, asked, name).await?;
     match snapshot.memory {
         true => Ok(snapshot),
         false => Err(CliError::Local(format!(
@@ -293,7 +294,7 @@ async fn take_with_memory(
     }
 }
 
-async fn taken(
+async fn wait_until_taken(
     c: &Context,
     connection: &mut Connection,
     mut now: VmView,
@@ -315,7 +316,7 @@ async fn taken(
                 c.timeout.as_secs()
             )));
         }
-        tokio::time::sleep(LOOK.max(Duration::from_millis(20))).await;
+        tokio::time::sleep(POLL_INTERVAL.max(Duration::from_millis(20))).await;
         now = find(connection, vm).await?;
     }
 }

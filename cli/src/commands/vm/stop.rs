@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proto::admin::{VmState, VmStopRequest, VmView};
 
-use super::{settle, wait_for};
+use super::{await_and_print, wait_for};
 use crate::Context;
 use crate::client::{CliError, Connection};
 
@@ -30,7 +30,7 @@ pub(super) async fn run(c: &Context, name: &str, force: bool) -> Result<ExitCode
     let stopping = vm.filter(|vm| vm.state() == VmState::Stopping && !force && !c.no_wait);
     let guest_s = stopping.map_or(0, |vm| vm.shutdown_timeout_s);
     if guest_s == 0 {
-        return settle(c, &mut connection, name, VmState::Stopped).await;
+        return await_and_print(c, &mut connection, name, VmState::Stopped).await;
     }
     eprintln!(
         "Waiting up to {guest_s} s for {name} to shut down. To power it off now: clusterctl vm stop {name} --force"
@@ -48,7 +48,7 @@ pub(super) async fn run(c: &Context, name: &str, force: bool) -> Result<ExitCode
         }
         false => format!("✔ {name} is stopped"),
     };
-    c.tell(&vm, message)
+    c.print(&vm, message)
 }
 
 /// Powers a VM off without asking the guest, and waits until it has stopped.

@@ -92,7 +92,7 @@ impl Scene {
     /// Reads a disk as an upload does, skipping what is unallocated.
     fn read(&self, name: &str, declared: Option<ImageFormat>) -> Result<Vec<u8>, String> {
         const BLOCK: usize = 64 << 10;
-        let image = Local::open_as(&self.path(name), declared)
+        let image = LocalImage::open_as(&self.path(name), declared)
             .map_err(|it| it.to_string())?
             .image;
         let mut disk = vec![0; image.size_bytes() as usize];
@@ -340,7 +340,9 @@ fn encrypted_images_and_deltas_are_refused() {
     scene.run("qemu-img create -q -f vmdk -b a.vmdk -F vmdk a-000001.vmdk; qemu-img create -q -f qed -b raw -F raw a.qed");
     scene.refuses("a-000001.vmdk", "consolidate");
     scene.refuses("a.qed", "based on another disk");
-    let warnings = Local::open(&scene.path("a.vmdk")).unwrap().warnings(true);
+    let warnings = LocalImage::open(&scene.path("a.vmdk"))
+        .unwrap()
+        .warnings(true);
     assert!(warnings.concat().contains("a-000001.vmdk"), "{warnings:?}");
 
     scene.convert("a.avhdx", "vhdx");
@@ -427,7 +429,7 @@ fn an_image_is_refused_while_qemu_writes_it_and_read_after_a_crash() {
 fn only_a_boot_disk_needs_a_boot_record() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, [0; 4096]).unwrap();
-    let local = Local::open(file.path()).unwrap();
+    let local = LocalImage::open(file.path()).unwrap();
     assert!(local.warnings(true).concat().contains("no boot record"));
     assert!(local.warnings(false).is_empty());
 }
@@ -437,7 +439,7 @@ fn a_flat_extent_is_not_taken_for_a_disk() {
     let directory = tempfile::tempdir().unwrap();
     let extent = directory.path().join("big-f002.vmdk");
     fs::write(&extent, [0; 4096]).unwrap();
-    let refusal = Local::open(&extent).unwrap_err().to_string();
+    let refusal = LocalImage::open(&extent).unwrap_err().to_string();
     assert!(refusal.contains("specify the descriptor"), "{refusal}");
-    Local::open_as(&extent, Some(ImageFormat::Raw)).unwrap();
+    LocalImage::open_as(&extent, Some(ImageFormat::Raw)).unwrap();
 }

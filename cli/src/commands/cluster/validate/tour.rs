@@ -73,7 +73,9 @@ pub(super) async fn run(
             let removal = test_vm::remove(tour.connection, &operation, tour.has_failed);
             Ok(plan.step("deleting the test VM", removal).await)
         };
-        if let Err(error) = operations::take_part(plan.c, connection, &operation, test).await? {
+        if let Err(error) =
+            operations::run_client_part(plan.c, connection, &operation, test).await?
+        {
             let fix = "run the validation again; the cluster deletes the test VM by itself";
             report.add("cluster", Finding::of_error("operation", &error, fix));
             break;
@@ -153,7 +155,7 @@ async fn eligible_hosts<'p>(
                         hosts.push_back(host);
                         continue;
                     }
-                    Err(error) if is_about_the_request(&error) => {
+                    Err(error) if is_request_error(&error) => {
                         return Err(error.about("cannot create the test VM"));
                     }
                     Err(error) => Finding::of_error(
@@ -182,7 +184,7 @@ async fn eligible_hosts<'p>(
 }
 
 /// Whether the cause is the caller's token or options, and not the cluster.
-fn is_about_the_request(error: &CliError) -> bool {
+fn is_request_error(error: &CliError) -> bool {
     error.exit_code() == exit::DENIED
         || matches!(error, CliError::Refused { code, .. } if code == "E-SPEC" || code == "E-LARGE")
 }

@@ -41,7 +41,7 @@ impl Document {
     pub fn of(vm: &VmView) -> Document {
         Document {
             name: vm.name.clone(),
-            spec: changes::wanted(vm),
+            spec: changes::desired_spec(vm),
         }
     }
 

@@ -83,10 +83,10 @@ pub(super) async fn back_up(
         }
         Ok(manifest)
     };
-    let result = operations::take_part(c, connection, &started, write).await;
+    let result = operations::run_client_part(c, connection, &started, write).await;
     if result
         .as_ref()
-        .is_err_and(|error| !error.is_about_the_connection())
+        .is_err_and(|error| !error.is_connection_error())
     {
         let _ = repository.clean_up(&started.backup).await;
     }
@@ -157,7 +157,7 @@ impl Job<'_> {
         connection: &mut Connection,
     ) -> Result<(VmView, proto::admin::SnapshotView), CliError> {
         let vm = match find(connection, &self.transfer.vm_id).await {
-            Err(error) if error.is_about_the_connection() => {
+            Err(error) if error.is_connection_error() => {
                 operations::reconnect(connection).await?;
                 find(connection, &self.transfer.vm_id).await?
             }

@@ -30,7 +30,7 @@ const SECRETS: [&str; 8] = [
 ];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Fate {
+enum ReadState {
     #[default]
     Unread,
     /// The importer has read its value. Its children have their own fates.
@@ -47,7 +47,7 @@ pub(super) struct Setting {
     pub name: String,
     pub value: String,
     pub children: Vec<Setting>,
-    fate: Cell<Fate>,
+    state: Cell<ReadState>,
     label: OnceCell<String>,
 }
 
@@ -99,8 +99,8 @@ impl Setting {
 
     /// Reads its own value.
     pub fn read(&self) -> &str {
-        if self.fate.get() == Fate::Unread {
-            self.fate.set(Fate::Read);
+        if self.state.get() == ReadState::Unread {
+            self.state.set(ReadState::Read);
         }
         &self.value
     }
@@ -153,15 +153,15 @@ impl Setting {
 
     /// Marks it and all its children as accounted for.
     pub fn take(&self) {
-        self.fate.set(Fate::Taken);
+        self.state.set(ReadState::Taken);
     }
 
     /// Marks it and its unread children as having no effect on the guest.
     pub fn ignore_all(&self) {
-        self.fate.set(if self.is_partly_read() {
-            Fate::Taken
+        self.state.set(if self.is_partly_read() {
+            ReadState::Taken
         } else {
-            Fate::Ignored
+            ReadState::Ignored
         });
     }
 
@@ -175,7 +175,7 @@ impl Setting {
     /// The same for the unread settings at any depth that satisfy a condition.
     pub fn ignore_where(&self, condition: &impl Fn(&Setting) -> bool) {
         for child in &self.children {
-            match child.fate.get() == Fate::Unread && condition(child) {
+            match child.state.get() == ReadState::Unread && condition(child) {
                 true => child.ignore_all(),
                 false => child.ignore_where(condition),
             }
@@ -204,30 +204,30 @@ impl Setting {
 
     fn list_ignored(&self, path: &str, paths: &mut BTreeSet<String>) {
         for child in &self.children {
-            match child.fate.get() {
-                Fate::Ignored => drop(paths.insert(child.path(path))),
-                Fate::Taken => {}
-                Fate::Unread | Fate::Read => child.list_ignored(&child.path(path), paths),
+            match child.state.get() {
+                ReadState::Ignored => drop(paths.insert(child.path(path))),
+                ReadState::Taken => {}
+                ReadState::Unread | ReadState::Read => child.list_ignored(&child.path(path), paths),
             }
         }
     }
 
     fn is_partly_read(&self) -> bool {
-        match self.fate.get() {
-            Fate::Read | Fate::Taken => true,
-            Fate::Ignored => false,
-            Fate::Unread => self.children.iter().any(Setting::is_partly_read),
+        match self.state.get() {
+            ReadState::Read | ReadState::Taken => true,
+            ReadState::Ignored => false,
+            ReadState::Unread => self.children.iter().any(Setting::is_partly_read),
         }
     }
 
     fn list_dropped(&self, path: &str, lines: &mut Vec<String>) {
         let path = self.label.get().map_or(path, String::as_str);
-        let has_value = self.fate.get() == Fate::Unread && !self.value.is_empty();
+        let has_value = self.state.get() == ReadState::Unread && !self.value.is_empty();
         let mut parts = Vec::from_iter(has_value.then(|| self.shown_value().to_owned()));
         let mut below = Vec::new();
         for child in &self.children {
-            match child.fate.get() {
-                Fate::Taken | Fate::Ignored => {}
+            match child.state.get() {
+                ReadState::Taken | ReadState::Ignored => {}
                 _ if child.is_partly_read() => child.list_dropped(&child.path(path), &mut below),
                 _ => parts.extend(child.summary()),
             }
@@ -253,7 +253,7 @@ impl Setting {
 
     /// Formats an unread setting as `name=value (child, child)`; `None` if all of it is ignored.
     pub fn summary(&self) -> Option<String> {
-        if self.fate.get() != Fate::Unread {
+        if self.state.get() != ReadState::Unread {
             return None;
         }
         let children: Vec<String> = self.children.iter().filter_map(Setting::summary).collect();

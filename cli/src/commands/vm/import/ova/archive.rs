@@ -15,9 +15,9 @@ pub(super) struct Member {
 }
 
 /// A file of which only so much is read, wherever.
-struct Rationed(Take<File>);
+struct LimitedReader(Take<File>);
 
-impl Read for Rationed {
+impl Read for LimitedReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.0.limit() {
             0 => Err(io::Error::other("the archive's headers are too large")),
@@ -26,7 +26,7 @@ impl Read for Rationed {
     }
 }
 
-impl Seek for Rationed {
+impl Seek for LimitedReader {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         self.0.get_mut().seek(to)
     }
@@ -35,7 +35,7 @@ impl Seek for Rationed {
 /// Its regular files by their names; links and whatever else it has are as if they were not there.
 pub(super) fn members(file: File) -> io::Result<BTreeMap<String, Member>> {
     let archive_bytes = file.metadata()?.len();
-    let mut archive = tar::Archive::new(Rationed(file.take(HEADERS_BYTES_MAX)));
+    let mut archive = tar::Archive::new(LimitedReader(file.take(HEADERS_BYTES_MAX)));
     let mut members = BTreeMap::new();
     for entry in archive.entries_with_seek()? {
         let entry = entry.map_err(|error| {
