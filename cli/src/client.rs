@@ -26,24 +26,23 @@ pub(crate) use quorum::{take_warnings, warn};
 
 /// The socket of the node on this host, as its package sets it up.
 pub const LOCAL_SOCKET: &str = "/var/lib/baton/clusterd.sock";
-/// How long a watcher looks for another node when the one that it asked is gone.
+/// The time limit for reaching a node after the connection breaks.
 pub(crate) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often it tries.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 /// The head start of each server over the next one, so that a dead host costs no connect timeout.
 const HEAD_START: Duration = Duration::from_millis(250);
-/// The largest answer read: a list of 100,000 machines fits.
+/// The size limit of a reply. A list of 100,000 VMs fits.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The generated client over a connection that shows the token with every call.
+/// The generated client, which sends the access token with every call.
 pub type Api = AdminClient<InterceptedService<QuorumChannel, Bearer>>;
 
-/// Where a cluster answers, and what is shown there.
+/// A cluster's addresses, and the credentials for them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// `host:port`, or the absolute path of a Unix socket; several with commas between them.
+    /// A comma-separated list of `host:port` addresses or absolute socket paths.
     pub servers: String,
-    /// Who asks. A Unix socket needs none: whoever may open it is the local administrator.
+    /// Optional on a Unix socket, where any user who can open the socket is an administrator.
     pub token: Option<AccessToken>,
 }
 
@@ -57,20 +56,16 @@ impl Endpoint {
     }
 }
 
-/// Where one server answers.
+/// The address of one server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Server {
-    /// A Unix socket.
     Socket(String),
     /// `host:port`.
     Network(String),
 }
 
 impl Server {
-    /// Reads one.
-    ///
-    /// # Errors
-    /// When it is neither `host:port` nor an absolute path.
+    /// Parses `host:port` or an absolute path.
     pub fn parse(text: &str) -> Result<Server, CliError> {
         if text.starts_with('/') {
             return Ok(Server::Socket(text.to_owned()));
@@ -80,10 +75,7 @@ impl Server {
             .ok_or_else(|| CliError::Address(text.to_owned()))
     }
 
-    /// Reads several, with commas between them.
-    ///
-    /// # Errors
-    /// When one of them is none.
+    /// Parses a comma-separated list.
     pub fn parse_all(text: &str) -> Result<Vec<Server>, CliError> {
         text.split(',').map(str::trim).map(Server::parse).collect()
     }
@@ -95,11 +87,9 @@ pub type Connection = Client;
 /// The admin client of one node.
 #[derive(Clone)]
 pub struct Client {
-    /// The generated client; its methods are the API.
     pub api: Api,
     /// The API for operations, VM backups and schedules.
     pub operations: OperationsClient<InterceptedService<QuorumChannel, Bearer>>,
-    /// Every server that may be asked, and the token.
     /// Pairing, and moves between clusters.
     pub remotes: RemotesClient<InterceptedService<QuorumChannel, Bearer>>,
     /// Sign-in links for the web console.
@@ -109,10 +99,6 @@ pub struct Client {
 
 impl Client {
     /// Connects to the endpoint's server; of several, to the first that is ready.
-    ///
-    /// # Errors
-    /// A malformed address; no token for a server on the network; nothing answers; what answers is not the
-    /// cluster that the token is of.
     pub async fn open(endpoint: &Endpoint) -> Result<Client, CliError> {
         let bearer = Bearer::of(endpoint.token.as_ref())?;
         let servers = Server::parse_all(&endpoint.servers)?;
@@ -160,7 +146,7 @@ impl Client {
         if let Some(channel) = fallback {
             return Ok(client(channel));
         }
-        // A wrong certificate or a missing token says more than a host that is down.
+        // A wrong certificate or a missing token is more informative than a host that is down.
         let first_error = errors.into_iter().min_by_key(CliError::is_connection_error);
         Err(match first_error {
             Some(CliError::Connect { cause, .. }) if several => CliError::Connect {
@@ -172,11 +158,7 @@ impl Client {
         })
     }
 
-    /// After the node stopped answering: connects to the first that does, within
-    /// [`OTHER_NODE_PATIENCE`].
-    ///
-    /// # Errors
-    /// Nothing answers in that time, or what answers is not the cluster.
+    /// Reconnects to the first node that responds. Retries connection errors until `RECONNECT_TIMEOUT` expires.
     pub async fn open_again(&mut self) -> Result<(), CliError> {
         let deadline = tokio::time::Instant::now() + RECONNECT_TIMEOUT;
         loop {
@@ -227,11 +209,10 @@ async fn is_ready(channel: Channel, bearer: Bearer) -> bool {
     }
 }
 
-/// A channel to one server.
 async fn channel(server: &Server, token: Option<&AccessToken>) -> Result<Channel, CliError> {
     match server {
         Server::Socket(path) => {
-            // A lazy channel connects at first use: ask now whether anybody is there.
+            // The channel is lazy, so connect once to report a missing server now.
             tokio::net::UnixStream::connect(path)
                 .await
                 .map_err(|error| CliError::socket(path, &error))?;
@@ -244,7 +225,7 @@ async fn channel(server: &Server, token: Option<&AccessToken>) -> Result<Channel
     }
 }
 
-/// What a changing request carries: an id of its own, the asker's words, the asker.
+/// Builds the metadata of a changing request. The ID defaults to a random one, and the actor is the local user.
 pub fn change(request_id: Option<String>, reason: &str) -> Change {
     let user = std::env::var("USER")
         .or_else(|_| std::env::var("LOGNAME"))

@@ -13,36 +13,33 @@ use serde::{Deserialize, Serialize};
 use crate::client::{self, CliError, Endpoint, LOCAL_SOCKET, Server};
 use crate::private_file;
 
-/// The largest file read: over a thousand contexts.
+/// Enough for over a thousand contexts.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
-/// The longest name.
 const NAME_BYTES_MAX: usize = 63;
 
-/// A cluster and how to get in.
+/// A cluster's addresses and access token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
-    /// Where it answers, with commas between several.
+    /// A comma-separated list.
     pub servers: String,
-    /// The access token's line. A Unix socket needs none.
+    /// Optional for a Unix socket.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<Secret>,
 }
 
-/// All of them.
+/// The contents of the configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Contexts {
-    /// The one that is meant where none is named.
+    /// The default context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<String>,
-    /// Each by its name.
     #[serde(default)]
     pub contexts: BTreeMap<String, Entry>,
 }
 
 impl Entry {
-    /// Of an endpoint.
     pub fn of(endpoint: &Endpoint) -> Entry {
         Entry {
             servers: endpoint.servers.clone(),
@@ -53,10 +50,7 @@ impl Entry {
         }
     }
 
-    /// Its token, read.
-    ///
-    /// # Errors
-    /// When what is kept is none.
+    /// Parses the stored token.
     pub fn access(&self) -> Result<Option<AccessToken>, CliError> {
         self.token
             .as_ref()
@@ -65,10 +59,7 @@ impl Entry {
     }
 }
 
-/// Where the file lies.
-///
-/// # Errors
-/// When this process knows of no home.
+/// Locates the configuration file. Fails without a home directory.
 pub fn path() -> Result<PathBuf, CliError> {
     let of = |name: &str| {
         std::env::var_os(name)
@@ -86,10 +77,7 @@ pub fn path() -> Result<PathBuf, CliError> {
         })
 }
 
-/// Whether a context may be called so.
-///
-/// # Errors
-/// Says what would be right.
+/// Validates a context name.
 pub fn check_name(name: &str) -> Result<(), CliError> {
     let good = !name.is_empty()
         && name.len() <= NAME_BYTES_MAX
@@ -105,19 +93,13 @@ pub fn check_name(name: &str) -> Result<(), CliError> {
 }
 
 impl Contexts {
-    /// Reads them; no file is no contexts.
-    ///
-    /// # Errors
-    /// When others may use the file, or it cannot be read.
+    /// Reads the file, and treats a missing one as empty. Fails if other users can access it.
     pub fn load(path: &Path) -> Result<Contexts, CliError> {
         let text = private_file::read(path, FILE_BYTES_MAX).map_err(CliError::local)?;
         text.map_or_else(|| Ok(Contexts::default()), |text| parse(path, &text))
     }
 
-    /// Writes them, whole or not at all.
-    ///
-    /// # Errors
-    /// When the file system refuses.
+    /// Replaces the file atomically.
     pub fn save(&self, path: &Path) -> Result<(), CliError> {
         let text = toml::to_string_pretty(self).map_err(CliError::local)?;
         let write = || {
@@ -134,10 +116,6 @@ impl Contexts {
         })
     }
 
-    /// The context of that name.
-    ///
-    /// # Errors
-    /// When there is none.
     pub fn get(&self, name: &str) -> Result<&Entry, CliError> {
         self.contexts.get(name).ok_or_else(|| {
             let known: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
@@ -155,7 +133,7 @@ impl Contexts {
         })
     }
 
-    /// Adds or replaces one; it becomes the current one where there is none.
+    /// Adds or replaces a context, and makes it the current one if there is none.
     pub fn put(&mut self, name: &str, entry: Entry) {
         self.contexts.insert(name.to_owned(), entry);
         let lives = self
@@ -167,7 +145,7 @@ impl Contexts {
         }
     }
 
-    /// Takes one away.
+    /// Removes a context. If it was current, no context is current afterwards.
     pub fn remove(&mut self, name: &str) -> Option<Entry> {
         if self.current.as_deref() == Some(name) {
             self.current = None;
@@ -176,7 +154,7 @@ impl Contexts {
     }
 }
 
-/// Reads the file's text. What its parser has to say may quote a token, so only the line is told.
+/// Reports only the line of an error, because the parser's message may quote a token.
 fn parse(path: &Path, text: &str) -> Result<Contexts, CliError> {
     toml::from_str(text).map_err(|error| {
         let before = error.span().map_or("", |span| {
@@ -190,7 +168,7 @@ fn parse(path: &Path, text: &str) -> Result<Contexts, CliError> {
     })
 }
 
-/// What was given on the command line or in the environment, each `None` when it was not.
+/// The connection options from the command line or the environment.
 #[derive(Clone, Debug, Default)]
 pub struct ConnectionOptions {
     /// `--server`, else `CLUSTERCTL_SERVER`.
@@ -202,12 +180,11 @@ pub struct ConnectionOptions {
 }
 
 impl ConnectionOptions {
-    /// Where to connect and what to show: what is given wins over the context that is named, that over the
-    /// current one, that over this host's own socket. A given network server gets the context's token. That is safe
-    /// for a server of another cluster: the token is sent only after TLS has verified the cluster's root certificate.
+    /// Resolves the servers and the token. The precedence is: options, the named context, the current context, the
+    /// local socket.
     ///
-    /// # Errors
-    /// When the named context is not there, or its token is none; when `contexts` cannot be had but must.
+    /// An explicit network server gets the context's token. That is safe for a server of another cluster, because the
+    /// token is sent only after TLS has verified the cluster's root certificate.
     pub fn endpoint(
         &self,
         contexts: impl FnOnce() -> Result<Contexts, CliError>,
@@ -244,11 +221,8 @@ impl ConnectionOptions {
         })
     }
 
-    /// The socket of a node on this host: the one that is given, else the usual one. What is asked of a node
-    /// alone, before it is in a cluster, is asked there.
-    ///
-    /// # Errors
-    /// When a server on the network is given.
+    /// Returns the given or default Unix socket, and refuses a network server. A node that is not in a cluster yet
+    /// accepts requests only on its socket.
     pub fn socket(&self) -> Result<Endpoint, CliError> {
         let path = self.server.as_deref().unwrap_or(LOCAL_SOCKET);
         match Server::parse(path)? {

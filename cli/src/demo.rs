@@ -31,18 +31,15 @@ use guests::{Check, Witness};
 use image::Image;
 use report::{Drain, Failover, Migration, Ownership, Redirect, Report};
 
-/// How long any one step may take.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
-/// How often a waiting step looks again.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The machine that is moved first.
+/// The VM that migrates first.
 const FIRST: &str = "web-1";
-/// The demo's machines: name, memory MiB, working set MiB, dirty rate MiB/s.
+/// Each VM's name, memory in MiB, working set in MiB and dirty rate in MiB/s.
 const VMS: [(&str, u64, u32, u32); 2] = [(FIRST, 256, 64, 20), ("db-1", 512, 128, 40)];
-/// Each machine's disk.
 const DISK_BYTES: u64 = 64 << 20;
 
-/// A directory that one node alone has.
+/// A directory volume that only one node can access.
 const OWN_VOLUME: &str = "own-disks";
 
 /// `demo`.
@@ -70,22 +67,19 @@ fn firmware(word: &str) -> Result<Firmware, &'static str> {
     Firmware::of_word(word).ok_or("expected bios or uefi")
 }
 
-/// Runs it.
-///
-/// # Errors
-/// When a step fails; what was started is stopped all the same.
+/// Runs the demo, and stops its processes even if a step fails.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let image = args.guest.map(|path| Image::open(&path, args.firmware));
     let image = image.transpose()?;
     let folder = match args.folder.clone() {
         Some(folder) => folder,
-        // Of a name that nobody can have taken before.
+        // An unpredictable name, which another user cannot have created first.
         None => tempfile::Builder::new()
             .prefix("baton-demo-")
             .tempdir()?
             .keep(),
     };
-    // Loopback addresses of its own, so that demos and the dev cluster do not meet.
+    // A separate loopback subnet avoids conflicts with other demos and the dev cluster.
     let third = u8::try_from(std::process::id() % 200 + 20).unwrap_or(20);
     let plan = Plan {
         folder: folder.clone(),
@@ -94,7 +88,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         cpus: 4,
         fast: false,
         nfs_tls: true,
-        // One link is cut on the way.
+        // The relay lets the demo cut a storage link.
         relay: Some([127, 44, third]),
         relays_storage_only: true,
         ..Plan::default()
@@ -127,7 +121,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     };
     let failed = !matches!(&outcome, Ok(report) if report.ok);
     if args.keep || failed {
-        // Stop everything but leave the logs for a look.
+        // Stop everything, but keep the logs.
         for at in 0..cluster.nodes.len() {
             cluster.kill_node(at);
         }
@@ -267,7 +261,7 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
     Ok(report)
 }
 
-/// Who reaches the shared volume through another node now; waits until somebody does, or nobody.
+/// Waits until a node's I/O is redirected or, if `any` is false, until none is.
 async fn redirected(
     connection: &mut Connection,
     any: bool,
@@ -292,7 +286,7 @@ async fn redirected(
     }
 }
 
-/// Cuts the way of web-1's node to the storage server, and heals it.
+/// Cuts the link from web-1's node to the storage server, and restores it.
 async fn redirect_storage(
     report: &mut Report,
     cluster: &LocalCluster,
@@ -308,7 +302,7 @@ async fn redirect_storage(
     ));
     links.cut(node, server);
     let cut = Instant::now();
-    // The node itself would ask its server first.
+    // Query another node, because the affected one would first wait for the storage server.
     let mut other = cluster.connect((at + 1) % cluster.nodes.len()).await?;
     let redirect = redirected(&mut other, true).await?.unwrap_or_default();
     let found_ms = cut.elapsed().as_millis() as u64;
@@ -350,7 +344,7 @@ async fn redirect_storage(
     Ok(())
 }
 
-/// Moves web-1 to a node, with all of its disks to a volume where one is named.
+/// Migrates web-1, and also its disks if `to_volume` is not empty.
 async fn migrate(
     report: &mut Report,
     connection: &mut Connection,
@@ -401,7 +395,7 @@ async fn create(
     Ok(())
 }
 
-/// A node that takes machines and is not `node`.
+/// Returns the other node that is up and has the least committed memory.
 async fn other_node(connection: &mut Connection, node: &str) -> Result<String, CliError> {
     let nodes = connection
         .api
@@ -417,7 +411,7 @@ async fn other_node(connection: &mut Connection, node: &str) -> Result<String, C
         .ok_or_else(|| CliError::Local("there is no other node".into()))
 }
 
-/// The ended migration with what both sides measured, which the destination reports a moment later.
+/// Waits for the measurements of an ended migration, which the destination reports shortly afterwards.
 async fn with_summary(
     connection: &mut Connection,
     end: MigrationView,
@@ -526,7 +520,7 @@ async fn drain(
     Ok(())
 }
 
-/// Kills a node and waits until it counts as lost; answers when it was killed, and how long that took, ms.
+/// Kills a node and waits until it is declared lost. Returns the time of the kill, and the detection time in ms.
 async fn kill(
     cluster: &mut LocalCluster,
     node: &str,
@@ -558,7 +552,7 @@ async fn failover(
     let mut machines = Vec::new();
     let mut running_ms = 0;
     for name in &victims {
-        // Before it runs again: what it had said to be safe on disk.
+        // Read the last acknowledged flush before the guest runs again.
         let promised = witness(name).last()?;
         let view =
             guests::wait_elsewhere(&mut connection, name, &victim_node, STEP_TIMEOUT).await?;

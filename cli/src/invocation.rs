@@ -6,59 +6,44 @@ use crate::client::{self, CliError, Connection, Endpoint};
 use crate::contexts::{self, ConnectionOptions, Contexts};
 use crate::output::{self, Format};
 
-/// What every command may use: the flags that stand above all of them.
+/// The global options.
 pub struct Context {
-    /// Where to connect and what to show there, as far as it was given.
     pub given: ConnectionOptions,
-    /// How to print.
     pub output: Format,
-    /// `--reason`.
     pub reason: String,
-    /// `--request-id`.
     pub request_id: Option<String>,
-    /// `--yes`.
     pub yes: bool,
-    /// `--no-wait`.
     pub no_wait: bool,
-    /// `--timeout`.
     pub timeout: std::time::Duration,
     /// Whether `--timeout` was given on the command line.
     pub timeout_given: bool,
 }
 
 impl Context {
-    /// Where to connect and what to show there.
-    ///
-    /// # Errors
-    /// When the context that is meant is not there, or the file of contexts cannot be used.
+    /// Resolves the servers and the access token from the options and the saved contexts.
     pub fn endpoint(&self) -> Result<Endpoint, CliError> {
         self.given.endpoint(|| match contexts::path() {
             Ok(path) => Contexts::load(&path),
-            // A service without a home has no contexts, and needs none.
+            // A service without a home directory has no contexts, and needs none.
             Err(_) if self.given.context.is_none() => Ok(Contexts::default()),
             Err(error) => Err(error),
         })
     }
 
-    /// Connects to a node of the cluster that is meant.
-    ///
-    /// # Errors
-    /// When nothing answers there, or who answers is not of that cluster.
+    /// Connects to a node of the selected cluster.
     pub async fn connect(&self) -> Result<Connection, CliError> {
         Connection::open(&self.endpoint()?).await
     }
 
-    /// What one of a command's several changing requests carries: each has an id of its own, and the same again if it is repeated.
+    /// Returns the metadata for one of a command's several requests. Each `part` gets its own request ID, which stays
+    /// the same when the command is repeated with the same `--request-id`.
     pub fn change_of(&self, part: &str) -> Option<proto::admin::Change> {
         let mut change = self.change()?;
         change.request_id = format!("{}/{part}", change.request_id);
         Some(change)
     }
 
-    /// Prints a value for programs, or words for people.
-    ///
-    /// # Errors
-    /// When stdout is closed.
+    /// Prints `value` as JSON or YAML, or `words` in text mode.
     pub(crate) fn print(
         &self,
         value: &impl serde::Serialize,
@@ -71,7 +56,7 @@ impl Context {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// What a changing request carries.
+    /// Returns the metadata for a request that changes the cluster.
     pub fn change(&self) -> Option<proto::admin::Change> {
         Some(client::change(self.request_id.clone(), &self.reason))
     }

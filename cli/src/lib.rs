@@ -169,12 +169,12 @@ pub struct Args {
     command: Command,
 }
 
-/// Where flags that every command takes stand in its help.
+/// The help heading of the global options.
 const GLOBAL: &str = "Global options";
 /// The variable that may hold the access token.
 const TOKEN_VARIABLE: &str = "CLUSTERCTL_TOKEN";
 
-/// Takes any text: what is wrong with it is told without repeating it.
+/// Accepts any text, because clap's error would echo it. The token is validated later.
 fn secret(text: &str) -> Result<Secret, Infallible> {
     Ok(Secret::from_text(text))
 }
@@ -286,7 +286,7 @@ enum Command {
     Version,
 }
 
-/// Parses the command line, does it, and says how it went: see [`exit`].
+/// Parses and runs the command line, and returns an [`exit`] code.
 pub fn main() -> ExitCode {
     main_with_version(env!("CARGO_PKG_VERSION"))
 }
@@ -329,7 +329,7 @@ pub fn main_with_version(version: &'static str) -> ExitCode {
     }
     match outcome {
         Ok(code) => report_unconfirmed(output).unwrap_or(code),
-        // As `head` wants it: no word, no harm.
+        // Exit silently when a reader such as `head` closes the pipe.
         Err(CliError::OutputClosed) => ExitCode::SUCCESS,
         Err(error) => {
             match output {
@@ -357,7 +357,7 @@ fn usage_error(error: &clap::Error) -> ExitCode {
     ExitCode::from(exit::MISUSED)
 }
 
-/// Says so when what was printed is not what most voters know, and ends otherwise than well.
+/// Warns if no quorum confirmed the output, and returns the exit code for that case.
 fn report_unconfirmed(output: Format) -> Option<ExitCode> {
     let since_ms = client::unconfirmed_since()?;
     let since = output::utc(since_ms);
@@ -380,8 +380,8 @@ fn man(folder: &std::path::Path) -> Result<(), CliError> {
     Ok(())
 }
 
-/// What was given of server, token and context. The token's variable is read here: it must be no default that
-/// the help shows, and a flag wins over it.
+/// Collects the server, token and context. The token's variable is read here, so that clap's help cannot show its value
+/// and a flag overrides it.
 fn connection_options(args: &Args) -> Result<ConnectionOptions, CliError> {
     let token = match (&args.token, &args.token_file) {
         (Some(text), _) => Some(client::token(text.expose())?),
@@ -391,7 +391,7 @@ fn connection_options(args: &Args) -> Result<ConnectionOptions, CliError> {
             _ => None,
         },
     };
-    // A variable that is set to nothing says nothing.
+    // An empty variable counts as unset.
     let non_empty = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
     let (server, context) = (non_empty(&args.server), non_empty(&args.context));
     if let (Some(server), Some(context)) = (&server, &context) {
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn the_trust_commands_are_read_as_they_are_documented() {
+    fn documented_command_lines_parse() {
         for line in [
             "cluster init lab --fast",
             "cluster ca show",
@@ -524,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_among_the_arguments_is_never_repeated() {
+    fn token_argument_is_never_echoed() {
         let words = ["clusterctl", "--token", "BT1.hidden", "status"];
         let args = Args::try_parse_from(words).expect("a line");
         assert!(!format!("{args:?}").contains("hidden"));

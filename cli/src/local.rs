@@ -31,21 +31,18 @@ pub const METRICS_PORT: u16 = 7441;
 pub const MIGRATION_PORTS: (u16, u16) = (7450, 7481);
 /// The embedded NFS server's port.
 pub const NFS_PORT: u16 = 2049;
-/// How long a started program may take to answer.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
-/// The largest `cluster.json` read, bytes: the nodes and what tests say about them.
+/// The size limit of `cluster.json`.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
-/// Nodes of a local cluster at most.
 pub const NODES_MAX: u8 = 9;
 
-/// What a local cluster is made of.
+/// The configuration of a local cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Plan {
-    /// Its folder.
     pub folder: PathBuf,
-    /// The first three parts of its loopback addresses, `127.42.7`.
+    /// The first three octets of the loopback addresses, such as `127.42.7`.
     pub subnet: [u8; 3],
-    /// Whether its addresses are `fd00:42:7:…` instead: whoever starts it has given them to the members (tests).
+    /// Whether to use addresses under `fd00::/16` instead. The caller must have assigned them (tests).
     #[serde(default)]
     pub ipv6: bool,
     /// Memory that each node offers, MiB.
@@ -54,36 +51,35 @@ pub struct Plan {
     pub cpus: u32,
     /// The fast lease profile.
     pub fast: bool,
-    /// Where a relay stands between the parties: the first three parts of the addresses under which
-    /// they are told to others. `None`: they meet directly.
+    /// The first three octets of the relay's addresses, which the members advertise. With `None`, they connect
+    /// directly.
     #[serde(default)]
     pub relay: Option<[u8; 3]>,
-    /// Whether it stands before the storage server alone.
+    /// Whether only the storage server is behind the relay.
     #[serde(default)]
     pub relays_storage_only: bool,
-    /// Whether every node's processes look for armed failpoints in the file `failpoints` of its folder (tests).
+    /// Whether each node reads failpoints from the file `failpoints` in its directory (tests).
     #[serde(default)]
     pub failpoints: bool,
-    /// Whether every node's processes shift their clocks by the file `clock` of its folder (tests).
+    /// Whether each node shifts its clocks by the file `clock` in its directory (tests).
     #[serde(default)]
     pub clocks: bool,
-    /// A bridge that machines may name; on node `n1` it is the host's bridge of that name and `-n1` (tests).
+    /// A bridge for VMs. Node `n1` maps it to the host's bridge `NAME-n1` (tests).
     #[serde(default)]
     pub bridge: Option<String>,
-    /// Variables that every node is started with, besides those of whoever starts it (tests).
+    /// Additional environment variables for every node (tests).
     #[serde(default)]
     pub environment: BTreeMap<String, String>,
-    /// What stands before the program of a member, by the member's name: how it gets into a namespace of its
-    /// own (tests).
+    /// A command prefix for each named member, which enters its namespace (tests).
     #[serde(default)]
     pub enter: BTreeMap<String, Vec<String>>,
-    /// Where the programs of a member lie, by its name, if not beside this one (tests).
+    /// An alternative program directory for each named member (tests).
     #[serde(default)]
     pub programs: BTreeMap<String, PathBuf>,
-    /// Whether the NFS server is reached under TLS only.
+    /// Whether the NFS server requires TLS.
     #[serde(default)]
     pub nfs_tls: bool,
-    /// The volume of a storage server that someone else runs; then none is started (tests).
+    /// The URL of an external volume, which replaces the embedded NFS server (tests).
     #[serde(default)]
     pub volume: Option<String>,
 }
@@ -93,27 +89,22 @@ pub struct Plan {
 pub struct Member {
     /// `n1`, or `nfs`.
     pub name: String,
-    /// Where it answers.
     pub address: SocketAddr,
-    /// Its folder.
     pub folder: PathBuf,
-    /// Its process, 0 when it is down.
+    /// The process ID, or 0 while the member is down.
     pub pid: i32,
 }
 
 /// A running local cluster.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LocalCluster {
-    /// What it is made of.
     pub plan: Plan,
-    /// Its nodes.
     pub nodes: Vec<Member>,
-    /// Its NFS server.
     pub nfs: Member,
-    /// Its first administrator's token, once the cluster is made.
+    /// The first administrator's token, once the cluster is initialized.
     #[serde(default)]
     pub access_token: Option<Secret>,
-    /// What opens its root's key.
+    /// Decrypts the root CA's key.
     #[serde(default)]
     pub recovery_key: Option<Secret>,
 }
@@ -124,7 +115,7 @@ impl Plan {
         self.ip_in(self.subnet, number)
     }
 
-    /// The address under which others know it.
+    /// Returns the address that other members connect to, which may be the relay's.
     pub(crate) fn advertised_ip(&self, number: u8) -> IpAddr {
         let relay = self.relay.filter(|_| self.is_relayed(number));
         self.ip_in(relay.unwrap_or(self.subnet), number)
@@ -142,7 +133,7 @@ impl Plan {
         }
     }
 
-    /// Where the node of that address takes memory: as if it had two networks, where every address is its own.
+    /// Returns a node's migration addresses. On loopback it gets two, to simulate two networks.
     fn migration_addresses(&self, ip: IpAddr) -> String {
         match ip {
             IpAddr::V4(ip) if ip.is_loopback() => {
@@ -153,7 +144,7 @@ impl Plan {
         }
     }
 
-    /// One of Baton's programs, for that member.
+    /// Locates one of Baton's programs for a member.
     fn program_of(&self, member: &str, name: &str) -> Result<PathBuf, CliError> {
         match self.programs.get(member) {
             Some(folder) => Ok(folder.join(name)),
@@ -161,7 +152,7 @@ impl Plan {
         }
     }
 
-    /// One of Baton's programs as that member starts it.
+    /// Builds the command for a member's program, with the member's prefix.
     fn command_of(&self, member: &str, name: &str) -> Result<Command, CliError> {
         let path = self.program_of(member, name)?;
         let Some((first, rest)) = self.enter.get(member).and_then(|enter| enter.split_first())
@@ -173,7 +164,7 @@ impl Plan {
         Ok(command)
     }
 
-    /// What a relay has to carry: each told address to the real one, every port.
+    /// Returns the advertised and the real address of every relayed port.
     pub fn relay_pairs(&self, nodes: u8) -> Vec<(SocketAddr, SocketAddr)> {
         let pair = |number: u8, port: u16| {
             (
@@ -200,20 +191,17 @@ impl LocalCluster {
         format!("nfs://{server}/baton")
     }
 
-    /// The folder that the NFS server serves.
+    /// The directory that the NFS server exports.
     pub fn nfs_root(&self) -> PathBuf {
         self.nfs.folder.join("export")
     }
 
-    /// Where the NFS server keeps the certificates that it made for itself.
+    /// The directory of the NFS server's self-signed certificates.
     fn nfs_tls_directory(&self) -> PathBuf {
         self.nfs.folder.join("tls")
     }
 
-    /// The administrator's token.
-    ///
-    /// # Errors
-    /// When the cluster is not made yet.
+    /// Returns the administrator's token. Fails before the cluster is initialized.
     pub fn token(&self) -> Result<AccessToken, CliError> {
         let line = self.access_token.as_ref().ok_or_else(|| {
             CliError::Local(
@@ -223,10 +211,7 @@ impl LocalCluster {
         client::token(line.expose())
     }
 
-    /// How to reach node `at` over the network.
-    ///
-    /// # Errors
-    /// When the cluster is not made yet.
+    /// Returns the network endpoint of node `at`.
     pub fn endpoint(&self, at: usize) -> Result<Endpoint, CliError> {
         Ok(Endpoint {
             servers: self.nodes[at].address.to_string(),
@@ -234,10 +219,7 @@ impl LocalCluster {
         })
     }
 
-    /// How to reach whichever node lives.
-    ///
-    /// # Errors
-    /// When the cluster is not made yet.
+    /// Returns an endpoint that lists all nodes.
     pub fn endpoint_of_all(&self) -> Result<Endpoint, CliError> {
         let addresses: Vec<String> = self
             .nodes
@@ -251,35 +233,22 @@ impl LocalCluster {
     }
 
     /// Connects to node `at` over the network, waiting until it answers.
-    ///
-    /// # Errors
-    /// When it does not answer in time.
     pub async fn connect(&self, at: usize) -> Result<Connection, CliError> {
         open_within(START_TIMEOUT, &self.endpoint(at)?).await
     }
 
     /// Connects to node `at` on its own socket, waiting until it answers.
-    ///
-    /// # Errors
-    /// When it does not answer in time.
     pub async fn connect_socket(&self, at: usize) -> Result<Connection, CliError> {
         let path = self.nodes[at].folder.join("clusterd.sock");
         open_within(START_TIMEOUT, &Endpoint::socket(path.display().to_string())).await
     }
 
     /// Connects to any node that is not down.
-    ///
-    /// # Errors
-    /// When none answers.
     pub async fn connect_any(&self) -> Result<Connection, CliError> {
         let living = self.nodes.iter().position(|node| node.pid != 0);
         self.connect(living.unwrap_or(0)).await
     }
 
-    /// Starts the NFS server.
-    ///
-    /// # Errors
-    /// When it cannot be started.
     pub fn start_nfs(&mut self) -> Result<(), CliError> {
         let root = self.nfs_root();
         fs::create_dir_all(&root)?;
@@ -303,9 +272,6 @@ impl LocalCluster {
     }
 
     /// Starts the clusterd of node `at`.
-    ///
-    /// # Errors
-    /// When it cannot be started.
     pub fn start_node(&mut self, at: usize) -> Result<(), CliError> {
         let plan = &self.plan;
         let node = &mut self.nodes[at];
@@ -340,7 +306,7 @@ impl LocalCluster {
             true => command
                 .args(["--migration-listen", &ip.to_string()])
                 .args(["--migration-advertise", &advertised.to_string()]),
-            // Programs of its own may be older ones, that take one address.
+            // These programs may be from an older release, which accepts only one address.
             false if plan.programs.contains_key(&node.name) => {
                 command.args(["--migration-listen", &ip.to_string()])
             }
@@ -362,7 +328,7 @@ impl LocalCluster {
         }
         if plan.failpoints {
             let path = node.folder.join("failpoints");
-            // There before it is armed: monitors open it once.
+            // Create the file in advance, because monitors open it only once.
             if !path.exists() {
                 std::fs::write(&path, "")?;
             }
@@ -375,10 +341,7 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// The number of the node of that name.
-    ///
-    /// # Errors
-    /// When there is none.
+    /// Returns the index of the named node.
     pub fn index_of(&self, name: &str) -> Result<usize, CliError> {
         self.nodes
             .iter()
@@ -392,10 +355,10 @@ impl LocalCluster {
             })
     }
 
-    /// Kills everything that a host has, as a power cut does: clusterd, its broker, its monitors.
+    /// Simulates a power failure by killing the node's clusterd, broker and monitors.
     pub fn kill_node(&mut self, at: usize) {
-        // Whoever starts others comes first, and by its number: a process that is just becoming another
-        // program has no command line to be found by.
+        // Kill clusterd first, because it starts the others. Use its PID, because a process in the middle of `exec` has
+        // no command line to match.
         self.kill_clusterd(at);
         let deadline = Instant::now() + STOP_TIMEOUT;
         loop {
@@ -420,10 +383,7 @@ impl LocalCluster {
         }
     }
 
-    /// Kills every process of the cluster and removes its folder.
-    ///
-    /// # Errors
-    /// When the folder cannot be removed.
+    /// Kills every process of the cluster and removes its directory.
     pub fn down(mut self) -> Result<(), CliError> {
         self.kill_everything();
         fs::remove_dir_all(&self.plan.folder)?;
@@ -442,20 +402,14 @@ impl LocalCluster {
         let _ = fs::remove_file(self.plan.folder.join("cluster.json"));
     }
 
-    /// Writes what runs, for later commands.
-    ///
-    /// # Errors
-    /// When the folder cannot be written.
+    /// Writes `cluster.json` for later commands.
     pub fn save(&self) -> Result<(), CliError> {
         let path = self.plan.folder.join("cluster.json");
         private_file::write(&path, &serde_json::to_vec_pretty(self)?)?;
         Ok(())
     }
 
-    /// Reads what runs.
-    ///
-    /// # Errors
-    /// When nothing runs there.
+    /// Reads `cluster.json`.
     pub fn load(folder: &Path) -> Result<LocalCluster, CliError> {
         let path = folder.join("cluster.json");
         let text = private_file::read(&path, FILE_BYTES_MAX)
@@ -466,7 +420,7 @@ impl LocalCluster {
                     folder.display()
                 ))
             })?;
-        // What the parser has to say may quote the token.
+        // The parser's message may quote the token.
         serde_json::from_str(&text).map_err(|_| {
             CliError::Local(format!(
                 "{} is damaged, or was written by another version of clusterctl",
@@ -476,12 +430,12 @@ impl LocalCluster {
     }
 }
 
-/// How long a process is waited for: one that was not killed may be anybody's.
+/// Does not wait for a process that was not killed, because its PID may have been reused.
 fn reap_timeout(killed: bool) -> Duration {
     if killed { STOP_TIMEOUT } else { Duration::ZERO }
 }
 
-/// Connects once somebody answers.
+/// Retries connection errors until the timeout.
 async fn open_within(timeout: Duration, endpoint: &Endpoint) -> Result<Connection, CliError> {
     let deadline = Instant::now() + timeout;
     loop {
@@ -500,7 +454,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_local_cluster_keeps_its_secrets_for_its_owner_and_shows_them_to_nobody() {
+    fn cluster_file_and_debug_protect_secrets() {
         use std::os::unix::fs::PermissionsExt;
         let folder = tempfile::tempdir().expect("a folder");
         let member = |name: &str| Member {

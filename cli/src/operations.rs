@@ -20,12 +20,12 @@ use crate::{Context, output};
 /// The format level that introduced operations.
 const LEVEL: u32 = 3;
 
-/// After this long without news, the watch reconnects: its node may have been cut off.
+/// After this long without an update, the watch reconnects: its node may have been cut off.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// How long a failing command tries to end its operation. The cluster ends it later otherwise.
+/// The time that a failing command spends ending its operation. Otherwise, the cluster ends it later.
 const GIVE_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether the cluster runs operations. Until an upgrade is finalized, it does not.
@@ -81,10 +81,8 @@ pub(crate) fn succeeded(operation: &OperationView) -> String {
     }
 }
 
-/// Shows progress until the operation has ended. An interrupt or a timeout leaves it running.
-///
-/// # Errors
-/// If it failed or was cancelled.
+/// Shows progress until the operation has ended, and fails unless it succeeded. An interrupt or a timeout leaves it
+/// running.
 pub(crate) async fn wait(
     connection: &mut Connection,
     operation: OperationView,

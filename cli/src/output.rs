@@ -13,10 +13,10 @@ use user_text::escape;
 use self::deprecated::with_deprecated_fields;
 use crate::client::CliError;
 
-/// How results are printed.
+/// The output format, as commands see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// A table for people.
+    /// Human-readable text.
     Table,
     /// One JSON value.
     Json,
@@ -33,11 +33,11 @@ pub enum OutputOption {
     Yaml,
 }
 
-/// Whether values are written as YAML: to a command they are JSON all the same.
+/// Whether structured output is written as YAML. Commands treat it as JSON.
 static YAML: AtomicBool = AtomicBool::new(false);
 
 impl OutputOption {
-    /// From now on results are printed so.
+    /// Sets the output format of this process.
     pub fn take_effect(self) -> Format {
         YAML.store(self == OutputOption::Yaml, Ordering::Relaxed);
         match self {
@@ -47,15 +47,11 @@ impl OutputOption {
     }
 }
 
-/// Whether YAML was asked for.
 pub fn is_yaml() -> bool {
     YAML.load(Ordering::Relaxed)
 }
 
-/// A value as YAML, of the shape that it has in JSON, its fields in their order.
-///
-/// # Errors
-/// When it has no such shape.
+/// Serializes a value as YAML, with the structure and field order of its JSON form.
 pub fn yaml(value: &impl Serialize) -> Result<String, CliError> {
     let mut text = Vec::new();
     let written = serde_norway::with::singleton_map_recursive::serialize(
@@ -66,10 +62,7 @@ pub fn yaml(value: &impl Serialize) -> Result<String, CliError> {
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// Prints a value on stdout: as JSON, or as YAML where that was asked for.
-///
-/// # Errors
-/// When stdout is closed.
+/// Prints a value on stdout as JSON, or as YAML if that format is selected.
 pub fn json(value: &impl Serialize) -> Result<(), CliError> {
     let mut out = std::io::stdout().lock();
     if is_yaml() {
@@ -81,9 +74,6 @@ pub fn json(value: &impl Serialize) -> Result<(), CliError> {
 }
 
 /// Prints one JSON value on one line, for streams.
-///
-/// # Errors
-/// When stdout is closed.
 pub fn json_line(value: &impl Serialize) -> Result<(), CliError> {
     let mut out = std::io::stdout().lock();
     if is_yaml() {
@@ -96,24 +86,19 @@ pub fn json_line(value: &impl Serialize) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Text on stdout.
-///
-/// # Errors
-/// When stdout is closed.
+/// Prints a line on stdout, with control characters escaped.
 pub fn text(line: impl std::fmt::Display) -> Result<(), CliError> {
     let text = escape::lines(&line.to_string());
     writeln!(std::io::stdout().lock(), "{text}")?;
     Ok(())
 }
 
-/// A table without lines: columns as wide as they need, for reading and for `awk`. On a terminal the last
-/// column is folded into the room that the others leave.
+/// Prints a borderless table that suits both readers and `awk`. On a terminal, the last column wraps.
 pub fn table(header: &[&str], rows: Vec<Vec<String>>) -> Result<(), CliError> {
     text(table_string(header, rows))
 }
 
-/// The same, of which a terminal that is too narrow shows fewer columns: those in `spare` go first, in their order. What is
-/// piped, and JSON, has them all.
+/// Prints a table, and drops the `spare` columns in order until it fits the terminal. A pipe gets all columns.
 pub fn table_with(header: &[&str], spare: &[&str], rows: Vec<Vec<String>>) -> Result<(), CliError> {
     let (header, rows) = narrowed(terminal_width(), header, spare, rows);
     text(table_string(&header, rows))
@@ -147,16 +132,14 @@ fn narrowed<'h>(
     (header, rows)
 }
 
-/// The same as text.
 pub fn table_string(header: &[&str], rows: Vec<Vec<String>>) -> String {
     table_in(terminal_width(), header, rows)
 }
 
-/// How far a text is indented that stands below its head.
+/// The indentation of a text that starts on its own line.
 const BLOCK_INDENT: usize = 4;
-/// What lies between columns.
 const GAP: usize = 2;
-/// A column narrower than that is not folded: it would read worse.
+/// A narrower column is easier to read without wrapping.
 const FOLD_MIN: usize = 24;
 
 fn table_in(width: Option<usize>, header: &[&str], rows: Vec<Vec<String>>) -> String {
@@ -208,7 +191,7 @@ fn table_in(width: Option<usize>, header: &[&str], rows: Vec<Vec<String>>) -> St
     trimmed.join("\n")
 }
 
-/// A text in lines of `width` characters at most, broken between words; a longer word stays whole.
+/// Wraps text at `width` characters, without splitting words.
 fn fold(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     let mut length = 0;
@@ -230,15 +213,14 @@ fn fold(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// A text that begins after `indent` characters of its line, folded on a terminal so that every further
-/// line begins there too.
+/// Wraps text that starts at column `indent` with a hanging indent, if stdout is a terminal.
 pub fn hanging(text: &str, indent: usize) -> String {
     let text = &escape::line(text);
     match terminal_width() {
         Some(width) if width >= indent + FOLD_MIN => {
             fold(text, width - indent).join(&format!("\n{}", " ".repeat(indent)))
         }
-        // Below it then, rather than broken in the middle of words.
+        // Too little space remains, so start on the next line.
         Some(width) if width >= FOLD_MIN && width < indent + text.chars().count() => {
             let lines = fold(text, width - BLOCK_INDENT);
             format!(
@@ -251,28 +233,25 @@ pub fn hanging(text: &str, indent: usize) -> String {
     }
 }
 
-/// Whether a person reads stdout.
+/// Whether stdout is a terminal.
 pub fn on_a_terminal() -> bool {
     std::io::stdout().is_terminal()
 }
 
-/// How wide the terminal is that stdout goes to; `None` where it goes elsewhere.
+/// Returns `None` if stdout is not a terminal.
 fn terminal_width() -> Option<usize> {
     let (width, _) = terminal_size::terminal_size_of(std::io::stdout())?;
     Some(usize::from(width.0))
 }
 
-/// `1 machine`, `3 machines`.
+/// Formats a count: `1 VM`, `3 VMs`.
 pub fn counted(count: impl Into<u64>, noun: &str) -> String {
     let count = count.into();
     let plural = if count == 1 { "" } else { "s" };
     format!("{count} {noun}{plural}")
 }
 
-/// Waits for something that Ctrl-C may end; `goes_on` says what it is that goes on without us.
-///
-/// # Errors
-/// Those of what is waited for; [`CliError::Interrupted`].
+/// Waits for a future, or fails with [`CliError::Interrupted`] on Ctrl-C. `message` describes the work that continues.
 pub async fn unless_interrupted<T>(
     waiting: impl Future<Output = Result<T, CliError>>,
     message: impl FnOnce() -> String,
@@ -284,10 +263,7 @@ pub async fn unless_interrupted<T>(
     }
 }
 
-/// Until somebody wants this program to end: Ctrl-C, SIGTERM, a closed terminal.
-///
-/// # Errors
-/// When signals cannot be received.
+/// Waits for SIGINT, SIGTERM or SIGHUP.
 pub(crate) async fn termination_signal() -> Result<(), CliError> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate())?;
@@ -300,12 +276,12 @@ pub(crate) async fn termination_signal() -> Result<(), CliError> {
     Ok(())
 }
 
-/// Whether a person watches stderr.
+/// Whether stderr is a terminal.
 pub fn interactive() -> bool {
     std::io::stderr().is_terminal()
 }
 
-/// A size with a binary unit.
+/// Formats a size with a binary unit.
 pub fn bytes(n: u64) -> String {
     const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
     let mut value = n as f64;
@@ -321,7 +297,7 @@ pub fn bytes(n: u64) -> String {
     }
 }
 
-/// A duration given in microseconds.
+/// Formats a duration given in microseconds.
 pub fn micros(us: u64) -> String {
     match us {
         0..1_000 => format!("{us} µs"),
@@ -331,7 +307,7 @@ pub fn micros(us: u64) -> String {
     }
 }
 
-/// A duration given in milliseconds.
+/// Formats a duration given in milliseconds.
 pub fn millis(ms: u64) -> String {
     match ms {
         0..1_000 => format!("{ms} ms"),
@@ -340,10 +316,7 @@ pub fn millis(ms: u64) -> String {
     }
 }
 
-/// Asks on the terminal; no terminal and no `--yes` is a no.
-///
-/// # Errors
-/// When there is nobody to ask.
+/// Asks for confirmation unless `yes` is set. Fails if stdin is not a terminal.
 pub fn confirm(yes: bool, question: &str) -> Result<bool, CliError> {
     if yes {
         return Ok(true);
@@ -380,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_column_is_folded_where_the_terminal_ends() {
+    fn last_column_wraps_at_terminal_width() {
         let rows = || {
             let why = "n1 has no room: it needs 900 of memory, 4 is free".to_owned();
             vec![vec!["web-1".to_owned(), String::new(), why]]
@@ -392,14 +365,14 @@ mod tests {
              web-1  -   n1 has no room: it needs 900\n\
              \x20          of memory, 4 is free"
         );
-        // Too narrow to fold, and no terminal at all: one line a row, for awk.
+        // Without a terminal, or in a very narrow one, each row stays on one line.
         for width in [None, Some(20)] {
             assert_eq!(table_in(width, &header, rows()).lines().count(), 2);
         }
     }
 
     #[test]
-    fn a_narrow_terminal_shows_fewer_columns_and_a_pipe_all() {
+    fn only_a_narrow_terminal_drops_columns() {
         let header = ["NAME", "VERSION", "ADDRESS"];
         let rows = || {
             vec![vec![

@@ -7,46 +7,23 @@ use std::path::Path;
 
 use host_util::atomic_file;
 
-/// The mode that such a file has.
 pub const MODE: u32 = 0o600;
-/// What group and others may do with a file.
 const GROUP_AND_OTHERS: u32 = 0o077;
 
-/// Why a file with secrets was not read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// Others may read or write it.
+    /// Other users can access the file.
     #[error(
         "{path} contains secrets, but other users can access it (mode {mode:04o}); try: chmod 600 {path}"
     )]
-    Open {
-        /// The file.
-        path: String,
-        /// Its permissions.
-        mode: u32,
-    },
-    /// Larger than it may be.
+    Open { path: String, mode: u32 },
     #[error("{path} is larger than {max} bytes")]
-    Large {
-        /// The file.
-        path: String,
-        /// The limit.
-        max: u64,
-    },
-    /// The system refuses.
+    Large { path: String, max: u64 },
     #[error("cannot read {path}: {cause}")]
-    Io {
-        /// The file.
-        path: String,
-        /// Its word.
-        cause: io::Error,
-    },
+    Io { path: String, cause: io::Error },
 }
 
-/// Reads such a file; `None` when there is none.
-///
-/// # Errors
-/// See [`ReadError`].
+/// Reads a private file, or returns `None` if it does not exist.
 pub fn read(path: &Path, bytes_max: u64) -> Result<Option<String>, ReadError> {
     let name = || path.display().to_string();
     let refused = |cause| ReadError::Io {
@@ -57,7 +34,7 @@ pub fn read(path: &Path, bytes_max: u64) -> Result<Option<String>, ReadError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened.map_err(refused)?,
     };
-    // Of the open file, not of whatever stands under its name by then.
+    // Check the open file, because the path may refer to another one by now.
     let mode = file.metadata().map_err(refused)?.mode() & 0o7777;
     if mode & GROUP_AND_OTHERS != 0 {
         return Err(ReadError::Open { path: name(), mode });
@@ -71,10 +48,7 @@ pub fn read(path: &Path, bytes_max: u64) -> Result<Option<String>, ReadError> {
     }
 }
 
-/// Writes such a file: readers see what was there before or all of this.
-///
-/// # Errors
-/// When the file system refuses; what was there before is there still.
+/// Replaces a private file atomically. A failure leaves the old contents.
 pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{:016x}.new", rand::random::<u64>()));
@@ -88,7 +62,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn a_file_is_its_owners_alone_and_its_replacement_leaves_nothing_behind() {
+    fn replacement_is_private_without_leftovers() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("secret");
         assert!(matches!(read(&path, 100), Ok(None)));
@@ -102,10 +76,10 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_fails_leaves_the_old_file_and_no_other() {
+    fn failed_write_changes_nothing() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("taken");
-        // A folder of that name cannot be replaced by a file.
+        // A file cannot replace a directory.
         fs::create_dir(&path).expect("a folder");
         assert!(write(&path, b"x").is_err());
         assert!(path.is_dir());
@@ -113,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_others_may_read_or_write_is_refused_with_advice() {
+    fn shared_file_is_refused_with_advice() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("secret");
         write(&path, b"BT1.hidden").expect("written");
@@ -126,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_beyond_its_bound_is_refused() {
+    fn oversized_file_is_refused() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("secret");
         write(&path, b"12345").expect("written");

@@ -6,15 +6,12 @@ use nix::sys::termios::{self, LocalFlags, SetArg, Termios};
 
 use crate::client::{CliError, TOKEN_BYTES_MAX};
 
-/// Ctrl-C and Ctrl-D: the asked person wants none of it.
+/// Ctrl-C and Ctrl-D.
 const CANCEL_KEYS: [u8; 2] = [0x03, 0x04];
-/// Backspace and delete: the last character was wrong.
+/// Backspace and Delete.
 const ERASE_KEYS: [u8; 2] = [0x08, 0x7f];
 
-/// Asks; `instead` says how to give it where there is no terminal.
-///
-/// # Errors
-/// When there is nobody to ask, or who is asked leaves.
+/// Prompts for a secret. Without a terminal, the error suggests `instead`.
 pub fn secret(question: &str, instead: &str) -> Result<String, CliError> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
@@ -32,7 +29,7 @@ pub fn secret(question: &str, instead: &str) -> Result<String, CliError> {
     line
 }
 
-/// One line, with rubbed out characters gone.
+/// Reads one line, and applies the erase keys.
 fn line(typed: impl Iterator<Item = std::io::Result<u8>>) -> Result<String, CliError> {
     let mut bytes = Vec::new();
     for byte in typed {
@@ -57,7 +54,7 @@ fn line(typed: impl Iterator<Item = std::io::Result<u8>>) -> Result<String, CliE
     Ok(text.trim().to_owned())
 }
 
-/// The terminal without echo, line editing (its lines end at 4,096 bytes) and signals, until it is dropped.
+/// Disables echo, signals and line editing, which limits lines to 4,096 bytes, until it is dropped.
 struct HiddenInput {
     before: Termios,
 }
@@ -90,13 +87,13 @@ mod tests {
     }
 
     #[test]
-    fn a_line_ends_at_return_and_forgets_what_was_rubbed_out() {
+    fn line_ends_at_return_and_applies_erase() {
         assert_eq!(typed(" BT1.ax\x7fbc \rmore").expect("a line"), "BT1.abc");
         assert_eq!(typed("\x7f\x7fa").expect("a line"), "a");
     }
 
     #[test]
-    fn leaving_ends_the_command_and_too_much_is_refused() {
+    fn cancel_keys_and_long_input_fail() {
         assert!(matches!(typed("BT1\x03"), Err(CliError::Interrupted(_))));
         assert!(matches!(typed("\x04"), Err(CliError::Interrupted(_))));
         assert!(typed(&"x".repeat(TOKEN_BYTES_MAX + 1)).is_err());

@@ -5,9 +5,6 @@ use user_text::quantity;
 use crate::value_error::ValueError;
 
 /// Parses a duration in milliseconds.
-///
-/// # Errors
-/// If the text is not a duration.
 pub fn millis(text: &str) -> Result<u64, String> {
     quantity::millis(text).map_err(|error| error.to_string())
 }
@@ -60,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_may_say_seconds_without_a_unit() {
+    fn plain_timeout_is_in_seconds() {
         assert_eq!(timeout_s("90"), Ok(90));
         assert_eq!(timeout_s("10m"), Ok(600));
         for bad in ["0", "2d", "soon", "-1"] {
@@ -69,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_has_a_length() {
+    fn lifetime_must_not_be_zero() {
         assert_eq!(lifetime_s("30m"), Ok(1_800));
         assert_eq!(lifetime_s("1h"), Ok(3_600));
         assert_eq!(lifetime_s("1h30m"), Ok(5_400));

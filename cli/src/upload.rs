@@ -35,21 +35,18 @@ pub use self::local::{Inspection, LocalImage, inspect};
 use crate::Context;
 use crate::client::{self, CliError, Connection};
 
-/// Where it goes.
 #[derive(Clone, Debug)]
 pub struct Destination {
-    /// The image's name; of a disk what it is called until a machine has it.
+    /// The image's name, or a disk's temporary name until a VM owns it.
     pub name: String,
-    /// Onto which volume.
     pub volume: String,
-    /// Whether it is for a machine that takes it, and no image.
+    /// Whether the file becomes a VM's disk instead of an image.
     pub as_disk: bool,
-    /// What the image is for.
     pub kind: ImageKind,
 }
 
 impl Destination {
-    /// A disk for a machine of that name.
+    /// Returns the destination for a disk of the named VM.
     pub fn disk(vm: &str, number: usize, volume: &str) -> Destination {
         let vm: String = vm.chars().take(40).collect();
         Destination {
@@ -76,10 +73,7 @@ impl Destination {
     }
 }
 
-/// Brings a file in.
-///
-/// # Errors
-/// What the node refused, or when the file cannot be read.
+/// Uploads a local image.
 pub async fn file(
     c: &Context,
     connection: &mut Connection,
@@ -112,10 +106,7 @@ async fn source(
     read.and(put)
 }
 
-/// Brings in what a machine's disk held at a snapshot, from node to volume.
-///
-/// # Errors
-/// If the request fails.
+/// Copies a disk from a VM's snapshot. The data does not pass through this process.
 pub async fn snapshot(
     c: &Context,
     connection: &mut Connection,
@@ -125,7 +116,7 @@ pub async fn snapshot(
 ) -> Result<ImageView, CliError> {
     let (send, parts) = mpsc::channel(1);
     let _ = send.send(to.header(c, size_bytes, Some(from))).await;
-    // Kept open: a stream that ends here is one that was given up.
+    // Keep the stream open, because closing it cancels the copy.
     let put = put(connection, to, size_bytes, parts).await;
     drop(send);
     put
@@ -141,10 +132,7 @@ async fn put(
     follow(answers.into_inner(), &to.name, size_bytes).await
 }
 
-/// Shows how far it is, up to the end.
-///
-/// # Errors
-/// What the node says.
+/// Shows a transfer's progress until it ends.
 pub async fn follow(
     mut answers: tonic::Streaming<ImageProgress>,
     name: &str,
@@ -171,10 +159,7 @@ pub async fn follow(
     outcome
 }
 
-/// Brings in disks for a machine of that name, each from a file and onto a volume; all of them, or none stays.
-///
-/// # Errors
-/// When a file is no image, or what the node refused.
+/// Uploads each file to its volume as a disk for `vm`. If one fails, all are deleted.
 pub async fn disks(
     c: &Context,
     connection: &mut Connection,
@@ -187,7 +172,7 @@ pub async fn disks(
     sources(c, connection, vm, from.map(open)).await
 }
 
-/// Uploads disks for a VM of that name, each to a volume. If one fails, none stays.
+/// Uploads each source to its volume as a disk for `vm`. If one fails, all are deleted.
 pub(crate) async fn sources(
     c: &Context,
     connection: &mut Connection,
@@ -223,7 +208,7 @@ pub(crate) async fn sources(
     Ok(disks)
 }
 
-/// Has disks deleted that no machine took.
+/// Deletes uploaded disks that no VM owns, and warns about those that remain.
 pub(crate) async fn delete_disks(c: &Context, connection: &mut Connection, disks: &[ImageView]) {
     for disk in disks {
         let request = ImageDeleteRequest {
@@ -265,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_is_called_like_its_file() {
+    fn default_name_comes_from_the_file() {
         for (file, name) in [
             (
                 "/isos/debian-12-generic-amd64.qcow2",

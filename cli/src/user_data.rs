@@ -22,12 +22,11 @@ const OTHER_HEADERS: [&str; 9] = [
     "#ps1",
     "#upstart-job",
 ];
-/// How far cloud-init searches for `MIME-Version:`.
+/// The length of the prefix in which cloud-init searches for `MIME-Version:`.
 const MIME_SEARCH_BYTES: usize = 4_096;
 /// The largest user data as UTF-16 with a byte order mark.
 const FILE_BYTES_MAX: u64 = 2 * CLOUD_INIT_BYTES_MAX as u64 + 2;
 
-/// Why a guest could not use the data.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UserDataError {
     #[error("{0}")]

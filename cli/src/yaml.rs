@@ -18,10 +18,10 @@ const DEPTH_MAX: usize = 32;
 const VALUES_MAX: usize = 200_000;
 /// The most text after aliases are expanded: the largest user data for each of 500 VMs.
 const TEXT_BYTES_MAX: usize = 16 << 20;
-/// How many opening brackets [`check_prefixes`] lets the parser see before it checks the depth again.
+/// The number of opening brackets between two depth checks of [`check_prefixes`].
 const BRACKETS_PER_CHECK: usize = 2_048;
 
-/// Why text was refused. The message has the key and the line.
+/// A parse error, whose message has the key and the line.
 pub(crate) type YamlError = serde_norway::Error;
 
 /// Reads all documents. An empty one is `null`.
@@ -57,7 +57,7 @@ fn check_prefixes(text: &str) -> Result<(), YamlError> {
     Ok(())
 }
 
-/// How much of the limits a file has used.
+/// The totals that count against a file's limits.
 #[derive(Default)]
 struct Usage {
     values: usize,

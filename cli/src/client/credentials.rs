@@ -11,23 +11,15 @@ use tonic::{Request, Status};
 
 use super::CliError;
 
-/// The longest token read, bytes.
 pub const TOKEN_BYTES_MAX: usize = 4_096;
 /// The longest token as UTF-16.
 const TOKEN_FILE_BYTES_MAX: u64 = 2 * TOKEN_BYTES_MAX as u64;
 
-/// Reads an access token.
-///
-/// # Errors
-/// When the text is none; it is not repeated.
+/// Parses an access token. The error never includes the text.
 pub fn token(text: &str) -> Result<AccessToken, CliError> {
     AccessToken::parse(text).map_err(|error| CliError::BadToken(error.to_string()))
 }
 
-/// Reads an access token from a file.
-///
-/// # Errors
-/// When the file cannot be read or holds none.
 pub fn token_file(path: &Path) -> Result<AccessToken, CliError> {
     let unreadable = |cause: String| CliError::BadToken(format!("{}: {cause}", path.display()));
     let text = user_text::file::read(path, TOKEN_FILE_BYTES_MAX)
@@ -59,10 +51,7 @@ impl fmt::Debug for Bearer {
 }
 
 impl Bearer {
-    /// Shows this token, or nothing.
-    ///
-    /// # Errors
-    /// When the token holds what no header can.
+    /// Fails if the token contains characters that are invalid in a header.
     pub fn of(token: Option<&AccessToken>) -> Result<Bearer, CliError> {
         let Some(token) = token else {
             return Ok(Bearer(None));

@@ -5,69 +5,56 @@ use tonic::{Code, Status};
 use super::LOCAL_SOCKET;
 use super::tls_error::{TlsError, find_tls_error, innermost};
 
-/// What the program ends with.
+/// The exit codes.
 pub mod exit {
     /// Refused or failed.
     pub const FAILED: u8 = 1;
-    /// Misused: nothing was asked of the cluster.
+    /// Invalid usage; the cluster was not changed.
     pub const MISUSED: u8 = 2;
-    /// There is no such thing.
     pub const NOT_FOUND: u8 = 3;
-    /// Whoever asks may not, or proves to be nobody.
+    /// Authentication failed, or permission was denied.
     pub const DENIED: u8 = 4;
-    /// Done in part.
+    /// Partial success.
     pub const IN_PART: u8 = 5;
-    /// No majority answers, or nobody at all.
+    /// No connection or no quorum.
     pub const NO_QUORUM: u8 = 6;
-    /// It took too long; the work goes on.
+    /// The wait timed out; the work continues.
     pub const TIMED_OUT: u8 = 7;
-    /// Ctrl-C; the work goes on.
+    /// Ctrl-C ended the wait; the work continues.
     pub const INTERRUPTED: u8 = 130;
 }
 
-/// Why a command did not do what was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
-    /// Nobody answers.
+    /// The connection could not be established.
     #[error(
         "error E-CONNECT: cannot connect to {server}: {cause}\n  try: {}",
         advice(server, cause)
     )]
-    Connect {
-        /// Where.
-        server: String,
-        /// What the network said.
-        cause: String,
-    },
-    /// A server on the network, and nothing to show it.
+    Connect { server: String, cause: String },
+    /// A network server was selected without an access token.
     #[error(
         "error E-TOKEN: {0} requires an access token, and none was given\n  try: clusterctl context add NAME {0} --token-file FILE   (or --token BT1.…; without either, it prompts)\n       CLUSTERCTL_TOKEN=BT1.… in the environment; on the node itself: sudo clusterctl -s {LOCAL_SOCKET} …"
     )]
     NoToken(String),
-    /// What should be a token is none; says nothing of what it holds.
+    /// The token is malformed. The message never includes it.
     #[error("error E-TOKEN: {0}")]
     BadToken(String),
-    /// Someone answers who is not of the cluster.
+    /// The server's certificate does not belong to the cluster that issued the token.
     #[error(
         "error E-TRUST: the server at {server} is not part of the cluster that issued the token: {why}\n  the token was not sent; the address may belong to another cluster, or the connection may be intercepted\n  try: compare the fingerprint: clusterctl context show (here) and clusterctl cluster ca show (on a node);\n       after `cluster ca rotate --root` ask an administrator for a new token"
     )]
-    Trust {
-        /// Where.
-        server: String,
-        /// What is wrong with what it shows.
-        why: String,
-    },
-    /// It answered, then no more.
+    Trust { server: String, why: String },
+    /// An established connection broke.
     #[error(
         "error E-CONNECT: the node stopped answering: {0}\n  a requested change may or may not have been applied; see: clusterctl status\n  try: another node with --server HOST:PORT, or several: --server HOST:PORT,HOST:PORT"
     )]
     Broken(String),
-    /// What listens there is something else.
+    /// The server speaks another protocol.
     #[error(
         "error E-CONNECT: the server is not the API of a clusterd ({0}); the default API port is 7440"
     )]
     Stranger(String),
-    /// The address cannot be one.
     #[error(
         "error E-ADDRESS: `{0}` is neither host:port nor the path of a socket; use 10.0.0.11:7440, [fd00::11]:7440 or a comma-separated list"
     )]
@@ -77,22 +64,22 @@ pub enum CliError {
     Refused {
         /// A stable code, such as E-CPU.
         code: String,
-        /// What, why, and what to try.
+        /// The operation, the cause and the next step.
         message: String,
     },
-    /// Something on this side.
+    /// A client-side failure.
     #[error("error: {0}")]
     Local(String),
-    /// Ctrl-C while something was being waited for; says what goes on without us.
+    /// A signal ended the command. The text describes the work that continues or was cancelled.
     #[error("interrupted: {0}")]
     Interrupted(String),
-    /// Whoever read our output has read enough.
+    /// The reader of standard output closed the pipe.
     #[error("standard output is closed")]
     OutputClosed,
 }
 
 impl CliError {
-    /// Something was waited for in vain; it goes on.
+    /// Reports an expired wait. The work continues in the cluster.
     pub fn timed_out(message: String) -> CliError {
         CliError::Refused {
             code: "E-TIMEOUT".into(),
@@ -100,7 +87,6 @@ impl CliError {
         }
     }
 
-    /// An error of this side's own.
     pub fn local(error: impl std::fmt::Display) -> CliError {
         CliError::Local(error.to_string())
     }
@@ -113,7 +99,7 @@ impl CliError {
         self
     }
 
-    /// Nobody behind a Unix socket, or nobody who may be asked.
+    /// Reports a Unix socket that is missing or inaccessible.
     pub(super) fn socket(path: &str, error: &std::io::Error) -> CliError {
         CliError::Connect {
             server: path.to_owned(),
@@ -121,7 +107,7 @@ impl CliError {
         }
     }
 
-    /// What the program ends with: the same whatever the output's form.
+    /// Returns the exit code, which does not depend on the output format.
     pub fn exit_code(&self) -> u8 {
         match self {
             CliError::OutputClosed => 0,
@@ -141,7 +127,7 @@ impl CliError {
         }
     }
 
-    /// The error for programs: a stable code, what happened, what to try.
+    /// Splits the error into its stable code, message and advice.
     pub fn json(&self) -> serde_json::Value {
         let text = self.to_string();
         let text = text.strip_prefix("error").unwrap_or(&text).trim_start();
@@ -181,7 +167,7 @@ impl From<Status> for CliError {
             .get("baton-code")
             .and_then(|code| code.to_str().ok());
         if code.is_none() {
-            // No clusterd wrote this: it is the transport's.
+            // Without a code, the status may come from the transport instead of clusterd.
             if status.message().contains("grpc-status header missing") {
                 return CliError::Stranger("it speaks HTTP without gRPC".into());
             }
@@ -191,7 +177,7 @@ impl From<Status> for CliError {
         }
         let code = code.unwrap_or(default_code(status.code())).to_owned();
         let mut message = status.message().to_owned();
-        // A node that names a command has said what to try.
+        // A message that names a command already contains advice.
         if let Some(advice) = advice_on(&code).filter(|_| !message.contains("clusterctl")) {
             message.push_str("\n  try: ");
             message.push_str(advice);
@@ -200,7 +186,7 @@ impl From<Status> for CliError {
     }
 }
 
-/// The connection broke, or was made again with somebody else.
+/// Classifies a broken connection, or a reconnect that reached a different server.
 fn transport_error(source: &(dyn std::error::Error + 'static)) -> CliError {
     match find_tls_error(source) {
         Some(TlsError::Untrusted(why)) => CliError::Trust {
@@ -220,7 +206,7 @@ fn transport_error(source: &(dyn std::error::Error + 'static)) -> CliError {
     }
 }
 
-/// What to try where nothing answers.
+/// Suggests the next step after a failed connection.
 fn advice(server: &str, cause: &str) -> &'static str {
     if !server.starts_with('/') {
         return "another node with --server HOST:PORT (or CLUSTERCTL_SERVER); on the node: systemctl status clusterd\n       to try Baton on this host: clusterctl dev up";
@@ -231,7 +217,7 @@ fn advice(server: &str, cause: &str) -> &'static str {
     "on a node: systemctl status clusterd; from elsewhere: clusterctl context add NAME HOST:PORT (or --server)\n       to try Baton on this host: clusterctl dev up"
 }
 
-/// What to try after a refusal that says nothing of it itself.
+/// Suggests the next step for a refusal that has no advice of its own.
 fn advice_on(code: &str) -> Option<&'static str> {
     match code {
         "E-TOKEN" => Some(

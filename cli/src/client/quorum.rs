@@ -1,6 +1,7 @@
 //! Tracks whether a quorum confirmed the replies that this process received, and collects their warnings.
 //!
-//! A node without a quorum answers from its last known state. On request, it says so, and when it last had a quorum.
+//! A node without a quorum answers from its last known state. On request, it marks such a reply with the time of its
+//! last quorum.
 
 use std::pin::Pin;
 use std::sync::Mutex;
@@ -13,7 +14,6 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::transport::{Channel, Error};
 
-/// No answer was unconfirmed.
 const ALL_CONFIRMED: u64 = u64::MAX;
 
 static CONFIRMATION_REQUESTED: AtomicBool = AtomicBool::new(false);
@@ -30,23 +30,22 @@ pub(crate) fn take_warnings() -> Vec<String> {
     std::mem::take(&mut WARNINGS.locked())
 }
 
-/// From now on this process asks that answers be confirmed.
+/// Requests quorum confirmation for all later calls of this process.
 pub fn ask() {
     CONFIRMATION_REQUESTED.store(true, Ordering::Relaxed);
 }
 
-/// Whether it does.
 pub(super) fn is_requested() -> bool {
     CONFIRMATION_REQUESTED.load(Ordering::Relaxed)
 }
 
-/// When most voters had last been heard by whoever gave an answer that was not confirmed, ms since the Unix epoch;
-/// `None`: every answer was.
+/// Returns the last quorum time of the node that sent an unconfirmed reply, in ms since the Unix epoch, or `None` if
+/// all replies were confirmed.
 pub fn unconfirmed_since() -> Option<u64> {
     Some(LAST_QUORUM_MS.load(Ordering::Relaxed)).filter(|ms| *ms != ALL_CONFIRMED)
 }
 
-/// A channel that notes which answers were not confirmed.
+/// A channel that records unconfirmed replies and warnings.
 #[derive(Clone, Debug)]
 pub struct QuorumChannel(pub(super) Channel);
 

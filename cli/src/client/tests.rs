@@ -1,4 +1,4 @@
-//! Connections to real servers: the right cluster, another one, none at all.
+//! Tests connections to the right cluster, to another one, and to servers that are not nodes.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -63,7 +63,7 @@ impl Authority {
     }
 }
 
-/// Answers every call with a refusal, and notes the token that was shown.
+/// Refuses every call, and records the token that it received.
 #[derive(Clone)]
 struct RefusingService {
     answer: (Code, Option<&'static str>),
@@ -102,7 +102,7 @@ impl tonic::server::NamedService for RefusingService {
     const NAME: &'static str = "baton.admin.v1.Admin";
 }
 
-/// A node that refuses everybody, over TLS on loopback, until the test ends.
+/// A TLS server on loopback that refuses every call.
 struct Node {
     address: String,
     shown: Arc<Mutex<Vec<String>>>,
@@ -121,7 +121,7 @@ async fn node(authority: &Authority, answer: (Code, Option<&'static str>)) -> No
     let (taken, guests) = tokio::sync::mpsc::channel(4);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            // Whoever does not like the certificate hangs up.
+            // A client that rejects the certificate closes the connection.
             if let Ok(guest) = proto::tls::accept(config.clone(), stream).await
                 && taken.send(Ok::<_, std::io::Error>(guest)).await.is_err()
             {
@@ -161,8 +161,7 @@ async fn refusal(servers: &str, token: Option<AccessToken>) -> String {
 }
 
 #[tokio::test]
-async fn the_token_is_shown_to_the_right_cluster_with_every_call_and_its_refusals_say_what_to_try()
-{
+async fn calls_carry_the_token_and_refusals_advise() {
     let ours = authority("c1");
     for (answer, code) in [
         ((Code::Unauthenticated, Some("E-TOKEN")), "E-TOKEN"),
@@ -193,7 +192,7 @@ async fn the_token_is_shown_to_the_right_cluster_with_every_call_and_its_refusal
 }
 
 #[tokio::test]
-async fn another_cluster_is_told_from_ours_before_it_sees_the_token() {
+async fn foreign_cluster_never_receives_the_token() {
     let (ours, other) = (authority("c1"), authority("c2"));
     let node = node(&other, (Code::NotFound, None)).await;
     let error = refusal(&node.address, Some(ours.token())).await;
@@ -206,7 +205,7 @@ async fn another_cluster_is_told_from_ours_before_it_sees_the_token() {
 }
 
 #[tokio::test]
-async fn what_does_not_speak_tls_is_no_node() {
+async fn server_without_tls_is_rejected() {
     let ours = authority("c1");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
@@ -223,7 +222,7 @@ async fn what_does_not_speak_tls_is_no_node() {
 }
 
 #[tokio::test]
-async fn who_hangs_up_in_the_handshake_is_told_as_such() {
+async fn close_during_handshake_is_reported() {
     let ours = authority("c1");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
@@ -242,7 +241,7 @@ async fn who_hangs_up_in_the_handshake_is_told_as_such() {
 }
 
 #[tokio::test]
-async fn without_a_token_no_server_on_the_network_is_asked() {
+async fn network_server_requires_a_token() {
     let error = refusal("127.0.0.1:1", None).await;
     for words in [
         "E-TOKEN",
@@ -254,10 +253,10 @@ async fn without_a_token_no_server_on_the_network_is_asked() {
 }
 
 #[tokio::test]
-async fn of_several_servers_the_first_that_answers_is_asked() {
+async fn first_responding_server_is_used() {
     let ours = authority("c1");
     let node = node(&ours, (Code::NotFound, None)).await;
-    // Bound and not listening any more: refused at once.
+    // A closed port refuses connections at once.
     let dead = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let dead_address = dead.local_addr().expect("an address");
     drop(dead);
@@ -275,7 +274,7 @@ async fn of_several_servers_the_first_that_answers_is_asked() {
 }
 
 #[tokio::test]
-async fn a_socket_wants_no_token_and_says_who_may_open_it() {
+async fn unix_socket_needs_no_token() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("clusterd.sock");
     let path = path.display().to_string();
@@ -307,7 +306,7 @@ async fn a_socket_wants_no_token_and_says_who_may_open_it() {
 }
 
 #[test]
-fn a_denied_socket_says_sudo() {
+fn denied_socket_suggests_sudo() {
     let denied = std::io::Error::from(std::io::ErrorKind::PermissionDenied);
     let error = CliError::socket("/x/clusterd.sock", &denied).to_string();
     assert!(error.contains("sudo"), "{error}");
@@ -339,7 +338,7 @@ fn addresses_are_host_and_port_or_a_path() {
 }
 
 #[test]
-fn a_token_that_is_none_is_not_repeated() {
+fn malformed_token_is_not_echoed() {
     for text in ["BT1.hidden!", "hidden", ""] {
         let error = token(text).expect_err("none").to_string();
         assert!(

@@ -17,13 +17,12 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use super::CliError;
 use super::tls_error::{TlsError, find_tls_error, innermost};
 
-/// How long a connect may take; the handshake after it has a bound of its own.
+/// Limits the TCP connect. The TLS handshake has its own limit.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// An answer that is not under way: how often a silent node is asked for a sign of life, and how long it
-/// may take.
+/// The interval and the timeout of HTTP/2 pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
-/// A channel to `host:port`; connects now, and again after the connection broke.
+/// Connects to `host:port`. The channel reconnects if the connection breaks.
 pub(super) async fn channel(address: &str, token: &AccessToken) -> Result<Channel, CliError> {
     let root = token
         .root()
@@ -39,7 +38,7 @@ pub(super) async fn channel(address: &str, token: &AccessToken) -> Result<Channe
         let (address, config) = (host_and_port.clone(), config.clone());
         async move { handshake(&address, config).await.map(TokioIo::new) }
     });
-    // The connector does TLS itself, so tonic must not see `https`; the requests say it.
+    // The connector does TLS itself, so only the requests' origin may have the scheme `https`.
     Endpoint::from(uri("http")?)
         .origin(uri("https")?)
         .http2_keep_alive_interval(KEEP_ALIVE)

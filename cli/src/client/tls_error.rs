@@ -5,10 +5,8 @@ use std::io;
 
 use host_util::error_chain;
 
-/// Why a TLS connection failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TlsError {
-    /// The network failed.
     #[error(transparent)]
     Network(io::Error),
     /// The server's certificate is not trusted.

@@ -26,10 +26,6 @@ pub struct Args {
     limit: u32,
 }
 
-/// Prints it.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let request = AuditListRequest {
         since_ms: args
@@ -82,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_says_whether_it_was_done() {
+    fn row_shows_success_or_refusal() {
         let done = AuditView {
             actor: "ada".into(),
             method: "VmCreate".into(),

@@ -114,10 +114,6 @@ impl RetentionArgs {
     }
 }
 
-/// Runs the subcommand.
-///
-/// # Errors
-/// If the backups cannot be read, or one is damaged.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::List { vm, place } => {

@@ -38,10 +38,6 @@ pub enum Command {
     Status,
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let plan = match command {

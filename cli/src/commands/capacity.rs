@@ -23,10 +23,6 @@ pub struct Args {
     memory: u64,
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let request = CapacityRequest {
         vcpus: args.cpu,

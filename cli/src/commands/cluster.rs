@@ -79,10 +79,6 @@ Examples:
     },
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Init(args) => init::run(c, args).await,
@@ -141,7 +137,7 @@ enum AssignmentError {
     },
 }
 
-/// Settings out of `name=value`, and their names.
+/// Parses `name=value` arguments. Also returns the names.
 fn parse_settings(words: &[String]) -> Result<(Settings, Vec<String>), AssignmentError> {
     let known = serde_json::to_value(Settings::default()).unwrap_or_default();
     let known = known.as_object().cloned().unwrap_or_default();
@@ -185,7 +181,7 @@ fn parse_settings(words: &[String]) -> Result<(Settings, Vec<String>), Assignmen
     Ok((settings, patch.keys().cloned().collect()))
 }
 
-/// Prints settings: those of that name, or where none is named all of them.
+/// Prints the named settings, or all of them if `names` is empty.
 fn print_settings(
     c: &Context,
     settings: Option<Settings>,
@@ -210,10 +206,6 @@ fn print_settings(
     Ok(ExitCode::SUCCESS)
 }
 
-/// `clusterctl status`.
-///
-/// # Errors
-/// If the request fails.
 pub async fn status(c: &Context) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let status = connection
@@ -356,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_that_cannot_be_is_named_with_what_could() {
+    fn invalid_setting_names_the_expected_form() {
         let parse = |word: &str| parse_settings(&[word.to_owned()]).map_err(|it| it.to_string());
         let (settings, names) = parse("downtime_max_ms=200").expect("a setting");
         assert_eq!(settings.downtime_max_ms, Some(200));

@@ -50,7 +50,7 @@ pub enum Command {
     },
 }
 
-/// A context as it is shown: all but the secret.
+/// A context without its secret.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct View {
     name: String,
@@ -61,7 +61,7 @@ struct View {
 }
 
 fn view(contexts: &Contexts, name: &str, entry: &Entry) -> View {
-    // A token that cannot be read is shown as none; using it says what is wrong.
+    // A malformed token is shown as absent. Using the context reports the error.
     let token = entry.access().ok().flatten();
     let of = |part: fn(&AccessToken) -> &String| token.as_ref().map(part).cloned();
     View {
@@ -73,10 +73,6 @@ fn view(contexts: &Contexts, name: &str, entry: &Entry) -> View {
     }
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// When the file cannot be used, or a connection that is tried is refused.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let path = contexts::path()?;
     match command {
@@ -188,7 +184,7 @@ async fn add(
 ) -> Result<ExitCode, CliError> {
     contexts::check_name(name)?;
     let path = contexts::path()?;
-    // Before anything is asked: an unusable file would cost the answer.
+    // Fail on an unusable file before the user types a token.
     let known = Contexts::load(&path)?;
     let on_the_network = Server::parse_all(&servers)?
         .iter()
@@ -215,7 +211,7 @@ async fn add(
     } else {
         discover(&mut endpoint, on_the_network).await?
     };
-    // Read again: the person may have taken their time.
+    // The file may have changed during the prompt.
     let mut contexts = Contexts::load(&path)?;
     contexts.put(name, Entry::of(&endpoint));
     contexts.save(&path)?;

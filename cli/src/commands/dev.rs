@@ -114,7 +114,7 @@ fn default_folder() -> PathBuf {
     std::env::temp_dir().join(format!("baton-dev-{}", nix::unistd::getuid()))
 }
 
-/// Keeps the cluster as a context; says how it is meant on a command line.
+/// Saves the cluster as a context. Returns the option that selects it, which is empty for the current context.
 fn save_context(cluster: &LocalCluster) -> Result<String, CliError> {
     let name = &context_name(&cluster.plan);
     let path = contexts::path()?;
@@ -134,7 +134,7 @@ fn save_context(cluster: &LocalCluster) -> Result<String, CliError> {
     })
 }
 
-/// Whether a context is of a cluster on this machine, such as one that was not taken down.
+/// Whether a context points to this host, like one that an earlier `dev up` left behind.
 fn is_local(entry: &Entry) -> bool {
     entry
         .servers
@@ -142,7 +142,7 @@ fn is_local(entry: &Entry) -> bool {
         .all(|server| server.trim().starts_with("127."))
 }
 
-/// Forgets the context, if it is this cluster's.
+/// Removes the context if it has this cluster's token.
 fn remove_context(name: &str, token: Option<&AccessToken>) -> Result<(), CliError> {
     let path = contexts::path()?;
     let mut contexts = Contexts::load(&path)?;
@@ -211,10 +211,6 @@ fn summary_text(nodes: u8, cluster: &LocalCluster, ask: Result<String, CliError>
     )
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// When a program is missing or a step is refused.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Up {
@@ -313,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_printed_of_a_local_cluster_has_no_secret() {
+    fn output_contains_no_secret() {
         let json = public_json(&cluster(), true).to_string();
         assert!(json.contains("127.42.0.11:7440"), "{json}");
         for text in [json, summary_text(1, &cluster(), Ok(" -C dev".into()))] {
@@ -325,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_steps_name_the_context_only_where_they_must() {
+    fn hints_name_only_a_non_current_context() {
         assert!(summary_text(1, &cluster(), Ok(String::new())).contains("clusterctl vm create"));
         assert!(
             summary_text(1, &cluster(), Ok(" -C dev".into()))
@@ -339,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_context_of_another_cluster_is_not_taken_for_a_local_one() {
+    fn remote_context_is_not_local() {
         let entry = |servers: &str| {
             Entry::of(&Endpoint {
                 servers: servers.into(),

@@ -29,10 +29,6 @@ pub struct Args {
     kind: String,
 }
 
-/// Prints them.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let mut request = EventsRequest {
         follow: args.follow,
@@ -48,19 +44,19 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     loop {
         match print(c, &mut connection, &mut request).await {
-            // The node that was asked is gone: another goes on where it stopped.
+            // Another node resumes after the last printed event.
             Err(error) if args.follow && error.is_connection_error() => {
                 eprintln!("-- the node stopped answering; connecting to another --");
                 connection.open_again().await?;
             }
-            // Streams end when a node stops in good order, too.
+            // A clean shutdown of the node also ends the stream.
             Ok(()) if args.follow => connection.open_again().await?,
             outcome => return outcome.map(|()| ExitCode::SUCCESS),
         }
     }
 }
 
-/// Prints events as they come; `request` then asks for those after the last one.
+/// Prints the stream, and advances `request` past each event so that it can resume.
 async fn print(
     c: &Context,
     connection: &mut Connection,
@@ -77,8 +73,8 @@ async fn print(
     Ok(())
 }
 
-/// One event: on a terminal with a short time and folded, elsewhere on one line with the whole time.
-/// `indent` characters stand before it already.
+/// Formats an event that starts at column `indent`. A terminal gets a short time and wrapped text; other output gets
+/// the full time and one line.
 pub fn line(event: &EventView, indent: usize) -> String {
     let object = event.objects.first().map_or("-", String::as_str);
     let time = output::utc(event.at_ms);
@@ -98,7 +94,7 @@ pub fn line(event: &EventView, indent: usize) -> String {
         detail.push_str(&event.rule);
         detail.push(']');
     }
-    // Where there is no room beside them, details go under the rest.
+    // On a narrow terminal, the detail starts on the next line.
     let indent = indent + head.chars().count();
     format!("{head}{}", output::hanging(&detail, indent))
 }

@@ -26,9 +26,6 @@ pub struct Args {
 }
 
 /// Prints one explanation, or the list of topics.
-///
-/// # Errors
-/// If there is no such topic.
 pub fn run(format: Format, args: &Args) -> Result<(), CliError> {
     let Some(typed) = &args.topic else {
         return match format {

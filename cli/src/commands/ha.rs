@@ -60,10 +60,6 @@ Examples:
     Arm,
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     match command {
@@ -122,7 +118,7 @@ async fn status(connection: &mut Connection) -> Result<HaStatusReply, CliError> 
         .into_inner())
 }
 
-/// Waits until every node has followed a disarming or arming, because only then is the network free to go down.
+/// Waits until every node has acknowledged the disarming or arming. Only then is it safe to take the network down.
 async fn await_acknowledgements(
     c: &Context,
     connection: &mut Connection,

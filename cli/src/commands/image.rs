@@ -66,10 +66,6 @@ Examples:
     },
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Import {
@@ -146,7 +142,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// As `--disk` takes it: whole units, and no less than there is.
+/// Formats a size for `--disk`, rounded up to a whole unit.
 fn size(bytes: u64) -> String {
     match bytes {
         0..=0x3fff_ffff => format!("{}MiB", bytes.div_ceil(1 << 20)),

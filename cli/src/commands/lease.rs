@@ -1,4 +1,7 @@
 //! `clusterctl lease`: lists storage leases and their fencing tokens.
+//!
+//! A storage lease is a node's right to write to one disk. Its fencing token increases with every change of owner, so
+//! that the storage can reject former owners. This command only reads.
 
 use std::process::ExitCode;
 
@@ -20,10 +23,6 @@ pub enum Command {
     },
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let Command::List { vm } = command;
     let vm = vm.strip_prefix("vm/").unwrap_or(&vm).to_owned();

@@ -1,4 +1,8 @@
 //! `clusterctl migration`: lists, follows, limits and cancels live migrations.
+//!
+//! `migrate`, moves between clusters and the demo share its progress display. The cluster runs each migration, so
+//! ending this process never cancels one. The *cutover* is the log entry that transfers the VM to the destination, and
+//! the API's *blackout* is the downtime.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -71,10 +75,6 @@ Examples:
     },
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     match command {
@@ -263,11 +263,8 @@ fn row(m: &MigrationView) -> Vec<String> {
     ]
 }
 
-/// Follows a migration to its end: a bar on a terminal, one line a stage elsewhere. When the node that was
-/// asked dies, another is.
-///
-/// # Errors
-/// When no node can be asked any more, Ctrl-C was typed, or the time is over (the migration goes on).
+/// Follows a migration until it ends, with a progress bar on a terminal and one line per stage elsewhere. Reconnects if
+/// the node fails. After Ctrl-C or the timeout, the migration continues.
 pub async fn follow(
     connection: &mut Connection,
     id: &str,
@@ -380,7 +377,7 @@ fn stage(m: &MigrationView) -> &str {
     }
 }
 
-/// The disks that go along, while the memory waits for them.
+/// Returns the progress of a storage migration while the memory copy waits for it.
 fn pending_disk_copy(m: &MigrationView) -> Option<&DiskCopyView> {
     let disks = m.disks.as_ref();
     disks.filter(|disks| !disks.mirrored && m.state() == MigrationState::Active)
@@ -410,7 +407,7 @@ fn progress_text(m: &MigrationView) -> String {
     }
     match m.state() {
         MigrationState::Active if m.memory_total_bytes > 0 => {
-            // What a narrow terminal cuts off stands last.
+            // The least important fields come last, because a narrow terminal truncates the line.
             let eta = match m
                 .remaining_bytes
                 .saturating_mul(1_000)
@@ -438,9 +435,6 @@ fn progress_text(m: &MigrationView) -> String {
 }
 
 /// Prints how a migration ended.
-///
-/// # Errors
-/// When stdout is closed.
 pub fn print_end(c: &Context, end: &MigrationView) -> Result<ExitCode, CliError> {
     match c.output {
         Format::Json => output::json(end)?,
@@ -453,8 +447,8 @@ pub fn print_end(c: &Context, end: &MigrationView) -> Result<ExitCode, CliError>
     })
 }
 
-/// A migration in full sentences.
-pub(crate) fn describe(m: &MigrationView) -> String {
+/// Formats a migration's result or progress, with its measurements.
+pub fn describe(m: &MigrationView) -> String {
     let mut lines = Vec::new();
     match m.state() {
         MigrationState::CutOver if m.unfinished => lines.push(format!(
@@ -564,7 +558,7 @@ pub(crate) fn describe(m: &MigrationView) -> String {
     lines.join("\n")
 }
 
-/// The parts of the blackout, `stop 0.4 ms + last copy 3.1 ms + …`.
+/// Formats the parts of the downtime: `stop 0.4 ms + last copy 3.1 ms + …`.
 pub fn parts(m: &MigrationView) -> String {
     m.parts
         .iter()

@@ -51,10 +51,6 @@ fn on_node(text: &str) -> Result<(String, String), ValueError> {
     Ok((node.to_owned(), bridge.to_owned()))
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut api = c.connect().await?.api;
     let (words, network, remove) = match command {

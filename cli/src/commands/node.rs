@@ -81,10 +81,6 @@ Examples:
     Uncordon(UncordonArgs),
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::List => {

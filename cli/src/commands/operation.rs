@@ -38,10 +38,6 @@ pub enum Command {
     },
 }
 
-/// Runs the subcommand.
-///
-/// # Errors
-/// If the cluster refuses it, or the awaited operation does not succeed.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     match command {

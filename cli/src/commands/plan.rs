@@ -73,10 +73,6 @@ enum Command {
     Export,
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails, or the file does not describe a cluster.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let (None, Some(path)) = (&args.command, &args.from) else {
         let reply = c

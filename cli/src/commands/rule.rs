@@ -67,10 +67,6 @@ pub enum Kind {
     PreferredOwners,
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     match command {
@@ -171,7 +167,6 @@ fn print_violations(rules: &[Rule]) -> Result<(), CliError> {
     Ok(())
 }
 
-/// What a rule asks for, in a sentence.
 fn describe(rule: &Rule) -> String {
     let tagged = rule.tags.iter().map(|tag| format!("the VMs tagged {tag}"));
     let vms = rule

@@ -64,10 +64,6 @@ impl Role {
     }
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Create {
@@ -140,7 +136,6 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What is said beside a new token.
 fn creation_notice(reply: &TokenCreateReply, user: &str, role: Role, tags: &[String]) -> String {
     let scope = if tags.is_empty() {
         "all VMs and the cluster".to_owned()
@@ -177,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn beside_a_new_token_stands_what_it_is_good_for_and_not_the_token() {
+    fn notice_shows_the_scope_but_no_secret() {
         let reply = TokenCreateReply {
             id: "t7".into(),
             token: "BT1.secret".into(),

@@ -8,10 +8,6 @@ use crate::Context;
 use crate::client::CliError;
 use crate::output::Format;
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context) -> Result<ExitCode, CliError> {
     let request = SignInLinkCreateRequest {
         actor: c.change().unwrap_or_default().actor,

@@ -226,8 +226,8 @@ Examples:
     MoveStorage(MoveStorageArgs),
 }
 
-/// A node of an older release passes over what it does not know of a request: it would carry out a dry run, and leave out a VLAN.
-/// So it is asked first for what came with these.
+/// Refuses a node that predates dry runs and VLANs. It would ignore those fields, and so apply a dry run or drop a
+/// VLAN. `NetworkList` arrived in the same release, and serves as the probe.
 async fn require_network_api(connection: &mut Connection) -> Result<(), CliError> {
     match connection
         .api
@@ -242,7 +242,7 @@ async fn require_network_api(connection: &mut Connection) -> Result<(), CliError
     }
 }
 
-/// Has a disk grow, and waits for it where the machine runs.
+/// Grows a disk. If the VM is running, waits for the new size.
 async fn resize(c: &Context, name: &str, size_bytes: u64, disk: u32) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let request = VmResizeRequest {
@@ -279,10 +279,6 @@ async fn resize(c: &Context, name: &str, size_bytes: u64, disk: u32) -> Result<E
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Create(args) => create::run(c, &args).await,
@@ -342,7 +338,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Stop { name, force } => stop::run(c, &name, force).await,
         Command::Delete { name, keep_disks } => {
             let mut connection = c.connect().await?;
-            // One that is not there is refused below, or was deleted by this very request before.
+            // Leave a missing VM to the server: this may be a retry of the request that deleted it.
             let known = find(&mut connection, &name).await.ok();
             let is_stopping = known
                 .as_ref()
@@ -352,7 +348,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 .flat_map(|vm| &vm.snapshots)
                 .any(|snapshot| !snapshot.changes_only);
             let disks = known.map(|vm| vm.disks).unwrap_or_default();
-            // Files have no `/` there.
+            // Only devices have absolute paths.
             let (devices, files): (Vec<_>, Vec<_>) =
                 disks.iter().partition(|disk| disk.path.starts_with('/'));
             let what = match keep_disks || (files.is_empty() && !devices.is_empty()) {
@@ -400,7 +396,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     }
 }
 
-/// Refuses an empty name for a new VM before any disk is copied. `remedy` says where to give one.
+/// Refuses an empty name for a new VM before any disk is copied. `remedy` is appended to the error.
 pub(crate) fn require_name(name: &str, remedy: &str) -> Result<(), CliError> {
     if name.trim().is_empty() {
         return Err(CliError::Refused {

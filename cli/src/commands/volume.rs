@@ -114,9 +114,6 @@ Examples:
 }
 
 /// All files on a volume.
-///
-/// # Errors
-/// If the request fails.
 pub(super) async fn files(
     connection: &mut Connection,
     volume: &str,
@@ -134,10 +131,7 @@ pub(super) async fn files(
     .await
 }
 
-/// The volume that is meant where none is named: the only one that holds files.
-///
-/// # Errors
-/// When there are several, or none.
+/// Returns the only volume that holds files. Fails if there are several or none.
 pub(super) async fn default_volume(connection: &mut Connection) -> Result<String, CliError> {
     let reply = connection.api.volume_list(VolumeListRequest {}).await?;
     let mut names: Vec<String> = reply
@@ -158,7 +152,7 @@ pub(super) async fn default_volume(connection: &mut Connection) -> Result<String
     }
 }
 
-/// What a volume's server enforces, and what follows.
+/// Prints a volume's fence class and its effect on failover.
 fn print_fence(c: &Context, view: &VolumeView) -> Result<(), CliError> {
     if c.output == Format::Json {
         return output::json(view);
@@ -181,10 +175,6 @@ fn print_fence(c: &Context, view: &VolumeView) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     match command {
@@ -384,7 +374,7 @@ fn yes_or_no(yes: bool) -> &'static str {
     if yes { "yes" } else { "no" }
 }
 
-/// More is refused by the cluster anyway; a wrong file is not read to its end.
+/// The cluster's own limit. It also stops the reading of a wrong, large file.
 const AUTHORITY_BYTES_MAX: u64 = 16 << 10;
 
 pub(super) fn read_authority(path: &Path) -> Result<String, CliError> {
@@ -407,7 +397,7 @@ pub(super) fn read_authority(path: &Path) -> Result<String, CliError> {
     }
 }
 
-/// Who reaches it, and who does through another node: `all (n1 through n3)`.
+/// Formats the nodes with access, including redirected ones: `all (n1 through n3)`.
 fn nodes(volume: &VolumeView) -> String {
     let all = match volume.nodes.is_empty() {
         true => "all".to_owned(),

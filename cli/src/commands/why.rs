@@ -20,10 +20,6 @@ pub struct Args {
     not_on: String,
 }
 
-/// Prints them.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let reply = c
         .connect()

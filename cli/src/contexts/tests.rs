@@ -1,4 +1,4 @@
-//! The file of contexts, and which of them a command means.
+//! Tests the configuration file and the selection of a context.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -31,7 +31,7 @@ fn chosen(given: &ConnectionOptions, contexts: Contexts) -> Endpoint {
 }
 
 #[test]
-fn what_is_written_reads_back_and_is_its_owners_alone() {
+fn saved_file_is_private_and_reads_back() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("clusterctl/config.toml");
     assert_eq!(
@@ -46,7 +46,7 @@ fn what_is_written_reads_back_and_is_its_owners_alone() {
 }
 
 #[test]
-fn a_file_that_others_may_read_is_refused_and_not_used() {
+fn world_readable_file_is_refused() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("config.toml");
     two().save(&path).expect("written");
@@ -56,7 +56,7 @@ fn a_file_that_others_may_read_is_refused_and_not_used() {
 }
 
 #[test]
-fn a_broken_file_is_told_by_its_line_and_never_quoted() {
+fn parse_error_names_the_line_without_quoting() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("config.toml");
     for broken in [
@@ -80,7 +80,7 @@ fn debug_output_shows_no_secret() {
 }
 
 #[test]
-fn the_first_context_becomes_the_current_one_and_removal_leaves_none() {
+fn first_context_is_current_until_removed() {
     let mut contexts = two();
     assert_eq!(contexts.current.as_deref(), Some("lab"));
     assert!(contexts.remove("prod").is_some());
@@ -91,7 +91,7 @@ fn the_first_context_becomes_the_current_one_and_removal_leaves_none() {
 }
 
 #[test]
-fn given_wins_over_named_over_current_over_the_local_socket() {
+fn options_override_contexts_and_the_socket() {
     let nothing = ConnectionOptions::default();
     assert_eq!(
         chosen(&nothing, Contexts::default()),
@@ -118,7 +118,7 @@ fn given_wins_over_named_over_current_over_the_local_socket() {
 }
 
 #[test]
-fn a_given_network_server_gets_the_token_of_the_named_or_current_context() {
+fn network_server_inherits_the_context_token() {
     let server = ConnectionOptions {
         server: Some("p3:7440".into()),
         ..ConnectionOptions::default()
@@ -142,7 +142,7 @@ fn a_given_network_server_gets_the_token_of_the_named_or_current_context() {
 }
 
 #[test]
-fn an_unknown_context_is_refused_with_those_that_there_are() {
+fn unknown_context_lists_the_known_ones() {
     let given = ConnectionOptions {
         context: Some("prd".into()),
         ..ConnectionOptions::default()
@@ -156,7 +156,7 @@ fn an_unknown_context_is_refused_with_those_that_there_are() {
 }
 
 #[test]
-fn a_node_outside_of_clusters_is_asked_on_its_socket_alone() {
+fn socket_endpoint_refuses_network_servers() {
     let at = |server: &str| ConnectionOptions {
         server: Some(server.into()),
         ..ConnectionOptions::default()

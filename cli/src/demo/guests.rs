@@ -12,11 +12,11 @@ use crate::client::{CliError, Connection};
 use crate::commands::vm;
 use crate::output;
 
-/// How the demo learns that a guest is well.
+/// The method of checking a guest's health.
 pub enum Check {
-    /// It checks itself, and says so.
+    /// The guest verifies itself and reports the result.
     SelfCheck,
-    /// It shows the sign of life that it showed at first; its disk lies in the folder `volume`.
+    /// The guest shows the same sign of life as after its boot. Its disk is in the directory `volume`.
     External {
         volume: PathBuf,
         shown: fn(&Liveness) -> bool,
@@ -24,7 +24,7 @@ pub enum Check {
 }
 
 impl Check {
-    /// Whether that guest is well; says what was found.
+    /// Checks the guest, and prints the result.
     pub async fn passes(&self, connection: &mut Connection, name: &str) -> bool {
         let found = match self {
             Check::SelfCheck => wait_for_progress(connection, name, None)
@@ -67,7 +67,7 @@ impl Witness {
         self.path.display().to_string()
     }
 
-    /// The highest number in it; 0 when the guest flushed nothing yet.
+    /// Returns the highest flushed number, or 0 if there is none yet.
     pub fn last(&self) -> Result<u64, CliError> {
         let text = match std::fs::read_to_string(&self.path) {
             Ok(text) => text,
@@ -132,7 +132,7 @@ pub async fn wait_for_progress(
     }
 }
 
-/// The node that runs the most machines, and their names.
+/// Returns the node that runs the most VMs, and their names.
 pub async fn busiest_node(connection: &mut Connection) -> Result<(String, Vec<String>), CliError> {
     let vms = connection
         .api
@@ -153,7 +153,7 @@ pub async fn busiest_node(connection: &mut Connection) -> Result<(String, Vec<St
         .ok_or_else(|| CliError::Local("no VM is running".into()))
 }
 
-/// When the log counted a node as lost.
+/// Waits until the node is declared lost, and returns that time.
 pub async fn wait_for_loss(
     connection: &mut Connection,
     node: &str,
@@ -161,7 +161,7 @@ pub async fn wait_for_loss(
 ) -> Result<Instant, CliError> {
     let deadline = Instant::now() + timeout;
     loop {
-        // While a new leader is elected there is nobody to ask.
+        // Requests fail during a leader election.
         if let Ok(reply) = connection.api.node_list(NodeListRequest {}).await {
             let lost = reply.into_inner().nodes.iter().any(|known| {
                 known.name == node
@@ -181,7 +181,7 @@ pub async fn wait_for_loss(
     }
 }
 
-/// Waits until a machine runs on another node than `node`.
+/// Waits until the VM runs on a node other than `node`.
 pub async fn wait_elsewhere(
     connection: &mut Connection,
     name: &str,

@@ -17,17 +17,17 @@ use crate::local::LocalCluster;
 use crate::upload::{self, Destination, LocalImage};
 
 const QEMU: &str = "qemu-system-x86_64";
-/// What cloud images are content with.
+/// Enough for cloud images.
 const MEMORY_MIB: u64 = 1024;
 
-/// An image that may boot, on a host that can try.
+/// A bootable image, on a host that has QEMU.
 pub struct Image {
     file: LocalImage,
     firmware: Firmware,
 }
 
 impl Image {
-    /// Refuses what cannot work before any node is started for it.
+    /// Checks QEMU and the image before any node starts.
     pub fn open(path: &Path, firmware: Firmware) -> Result<Image, CliError> {
         if let Err(error) = Command::new(QEMU).arg("--version").output() {
             return Err(CliError::Local(format!(
@@ -45,7 +45,6 @@ impl Image {
         Ok(Image { file, firmware })
     }
 
-    /// All steps.
     pub async fn perform(
         self,
         c: &Context,
@@ -124,7 +123,7 @@ impl Image {
     }
 }
 
-/// Answers by which sign this guest is known to live from now on.
+/// Waits for a sign of life, and returns a check for that same sign.
 async fn wait_for_boot(
     cluster: &LocalCluster,
     connection: &mut Connection,

@@ -13,28 +13,27 @@ use tonic::Streaming;
 use crate::client::{CliError, Connection};
 use crate::commands::vm;
 
-/// How long a guest may take to boot: its processor may be emulated.
+/// Allows for an emulated CPU.
 const BOOT_MAX: Duration = Duration::from_secs(300);
-/// A console that is silent for so long is taken to be unused.
+/// A console that is silent for this long counts as unused.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// How long the console is listened to before Enter is pressed again.
+/// The interval between presses of Enter.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// What is shown of a line, characters.
+/// The characters of a line that are shown.
 const LINE_MAX: usize = 100;
 
-/// What was seen of a guest.
+/// The observed signs of life.
 #[derive(Debug, Default)]
 pub struct Liveness {
-    /// Its console answers the Enter key with a prompt.
+    /// The console answers Enter with a prompt.
     pub prompts: bool,
-    /// Its disk's file has changed at the storage server.
+    /// The disk file has changed on the storage server.
     pub writes: bool,
-    /// What its console printed last.
     last_line: String,
 }
 
 impl Liveness {
-    /// Watches a machine, whose disk lies in the folder `volume`, until there are enough of them or no more are to be expected.
+    /// Watches a VM until `enough` holds or a timeout expires. Its disks are in the directory `volume`.
     pub async fn watch(
         connection: &mut Connection,
         name: &str,
@@ -53,7 +52,7 @@ impl Liveness {
         let mut signs = Liveness::default();
         while !enough(&signs) && begun.elapsed() < BOOT_MAX && heard.elapsed() < SILENCE_MAX {
             if let Some(line) = last_line(&console.press_enter().await?) {
-                // Once, it may be an old prompt, or the half of another line.
+                // Require a repetition: a single occurrence may be an old prompt or a partial line.
                 signs.prompts = line == signs.last_line && line.ends_with([':', '#', '$']);
                 signs.last_line = line;
                 heard = Instant::now();
@@ -96,9 +95,9 @@ impl Console {
         Ok(Console { typed, printed })
     }
 
-    /// Answers what is printed within a [`TURN`].
+    /// Presses Enter, and returns the output of the next [`PROBE_INTERVAL`].
     async fn press_enter(&mut self) -> Result<String, CliError> {
-        // A guest that has not read the last one needs no other.
+        // Drop the key if the previous one is still queued.
         let _ = self.typed.try_send(VmConsoleInput {
             data: b"\r".into(),
             ..Default::default()
@@ -113,7 +112,7 @@ impl Console {
     }
 }
 
-/// The last line that says something, without what would steer a terminal.
+/// Returns the last non-empty line, without terminal control sequences.
 fn last_line(text: &str) -> Option<String> {
     let mut lines = text.rsplit(['\r', '\n']).map(plain);
     lines.find(|line| !line.is_empty())
@@ -134,7 +133,7 @@ mod tests {
     use super::last_line;
 
     #[test]
-    fn a_guest_does_not_steer_the_terminal_that_shows_its_words() {
+    fn control_sequences_are_removed() {
         for (printed, shown) in [
             ("Debian\r\n\r\nweb login: ", Some("web login:")),
             ("\x1b[1;32mguest\x1b[0m# \x1b[6n\x07", Some("guest#")),

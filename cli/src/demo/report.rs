@@ -5,7 +5,6 @@ use serde::Serialize;
 
 use crate::output;
 
-/// Everything.
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
     pub migrations: Vec<Migration>,
@@ -18,14 +17,14 @@ pub struct Report {
     pub ok: bool,
 }
 
-/// What `verified` rests on.
+/// The basis of the `verified` fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Evidence {
     /// The guests check their memory and their disks.
     #[default]
     OwnChecks,
-    /// The guest was seen to go on, no more.
+    /// The guest only showed signs of life.
     SignsOfLife,
 }
 
@@ -48,11 +47,10 @@ pub struct Migration {
     pub to: String,
     pub total_ms: f64,
     pub blackout_ms: f64,
-    /// As the source predicted it when it stopped copying.
+    /// The downtime that the source predicted when it stopped copying.
     pub predicted_ms: f64,
-    /// How its memory got across.
     pub transport: String,
-    /// In their order; a JSON object.
+    /// The parts of the downtime, in order, in ms.
     #[serde(serialize_with = "as_object")]
     pub parts: Vec<(String, f64)>,
     pub cutover_index: u64,
@@ -75,13 +73,12 @@ fn as_object<S: serde::Serializer>(
 pub struct Redirect {
     pub node: String,
     pub through: String,
-    /// From the cut to the entry that sent it there.
+    /// The time from cutting the link to the redirection.
     pub found_ms: u64,
     pub longest_gap_ms: f64,
     pub verified: bool,
 }
 
-/// The drain.
 #[derive(Debug, Serialize)]
 pub struct Drain {
     pub node: String,
@@ -91,7 +88,6 @@ pub struct Drain {
     pub longest_blackout_ms: f64,
 }
 
-/// The failover.
 #[derive(Debug, Serialize)]
 pub struct Failover {
     pub node: String,
@@ -100,19 +96,18 @@ pub struct Failover {
     pub machines: Vec<Restarted>,
 }
 
-/// A machine that was restarted.
 #[derive(Debug, Serialize)]
 pub struct Restarted {
     pub vm: String,
     pub to: String,
-    /// The highest block number that its guest had flushed, if it is one that tells.
+    /// The highest block number that a self-checking guest had flushed.
     pub promised: Option<u64>,
-    /// What it found when it booted again.
+    /// The highest block number that the guest found after its restart.
     pub found: Option<u64>,
     pub verified: bool,
 }
 
-/// Who wrote a disk, under which token.
+/// A period in which one node wrote a VM's disks under one fencing token.
 #[derive(Debug, Serialize)]
 pub struct Ownership {
     pub vm: String,
@@ -164,7 +159,7 @@ impl Ownership {
 }
 
 impl Report {
-    /// Decides whether all went well: every migration and restart verified by its guest, the drain whole.
+    /// Sets `ok` if every step was verified and the drain completed.
     pub fn conclude(&mut self) {
         let migrated = !self.migrations.is_empty()
             && self.migrations.iter().all(|migration| migration.verified);
@@ -184,7 +179,6 @@ impl Report {
         self.ok = migrated && went_on && drained && balanced && restarted;
     }
 
-    /// The summary for people.
     pub(crate) fn summary_text(&self) -> String {
         let mut lines = vec![String::new(), "Summary".to_owned()];
         let rows = self

@@ -10,15 +10,11 @@ use proto::token::Secret;
 use super::{API_PORT, LocalCluster, Member, NFS_PORT, NODES_MAX, Plan, START_TIMEOUT};
 use crate::client::{CliError, Connection, join_token};
 
-/// A node that is not in by then will not come, seconds.
 const JOIN_TOKEN_TTL_S: u64 = 600;
 
 impl LocalCluster {
-    /// Starts the NFS server and the nodes, makes the cluster, lets every node in and adds the volume
-    /// `vol-a`. `tell` is told each step.
-    ///
-    /// # Errors
-    /// When a program is missing, an address is taken, or a step is refused; what was started is stopped.
+    /// Starts the NFS server and the nodes, creates the cluster, joins the nodes and adds the volume `vol-a`. Reports
+    /// each step to `progress`, and stops all processes if one fails.
     pub async fn up(
         plan: Plan,
         nodes: u8,
@@ -36,7 +32,7 @@ impl LocalCluster {
             )));
         }
         fs::create_dir_all(&plan.folder)?;
-        // Its usual place is open to everybody: whoever made the folder first could change what runs in it.
+        // The default parent is world-writable. A user who created the directory first could change what runs in it.
         if fs::metadata(&plan.folder)?.uid() != nix::unistd::geteuid().as_raw() {
             return Err(CliError::Local(format!(
                 "{} belongs to another user; choose another directory with --folder",
@@ -107,7 +103,7 @@ impl LocalCluster {
             .into_inner();
         self.access_token = Some(Secret::from_text(&made.access_token));
         self.recovery_key = Some(Secret::from_text(&made.recovery_key));
-        // The secrets cannot be asked for again.
+        // Save the secrets now, because they cannot be retrieved later.
         self.save()?;
         progress(&format!(
             "cluster `local` created on n1 ({}), with its own certificate authority",
@@ -135,7 +131,7 @@ impl LocalCluster {
                 self.nodes[at].name, self.nodes[at].address
             ));
         }
-        // From here on as from anywhere: TLS, and the administrator's token.
+        // Continue like a remote client, with TLS and the administrator's token.
         let mut connection = self.connect(0).await?;
         self.wait_until_up(&mut connection).await?;
         wait_tcp(self.nfs.address).await?;
@@ -188,7 +184,7 @@ impl LocalCluster {
     }
 }
 
-/// Waits until somebody listens at an address.
+/// Waits until the address accepts connections.
 async fn wait_tcp(address: SocketAddr) -> Result<(), CliError> {
     let deadline = Instant::now() + START_TIMEOUT;
     while tokio::net::TcpStream::connect(address).await.is_err() {

@@ -11,13 +11,10 @@ use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use crate::client::CliError;
 
-/// How long a stopping program may take before it is killed.
+/// The longest wait for killed processes to exit.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Finds one of Baton's programs.
-///
-/// # Errors
-/// When it is neither beside this program nor in `PATH`.
+/// Finds one of Baton's programs in `BATON_PROGRAMS` or beside this program, and then in `PATH`.
 pub fn program(name: &str) -> Result<PathBuf, CliError> {
     let beside = std::env::var_os("BATON_PROGRAMS")
         .map(PathBuf::from)
@@ -49,7 +46,7 @@ pub(super) fn spawn(command: &mut Command, log: &Path) -> Result<i32, CliError> 
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log)
-        // A group of its own: Ctrl-C on the demo must not reach it before the demo's own clean-up.
+        // A separate process group keeps Ctrl-C from reaching the child before the demo cleans up.
         .process_group(0)
         .spawn()
         .map_err(|error| {
@@ -61,7 +58,7 @@ pub(super) fn spawn(command: &mut Command, log: &Path) -> Result<i32, CliError> 
     i32::try_from(child.id()).map_err(CliError::local)
 }
 
-/// Waits so long until a child is gone.
+/// Waits up to `timeout` for a child to exit.
 pub(super) fn reap(pid: i32, timeout: Duration) {
     if pid == 0 {
         return;
@@ -73,7 +70,7 @@ pub(super) fn reap(pid: i32, timeout: Duration) {
             Ok(nix::sys::wait::WaitStatus::StillAlive) if Instant::now() < deadline => {
                 std::thread::sleep(Duration::from_millis(5))
             }
-            // Gone, or not a child of ours (a later command than the one that started it).
+            // The process has exited, or an earlier command started it.
             _ => return,
         }
     }
@@ -82,8 +79,8 @@ pub(super) fn reap(pid: i32, timeout: Duration) {
 /// Baton's programs: nothing else is ever killed.
 const PROGRAMS: [&str; 3] = ["clusterd", "vmm", "storage-broker"];
 
-/// Ends one of Baton's processes that belongs to `folder`, whatever its number has become since it was noted: the
-/// process is held by a descriptor before it is looked at. Says whether it was one.
+/// Kills a process if it is one of Baton's and belongs to `folder`, and returns whether it was. A pidfd is opened
+/// before the check, so the signal cannot reach a process that reuses the PID.
 pub(super) fn kill(pid: i32, folder: &Path) -> bool {
     let Some(held) = rustix::process::Pid::from_raw(pid)
         .and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())
@@ -96,13 +93,13 @@ pub(super) fn kill(pid: i32, folder: &Path) -> bool {
     }
     let ours = is_program_of(pid, folder);
     if ours {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = pidfd_send_signal(&held, Signal::KILL);
     }
     ours
 }
 
-/// How long what starts one of the programs, as in a network of its own, takes to become it.
+/// The time that a wrapper, such as one that enters a network namespace, gets to execute the program.
 const EXEC_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn is_program(argument: &[u8]) -> bool {
@@ -117,11 +114,11 @@ fn is_program_of(pid: i32, folder: &Path) -> bool {
     program.is_some_and(is_program) && names(&line, folder)
 }
 
-/// Whether that process is about to be one: it was only just started, by way of another program.
+/// Whether the process is a wrapper that is about to execute one of Baton's programs for `folder`.
 fn is_starting_program_of(pid: i32, folder: &Path) -> bool {
     let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     if line.is_empty() {
-        // Between two programs it has none; one that has ended has none for ever.
+        // The command line is empty during `exec`, and permanently in a zombie.
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         let state = stat
             .rsplit(") ")
@@ -171,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_that_was_only_just_started_by_way_of_another_program_is_ended_too() {
+    fn program_behind_a_wrapper_is_killed() {
         let folder = tempfile::tempdir().expect("a folder");
         let program = folder.path().join("clusterd");
         std::os::unix::fs::symlink("/bin/sleep", &program).expect("a program");
@@ -192,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_belongs_to_a_folder_that_its_command_line_names() {
+    fn unrelated_process_is_found_but_not_killed() {
         let folder = tempfile::tempdir().expect("a folder");
         let log = folder.path().join("log");
         std::fs::write(&log, "x").expect("a file");
@@ -202,14 +199,14 @@ mod tests {
             .stdout(Stdio::piped())
             .spawn()
             .expect("tail");
-        // Its command line is there some time after its process: what it prints shows that it runs.
+        // Wait for output, because the command line appears only after `exec`.
         let mut printed = [0];
         let mut output = child.stdout.take().expect("a pipe");
         std::io::Read::read_exact(&mut output, &mut printed).expect("its output");
         let pid = i32::try_from(child.id()).expect("a pid");
         assert!(processes_of(folder.path()).contains(&pid));
         assert!(!processes_of(&folder.path().join("other")).contains(&pid));
-        // An operator's `tail` on a log is none of ours, and survives whatever the number was noted for.
+        // An operator's `tail` on a log must survive, even if it has a recorded PID.
         assert!(programs_of(folder.path()).is_empty());
         kill(pid, folder.path());
         assert_eq!(child.try_wait().expect("a child"), None);

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// How much is read at a time.
+/// The size of one read.
 const CHUNK: usize = 256 * 1024;
 
 /// The reads that a delayed link holds at most, which bounds its memory like a TCP window.
@@ -25,7 +25,7 @@ const IN_FLIGHT: usize = 256;
 /// One direction of a link: from a party's address to another's.
 type Direction = (IpAddr, IpAddr);
 
-/// The source of the way that admits connections to a party.
+/// The wildcard source of the link that admits connections to a party.
 const ANYONE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 /// The relay; dropping it closes every connection.
@@ -63,10 +63,7 @@ impl Links {
 }
 
 impl Relay {
-    /// Relays each `(front, back)`: what connects to `front` is carried to `back`.
-    ///
-    /// # Errors
-    /// When a front address cannot be bound.
+    /// Forwards the connections of each `(front, back)` pair from `front` to `back`.
     pub async fn start(pairs: &[(SocketAddr, SocketAddr)]) -> io::Result<Relay> {
         let links = Arc::new(Links::default());
         let mut tasks = Vec::new();
@@ -80,13 +77,13 @@ impl Relay {
         Ok(Relay { links, tasks })
     }
 
-    /// Cuts both ways between two parties.
+    /// Cuts both directions between two parties.
     pub fn cut(&self, a: IpAddr, b: IpAddr) {
         self.cut_one_way(a, b);
         self.cut_one_way(b, a);
     }
 
-    /// Cuts what `from` sends to `to`.
+    /// Cuts the direction from `from` to `to`.
     pub fn cut_one_way(&self, from: IpAddr, to: IpAddr) {
         self.links.set((from, to), false);
     }
@@ -105,13 +102,13 @@ impl Relay {
         }
     }
 
-    /// Heals both ways.
+    /// Restores both directions.
     pub fn heal(&self, a: IpAddr, b: IpAddr) {
         self.links.set((a, b), true);
         self.links.set((b, a), true);
     }
 
-    /// Heals everything.
+    /// Restores all links.
     pub fn heal_all(&self) {
         let open = self.links.open.locked();
         for direction in open.values() {
@@ -159,7 +156,7 @@ async fn forward(
     mut outbound: watch::Receiver<Link>,
     inbound: watch::Receiver<Link>,
 ) {
-    // A connect through a cut link hangs until the link is whole.
+    // A connection through a cut link hangs until the link is restored.
     if outbound.wait_for(|link| !link.is_cut).await.is_err() {
         return;
     }
@@ -175,23 +172,22 @@ async fn forward(
     let (server_read, server_write) = server.into_split();
     let mut outbound = std::pin::pin!(pump(client_read, server_write, outbound));
     let mut inbound = std::pin::pin!(pump(server_read, client_write, inbound));
-    // Who has closed still has its last words delivered, as TCP does: an answer that finds nobody takes none of them away.
+    // If a write fails because its receiver has closed, still deliver the data that this receiver had sent, as TCP
+    // does.
     tokio::select! {
         end = &mut outbound => if end == StreamEnd::ReceiverClosed { inbound.await; },
         end = &mut inbound => if end == StreamEnd::ReceiverClosed { outbound.await; },
     }
 }
 
-/// How one direction ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StreamEnd {
-    /// Who sent has closed, or the relay has.
+    /// The sender or the relay closed the connection.
     Closed,
-    /// Who should hear it has.
     ReceiverClosed,
 }
 
-/// Carries one direction until it ends.
+/// Forwards one direction until it ends.
 async fn pump(
     mut from: tokio::net::tcp::OwnedReadHalf,
     mut to: tokio::net::tcp::OwnedWriteHalf,
@@ -201,7 +197,7 @@ async fn pump(
     loop {
         let count = match from.read(&mut chunk).await {
             Ok(0) | Err(_) => {
-                // The news of an end does not pass a cut link either.
+                // A cut link delays the end of the stream too.
                 let _ = passes.wait_for(|link| !link.is_cut).await;
                 return StreamEnd::Closed;
             }
@@ -263,7 +259,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_cut_link_holds_bytes_and_a_healed_one_delivers_them() {
+    async fn cut_link_holds_bytes_until_healed() {
         let server = TcpListener::bind("127.0.0.1:0").await.expect("a server");
         let back = server.local_addr().expect("an address");
         let probe = TcpListener::bind("127.0.0.1:0").await.expect("a free port");

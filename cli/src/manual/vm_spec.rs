@@ -140,7 +140,7 @@ fn type_name(field: &FieldDescriptorProto) -> &str {
     field.type_name().rsplit('.').next().unwrap()
 }
 
-/// How the file spells an enum's value.
+/// Returns the file's spelling of an enum value.
 fn spelling(name: &str, number: i32) -> &'static str {
     macro_rules! of {
         ($($kind:ident),*) => {

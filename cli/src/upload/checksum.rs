@@ -7,29 +7,22 @@ use std::str::FromStr;
 
 use ring::digest::{self, Algorithm};
 
-/// A digest in lowercase hexadecimal, whose length tells its algorithm.
+/// A digest in lowercase hexadecimal, whose length identifies its algorithm.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Checksum(String);
 
-/// Why a checksum is invalid, or does not match.
 #[derive(Debug, thiserror::Error)]
 pub enum ChecksumError {
     /// The text is not a supported checksum.
     #[error("expected sha256:HEX with 64 digits, or sha512:HEX with 128")]
     Syntax,
-    /// The file cannot be read.
     #[error("cannot be read: {0}")]
     Read(#[from] io::Error),
     /// The file has another checksum.
     #[error(
         "has the checksum {found}, not {expected}; download it again, and check that the checksum is for this file and version"
     )]
-    Mismatch {
-        /// The checksum that the user gave.
-        expected: String,
-        /// The file's checksum.
-        found: String,
-    },
+    Mismatch { expected: String, found: String },
 }
 
 impl FromStr for Checksum {
@@ -90,7 +83,7 @@ mod tests {
     const ABC_512: &str = "ddaf35a193617abacc417349ae20413112e6fa4e89a97ea20a9eeee64b55d39a2192992a274fc1a836ba3c23a3feebbd454d4423643ce80e2a9ac94fa54ca49f";
 
     #[test]
-    fn the_usual_spellings_match_the_file() {
+    fn common_checksum_formats_are_accepted() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "abc").unwrap();
         for text in [

@@ -9,16 +9,13 @@ use flate2::bufread::GzDecoder;
 
 /// A decoder may use 2^29 bytes for its window. `xz -9` needs 64 MiB, and `zstd --long` or `--ultra` 128 MiB.
 const WINDOW_LOG_MAX: u32 = 29;
-/// What may follow a gzip stream: padding, or a signature as in OpenWrt's images. More indicates damage.
+/// The data allowed after a gzip stream: padding, or a signature as in OpenWrt's images. More indicates damage.
 const GZIP_TRAILER_BYTES_MAX: u64 = 1 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
 const SUFFIXES: [&str; 6] = ["gz", "xz", "zst", "zstd", "bz2", "zip"];
 
 /// Decompresses a file from its current position. Other data, including a zip archive, passes through unchanged.
 /// Reading a truncated stream fails with [`io::ErrorKind::UnexpectedEof`].
-///
-/// # Errors
-/// If the file cannot be read.
 pub fn reader(file: File) -> io::Result<Box<dyn Read>> {
     let mut input = BufReader::with_capacity(BUFFER_BYTES, file);
     Ok(match Compression::of(input.fill_buf()?) {

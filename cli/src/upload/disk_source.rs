@@ -10,7 +10,6 @@ use vm_backup::{DiskBackup, Repository};
 use super::LocalImage;
 use crate::client::CliError;
 
-/// How much of an image file is read and sent at a time.
 const CHUNK_BYTES: u64 = 1 << 20;
 /// Chunks start at multiples of this.
 const BLOCK_BYTES: u64 = 64 << 10;

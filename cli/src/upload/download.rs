@@ -16,7 +16,7 @@ use crate::client::CliError;
 
 /// Mirror networks use two or three.
 const REDIRECTS_MAX: usize = 10;
-/// How long a server may take to accept the connection, or send nothing.
+/// The time limit for connecting, and for each read.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The address of an image.
@@ -153,7 +153,7 @@ fn check_redirect(previous: &[Url], next: &Url) -> Result<(), RedirectError> {
     }
 }
 
-/// The innermost cause, since a request's own error says only that it failed.
+/// Returns the innermost cause, because a request's own error has no details.
 fn causes(error: reqwest::Error) -> String {
     let error = error.without_url();
     let chain = host_util::error_chain::iter(&error);
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_download_follows_redirects_and_its_errors_show_no_secrets() {
+    async fn download_redirects_and_hides_secrets() {
         let address = serve().await;
         let get = async |path: &str| {
             let url = ImageUrl::parse(&format!("http://ann:hush@{address}/{path}?key=hush"));

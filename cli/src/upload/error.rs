@@ -1,4 +1,4 @@
-//! Why a file cannot be prepared for an upload.
+//! The errors of preparing a file for an upload.
 
 use std::io;
 use std::path::{Path, PathBuf};

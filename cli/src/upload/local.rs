@@ -32,7 +32,7 @@ pub struct LocalImage {
     disk_bytes_min: u64,
 }
 
-/// What [`inspect`] found.
+/// The result of [`inspect`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inspection {
     /// The image's format. For a zip archive, this is the declared format or raw.
@@ -41,10 +41,7 @@ pub struct Inspection {
     pub size_bytes: Option<u64>,
 }
 
-/// Checks an image without copying it. Of a compressed file, only the start is checked.
-///
-/// # Errors
-/// If the file is not a usable disk image.
+/// Checks an image without copying it. Only the start of a compressed file is checked.
 pub fn inspect(path: &Path, declared: Option<ImageFormat>) -> Result<Inspection, CliError> {
     let format = match compressed(path, declared)? {
         None => {
@@ -65,17 +62,11 @@ pub fn inspect(path: &Path, declared: Option<ImageFormat>) -> Result<Inspection,
 
 impl LocalImage {
     /// Opens an image in any supported format, compressed or not.
-    ///
-    /// # Errors
-    /// If the file is not a usable disk image.
     pub fn open(path: &Path) -> Result<LocalImage, CliError> {
         LocalImage::open_as(path, None)
     }
 
-    /// Like [`Local::open`], but requires the `declared` format.
-    ///
-    /// # Errors
-    /// If the file is not a usable disk image of that format.
+    /// Like [`LocalImage::open`], but requires the `declared` format.
     pub fn open_as(path: &Path, declared: Option<ImageFormat>) -> Result<LocalImage, CliError> {
         LocalImage::open_named(path, path, declared)
     }
@@ -101,9 +92,6 @@ impl LocalImage {
     }
 
     /// Whether the first sector has the boot signature, as on every disk that a PC boots from with BIOS or UEFI.
-    ///
-    /// # Errors
-    /// If that sector cannot be read.
     pub fn has_boot_record(&self) -> io::Result<bool> {
         if self.image.size_bytes() < SECTOR_BYTES {
             return Ok(false);
@@ -113,10 +101,7 @@ impl LocalImage {
         Ok(sector.ends_with(&[0x55, 0xaa]))
     }
 
-    /// Checks that the contents fit the kind of image.
-    ///
-    /// # Errors
-    /// A predicate for the file's name that says what is missing.
+    /// Checks that the contents fit the kind of image. The error continues a sentence that starts with the file's name.
     pub fn is(&self, kind: ImageKind) -> Result<(), &'static str> {
         match kind {
             ImageKind::Disk => Ok(()),

@@ -32,9 +32,9 @@ const SYSTEM: [&str; 11] = [
     "/dev/urandom",
 ];
 
-/// What a program may use.
+/// The resources that a program may use.
 pub(super) struct Sandbox<'a> {
-    /// Its working directory, and the only place that it may write.
+    /// The working directory, and the only writable one.
     pub directory: &'a Path,
     pub readable: &'a [PathBuf],
     pub cpu_seconds: u64,

@@ -15,7 +15,7 @@ pub(crate) enum Step {
     Index(usize),
 }
 
-/// The way from a document's root to a value, such as `spec.disks[0].volume`.
+/// The path from a document's root to a value, such as `spec.disks[0].volume`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyPath(pub(crate) Vec<Step>);
 

@@ -11,32 +11,31 @@ pub use self::table::SETTINGS;
 use crate::replicated::state::CpuBaseline;
 use crate::replicated::text::text;
 
-/// No settle is shorter, ms: late landings were measured up to 108 ms (and none after 50 ms of waiting), so
-/// this has a margin of ten.
+/// The shortest settle time: the wait after fencing for writes that the storage server had already accepted. Such
+/// writes were measured up to 108 ms late (and none after a wait of 50 ms), so the margin is about tenfold.
 pub const SETTLE_MS_MIN: u32 = 1_000;
-/// No settle that is set or certified is longer, ms: a machine that stands still for longer than ten minutes at
-/// each failover is better moved by hand. A setting above it is refused, and a volume whose server would need
-/// it has fence class `none`.
+/// The longest settle time. If every failover took over ten minutes, manual recovery would be better. A higher setting
+/// is refused, and a volume whose server would need more gets fence class `none`.
 pub const SETTLE_MS_MAX: u32 = 600_000;
 
-/// How eager the balancer is, as in Windows Server 2016.
+/// The balancer's aggressiveness, modeled on Windows Server 2016.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BalanceLevel {
-    /// Moves when a node is over 80 %.
+    /// Moves VMs off a node above 80% load.
     #[default]
     Low,
-    /// Moves when a node is over 70 %.
+    /// Moves VMs off a node above 70% load.
     Medium,
-    /// Moves when a node is over 60 %, or 5 points over the mean.
+    /// Moves VMs off a node above 60% load, or at an imbalance of 5 percentage points.
     High,
 }
 
-/// What happens when a change would leave too little capacity for failover.
+/// The response to a change that would leave too little capacity for failover.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AdmissionPolicy {
-    /// Nothing.
+    /// The change is made without a check.
     Off,
     /// The change is made, with a warning and an alert.
     #[default]
@@ -45,34 +44,35 @@ pub enum AdmissionPolicy {
     Enforce,
 }
 
-/// What becomes of a migration whose guest writes faster than its memory gets across.
+/// The convergence policy, for a guest that writes memory faster than a migration copies it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum HotGuest {
-    /// Its processors rest for a part of the time, up to [`SLOW_MAX_PERCENT`], until it can be moved.
+    /// Throttles the vCPUs, by up to [`SLOW_MAX_PERCENT`], until the migration converges.
     #[default]
     Slow,
-    /// It is left alone, and the migration is given up after a while.
+    /// Does not throttle, and eventually aborts the migration.
     Leave,
-    /// Where slowing it down does not help, it is stopped while the rest is copied, for [`STOP_MAX_MS`] at most.
+    /// If throttling is not enough, pauses the guest for up to [`STOP_MAX_MS`] to copy the rest.
     Stop,
-    /// It goes over at once, and fetches the rest as it needs it. Until it has, it is lost with either node.
+    /// Resumes on the destination and fetches memory on demand. Until that completes, a failure of either node loses
+    /// the running VM.
     PostCopy,
 }
 
-/// For so much of the time a guest's processors may rest while it is copied, percent.
+/// The largest share of time for which a migration may pause the vCPUs.
 pub const SLOW_MAX_PERCENT: u32 = 95;
 
-/// A guest that may be stopped to be moved stands still for so long at most, ms.
+/// The longest pause under [`HotGuest::Stop`].
 pub const STOP_MAX_MS: u32 = 60_000;
 
 impl HotGuest {
-    /// Whether it is the usual: an older node's records do not have it.
+    /// Whether this is the default, which is not serialized because older nodes lack the field.
     pub fn is_usual(&self) -> bool {
         *self == HotGuest::default()
     }
 
-    /// How much its processors may rest, percent.
+    /// Returns the throttling limit.
     pub fn slow_max_percent(self) -> u32 {
         match self {
             HotGuest::Leave | HotGuest::PostCopy => 0,
@@ -80,7 +80,7 @@ impl HotGuest {
         }
     }
 
-    /// For how long it may be stopped beyond the ceiling of its blackout, ms.
+    /// Returns the longest pause that is allowed regardless of the downtime target.
     pub fn stop_max_ms(self) -> u32 {
         match self {
             HotGuest::Leave | HotGuest::Slow | HotGuest::PostCopy => 0,
@@ -89,31 +89,31 @@ impl HotGuest {
     }
 }
 
-/// How the memory of a migrated machine gets to its new node; under TLS in each case.
+/// The transport for a migrating VM's memory. All of them use TLS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Transport {
-    /// Over one TCP connection, as it is.
+    /// One uncompressed TCP connection.
     Tcp,
-    /// Over `migration_channels` connections, packed wherever that is quicker.
+    /// `migration_channels` connections, with compression where it is faster.
     #[default]
     Compression,
-    /// The same over [`MULTICHANNEL_MIN`] connections at least, which are dealt out over all addresses of the destination.
+    /// Like `Compression`, with at least [`MULTICHANNEL_MIN`] connections, spread over the destination's addresses.
     Multichannel,
-    /// As many, from one host's memory into the other's by RDMA; each that cannot go so goes over TCP.
+    /// Uses as many connections as `Multichannel`, over RDMA. Each one can fall back to TCP.
     Rdma,
 }
 
-/// So many connections make one network card of several queues, or several cards, busy.
+/// Enough connections to saturate a multiqueue NIC or several NICs.
 pub const MULTICHANNEL_MIN: u32 = 4;
 
 impl Transport {
-    /// Whether it is the usual: an older node's records do not have it.
+    /// Whether this is the default, which is not serialized because older nodes lack the field.
     pub fn is_usual(&self) -> bool {
         *self == Transport::default()
     }
 
-    /// Its connections, where `usual` is the setting.
+    /// Returns the number of connections, given the `migration_channels` setting.
     pub fn channels(self, usual: u32) -> u32 {
         match self {
             Transport::Tcp => 1,
@@ -236,30 +236,28 @@ impl Default for Settings {
     }
 }
 
-/// Which setting makes no sense, and what would.
+/// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("{}", text!(InvalidSetting, setting, value, must))]
 pub struct SettingsError {
-    /// The setting's name.
     pub setting: String,
-    /// What was asked for.
     pub value: String,
-    /// What it must be.
+    /// The requirement that the value violates.
     pub must: String,
 }
 
-/// The smallest margin between freezing and being declared lost that [`Settings::validate`] lets through, ms: within
-/// it a monitor has to have stopped its guest, whatever a cluster's settings are.
+/// The smallest margin between `freeze_ms` and `lost_ms` that [`Settings::validate`] accepts. A monitor must pause its
+/// guest within this time, whatever the cluster's settings are.
 pub const MARGIN_MS_MIN: u32 = 500;
 
 impl Settings {
-    /// How much later than a freeze a node is declared lost, ms: a guest that runs this long past its deadline may run
-    /// beside another copy of itself.
+    /// Returns the time between a node freezing its VMs and being declared lost. A guest that overruns its lease by
+    /// this much may run at the same time as its replacement.
     pub fn margin_ms(&self) -> u32 {
         self.lost_ms.saturating_sub(self.freeze_ms)
     }
 
-    /// The *fast* profile: a node is lost after 3 s. For networks without stalls.
+    /// Returns the *fast* profile, for networks without stalls: a node is lost after 2.8 s.
     pub fn fast() -> Settings {
         Settings {
             heartbeat_ms: 400,
@@ -284,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_is_let_through_leaves_a_monitor_the_smallest_margin() {
+    fn valid_settings_keep_the_minimum_margin() {
         for freeze_ms in [300, 1_000, 2_000, 2_500, 5_000, 60_000, 600_000] {
             for margin_ms in (0..1_200).step_by(100).chain([120_000]) {
                 let settings = Settings {

@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_and_days_are_read_as_people_type_them() {
+    fn times_and_weekdays_parse_leniently() {
         assert_eq!(time_of_day_s("2:30"), Ok(9_000));
         assert_eq!(time_of_day_s(" 02:30 "), Ok(9_000));
         assert!(

@@ -49,10 +49,6 @@ pub enum Command {
     },
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Create { to } => {
@@ -169,7 +165,7 @@ fn print_summary(
     }
 }
 
-/// Copies a backup of the node into a file here, whole or not at all.
+/// Downloads a backup. The file appears under its name only when it is complete.
 async fn fetch(connection: &mut Connection, name: &str, path: &Path) -> Result<(), CliError> {
     let unfinished = path.with_extension("part");
     let mut file = std::fs::File::create(&unfinished)?;

@@ -14,7 +14,6 @@ use crate::{private_file, prompt};
 
 /// The variable that may hold the recovery key.
 const RECOVERY_KEY: &str = "BATON_RECOVERY_KEY";
-/// The largest file read for it, bytes.
 const FILE_BYTES_MAX: u64 = 4_096;
 
 /// Subcommands of `cluster ca`.
@@ -36,10 +35,6 @@ pub enum Command {
     },
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Show => {
@@ -84,7 +79,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// From the file, the environment, or the person; never from an argument, which others on the host can read.
+/// Reads the key from the file, the environment or a prompt. Other users could read an argument.
 pub(super) fn recovery_key(file: Option<PathBuf>) -> Result<Secret, CliError> {
     let text = match file {
         Some(path) => private_file::read(&path, FILE_BYTES_MAX)
@@ -155,7 +150,7 @@ mod tests {
     use proto::admin::RootView;
 
     #[test]
-    fn both_roots_and_the_nodes_behind_are_told() {
+    fn summary_lists_roots_and_outdated_nodes() {
         let root = |sha256: &str| RootView {
             sha256: sha256.into(),
             certificate_pem: String::new(),
@@ -193,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recovery_key_is_read_from_a_file_of_its_owner_alone() {
+    fn recovery_key_file_must_be_private() {
         use std::os::unix::fs::PermissionsExt;
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("key");

@@ -37,10 +37,6 @@ pub struct Args {
     tls_ca: Option<PathBuf>,
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     if let Some(url) = &args.takes_over {
         let question = format!(
@@ -69,7 +65,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     match c.output {
         Format::Json => output::json(&reply)?,
         Format::Table => {
-            // The secrets are shown whatever becomes of this question: they cannot be asked for again.
+            // Print the secrets even if this lookup fails, because they cannot be retrieved later.
             let address = match connection.api.node_list(NodeListRequest {}).await {
                 Ok(list) => list.into_inner().nodes.into_iter().next(),
                 Err(_) => None,
@@ -147,7 +143,7 @@ async fn wait_until_up(connection: &mut Connection) {
     let _ = tokio::time::timeout(TIMEOUT, polling).await;
 }
 
-/// What stands around the recovery key, so that nobody overlooks it.
+/// A border that makes the recovery key stand out.
 const RULE: &str =
     "════════════════════════════════════════════════════════════════════════════════";
 
@@ -177,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_screen_has_both_secrets_once_and_the_next_steps() {
+    fn summary_shows_each_secret_once() {
         let reply = ClusterInitReply {
             cluster_id: "0b5a".into(),
             node: "n1".into(),
@@ -196,7 +192,7 @@ mod tests {
         ] {
             assert!(text.contains(words), "{words}");
         }
-        // A line of its own: it is copied whole.
+        // The token has its own line, for copying.
         assert!(text.lines().any(|line| line == "BT1.first"));
     }
 }

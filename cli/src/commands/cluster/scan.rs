@@ -158,9 +158,6 @@ async fn scan(
 }
 
 /// Creates stopped VMs for the volume's unowned files.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let mut found = scan(&mut connection, &args).await?;

@@ -10,7 +10,6 @@ use crate::Context;
 use crate::client::CliError;
 use crate::output::{self, Format};
 
-/// The largest certificate file read, bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// Subcommands of `cluster trust`.
@@ -34,10 +33,6 @@ pub enum Command {
     },
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Add { name, ca } => {
@@ -144,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_with_one_certificate_is_taken_and_nothing_else() {
+    fn root_file_must_hold_one_certificate() {
         let folder = tempfile::tempdir().expect("a folder");
         let file = |text: &str| {
             let path = folder.path().join("ca.pem");

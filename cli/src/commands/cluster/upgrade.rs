@@ -19,10 +19,6 @@ pub enum Command {
     Finalize,
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let reply = match command {
         Command::Status => {
@@ -85,7 +81,7 @@ mod tests {
     use proto::admin::NodeLevels;
 
     #[test]
-    fn the_last_line_says_what_is_next() {
+    fn verdict_names_the_next_step() {
         let node = |node: &str, newest| NodeLevels {
             node: node.into(),
             newest,

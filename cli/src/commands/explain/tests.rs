@@ -42,7 +42,7 @@ fn collect_codes(directory: &Path, codes: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn the_explained_codes_are_exactly_those_in_the_sources() {
+fn explained_codes_match_the_sources() {
     let mut raised = BTreeSet::new();
     collect_codes(
         &Path::new(env!("CARGO_MANIFEST_DIR")).join(".."),
@@ -102,7 +102,7 @@ fn every_setting_is_explained() {
 }
 
 #[test]
-fn the_allowed_values_are_those_that_the_cluster_accepts() {
+fn allowed_values_match_validation() {
     for setting in SETTINGS {
         // Wide lease timeouts, so that they do not restrict `heartbeat_ms`.
         let accepts = |value: Value| {

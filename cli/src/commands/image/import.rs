@@ -12,13 +12,12 @@ use crate::compat::import::upload_image;
 use crate::upload::{self, Checksum, DiskSource, Download, ImageFormat, ImageUrl, LocalImage};
 use crate::{Context, operations};
 
-/// Where an image comes from.
 pub(super) enum Source {
     File(PathBuf),
     Url(ImageUrl),
 }
 
-/// What the user says about an image.
+/// The properties that the user declared for an image.
 pub(crate) struct Expected {
     pub kind: ImageKind,
     pub format: Option<ImageFormat>,
@@ -34,7 +33,7 @@ struct Fetched {
     download: Option<Download>,
 }
 
-/// Tells whether a source is the one of an earlier import.
+/// Identifies the source of an earlier import.
 #[derive(Clone)]
 enum Identity {
     File(PathBuf, u64, SystemTime),
@@ -222,9 +221,6 @@ async fn store(
 }
 
 /// Finds the cluster's image of that name. A file or URL is imported to `volume`, unless it was imported before.
-///
-/// # Errors
-/// If the text names nothing, or a file that is not such an image.
 pub(crate) async fn resolve(
     c: &Context,
     connection: &mut Connection,
@@ -239,7 +235,7 @@ pub(crate) async fn resolve(
     find_or_import(c, connection, text, &expected, volume).await
 }
 
-/// Like [`meant`], with a format or a checksum for the file.
+/// Like [`resolve`], with a format or a checksum for the file.
 pub(crate) async fn find_or_import(
     c: &Context,
     connection: &mut Connection,
@@ -302,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_name_and_kind_ignore_compression_and_queries() {
+    fn defaults_ignore_compression_and_query() {
         for (argument, name, kind) in [
             ("dir/Installer.ISO.bz2", "installer", ImageKind::Iso),
             (

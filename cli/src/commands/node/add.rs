@@ -34,10 +34,6 @@ pub enum Role {
     Witness,
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub(super) async fn run(c: &Context, args: AddArgs) -> Result<ExitCode, CliError> {
     let role = match args.role {
         Role::Voter => "voter",
@@ -65,7 +61,7 @@ pub(super) async fn run(c: &Context, args: AddArgs) -> Result<ExitCode, CliError
     Ok(ExitCode::SUCCESS)
 }
 
-/// What is pasted on the new node.
+/// Formats the command to run on the new node.
 fn join_line(reply: &NodeAddReply) -> Result<String, CliError> {
     Ok(format!("sudo clusterd join <<<{}", join_token(reply)?))
 }
@@ -93,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_is_one_command_with_the_token_whether_or_not_the_node_wrote_the_command() {
+    fn join_line_accepts_a_token_or_a_command() {
         let token = JoinToken {
             cluster: "c".into(),
             ca_sha256: "ab".repeat(32),
@@ -115,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_without_a_token_is_not_printed_as_a_command() {
+    fn reply_without_a_token_is_refused() {
         assert!(join_line(&reply("rm -rf".into())).is_err());
         assert!(join_line(&reply(String::new())).is_err());
     }

@@ -19,10 +19,7 @@ pub struct CheckArgs {
     all: bool,
 }
 
-/// Runs the command. The exit code is 1 when a check failed or a node could not be asked; warnings do not count.
-///
-/// # Errors
-/// If the request fails.
+/// Exits with 1 if a check failed or a node is unreachable. Warnings do not count.
 pub async fn run(c: &Context, args: CheckArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let names = if args.all {
@@ -39,7 +36,7 @@ pub async fn run(c: &Context, args: CheckArgs) -> Result<ExitCode, CliError> {
         let request = NodeCheckRequest { node: node.clone() };
         let reply = match connection.api.node_check(request).await {
             Ok(reply) => reply.into_inner(),
-            // One that is down does not hide the others.
+            // An unreachable node must not hide the results of the others.
             Err(status) if several => unreachable(node, CliError::from(status)),
             Err(status) => return Err(status.into()),
         };
@@ -76,7 +73,6 @@ fn unreachable(node: String, error: CliError) -> NodeCheckReply {
     }
 }
 
-/// One node's answer for people.
 fn text(reply: &NodeCheckReply) -> String {
     let count = |state: FindingState| {
         let checks = reply.checks.iter();
@@ -116,7 +112,7 @@ fn row(finding: &Finding) -> Vec<String> {
     vec![sign.into(), finding.name.clone(), detail]
 }
 
-/// A line for the monitor and for each of its children, and one more for each measure that is missing but the first.
+/// Returns a row for the monitor, one for each child process, and one for each further missing sandbox measure.
 fn monitor_rows(monitor: &MonitorCheck) -> Vec<Vec<String>> {
     let (mut applied, mut children) = (Vec::new(), std::collections::BTreeMap::<_, Vec<_>>::new());
     for measure in monitor.measures.iter().filter(|measure| measure.applied) {
@@ -157,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_check_reads_as_a_verdict_and_what_it_rests_on() {
+    fn report_shows_verdict_and_findings() {
         let finding = |name: &str, state: FindingState, advice: &str| Finding {
             name: name.into(),
             state: state.into(),

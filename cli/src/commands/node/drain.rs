@@ -16,9 +16,8 @@ use crate::commands::remote::moves::{self, MappingArgs};
 use crate::output::{self, Format};
 use crate::{Context, span};
 
-/// How often a running drain is looked at.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long what the last move measured is waited for.
+/// The longest wait for the measurements of the last migration.
 const SUMMARY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `drain`.
@@ -92,7 +91,7 @@ impl DrainOptions {
         }
     }
 
-    /// How long to follow the drain. Unless --timeout is given, that includes the deadline.
+    /// Returns the time limit for following the drain. Without --timeout, it includes the deadline.
     pub(super) fn timeout(&self, c: &Context) -> Duration {
         let deadline_s = self.deadline.filter(|_| !c.timeout_given).unwrap_or(0);
         c.timeout + Duration::from_secs(deadline_s.into())
@@ -130,10 +129,6 @@ fn node_name(first: &str, second: Option<String>) -> Result<String, CliError> {
     }
 }
 
-/// `clusterctl drain`.
-///
-/// # Errors
-/// If the request fails.
 pub async fn drain(c: &Context, mut args: DrainArgs) -> Result<ExitCode, CliError> {
     if args.nodes.len() > 1 && args.nodes[0] == "node" {
         args.nodes.remove(0);
@@ -258,11 +253,8 @@ pub(crate) fn print_plan(c: &Context, plan: &DrainPlan) -> Result<ExitCode, CliE
     })
 }
 
-/// Follows a drain to its end, with a bar on a terminal and a line for each machine elsewhere. When the node
-/// that was asked dies, another is.
-///
-/// # Errors
-/// When no node can be asked any more, Ctrl-C was typed, or the time is over (the drain goes on).
+/// Follows a drain until it ends, with a progress bar on a terminal and one line per VM elsewhere. Reconnects if the
+/// node fails. After Ctrl-C or the timeout, the drain continues.
 pub async fn watch_drain(
     connection: &mut Connection,
     node: &str,
@@ -311,7 +303,7 @@ pub async fn watch_drain(
                 }
             }
             if status.state() != DrainState::Draining {
-                // What the last move measured comes a moment after it.
+                // A migration's measurements arrive shortly after it ends.
                 let ended = *ended.get_or_insert_with(Instant::now);
                 let told = status.gone <= status.shut_down || status.longest_blackout_us > 0;
                 if told || ended.elapsed() > SUMMARY_TIMEOUT {
@@ -336,10 +328,6 @@ pub async fn watch_drain(
     })
 }
 
-/// `clusterctl uncordon`.
-///
-/// # Errors
-/// If the request fails.
 pub async fn uncordon(c: &Context, mut args: UncordonArgs) -> Result<ExitCode, CliError> {
     args.node = node_name(&args.node, args.name.take())?;
     let request = NodeUncordonRequest {

@@ -21,10 +21,6 @@ pub enum Command {
     },
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::List => {
@@ -86,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_shown_with_whom_it_lets_in_and_until_when() {
+    fn row_shows_node_role_and_expiry() {
         let token = JoinTokenView {
             id: "j1".into(),
             node: "n2".into(),

@@ -1,7 +1,7 @@
 //! `clusterctl node maintain`: rolling maintenance, one node at a time.
 //!
-//! It runs in the client, because the administrator's command does. Each step is a server-side operation, so an
-//! interruption leaves at most one node drained.
+//! The client drives the sequence, because it runs the administrator's command. Each step is a server-side operation,
+//! so an interruption leaves at most one node drained.
 
 use std::process::{ExitCode, Stdio};
 use std::time::Duration;
@@ -56,7 +56,7 @@ struct Maintained {
     node: String,
     /// The VMs that the drain moved.
     moved: u32,
-    /// Those of them that cannot return.
+    /// The moved VMs that cannot fail back.
     not_returned: Vec<String>,
 }
 

@@ -60,7 +60,6 @@ impl MappingArgs {
     }
 }
 
-/// `migrate --to-cluster`.
 pub(crate) async fn migrate(
     c: &Context,
     request: VmMigrateRemoteRequest,

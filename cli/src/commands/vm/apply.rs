@@ -43,7 +43,7 @@ struct Plan {
     dry_run: VmApplyReply,
 }
 
-/// What happened to a VM, or would happen with `--diff`.
+/// The result for one VM, or its preview with `--diff`.
 #[derive(Serialize)]
 struct Outcome {
     name: String,

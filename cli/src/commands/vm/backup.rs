@@ -39,9 +39,6 @@ pub struct BackupArgs {
 }
 
 /// Backs the VM up, and prints the manifest.
-///
-/// # Errors
-/// If the cluster refuses the backup, or it fails.
 pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
     let began = Instant::now();
     let mut connection = c.connect().await?;

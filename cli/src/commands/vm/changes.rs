@@ -10,21 +10,19 @@ use serde_json::Value;
 use super::devices::{describe_disk, describe_nic};
 use crate::output;
 
-/// Longer values are not shown: what cloud-init is told has pages.
+/// Longer values, such as cloud-init data, are shown only by their size.
 const SHOWN_MAX: usize = 60;
 
 const SLOT_OF: &str = "slot of ";
 
-/// One thing that is otherwise.
+/// One difference between two configurations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Change {
     /// A field, as `vm show -o yaml` calls it; or a disk or a network interface.
     pub what: String,
-    /// What it was.
     pub from: Option<String>,
-    /// What it is to be.
     pub to: Option<String>,
-    /// Whether it waits for the machine's next start.
+    /// Whether the change is pending until the VM's next start.
     pub at_next_start: bool,
 }
 
@@ -40,7 +38,7 @@ impl fmt::Display for Change {
     }
 }
 
-/// What a machine is to be from its next start on.
+/// Returns the specification including its pending changes.
 pub(crate) fn desired_spec(vm: &VmView) -> VmSpec {
     vm.next.clone().or(vm.spec.clone()).unwrap_or_default()
 }
@@ -95,7 +93,7 @@ fn fields(spec: &VmSpec) -> BTreeMap<String, String> {
     fields
 }
 
-/// What is otherwise in `after`, all of it for the next start.
+/// Lists the differences, all marked as pending.
 pub fn between(before: &VmSpec, after: &VmSpec) -> Vec<Change> {
     let (before, after) = (fields(before), fields(after));
     let all: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
@@ -114,7 +112,7 @@ pub fn between(before: &VmSpec, after: &VmSpec) -> Vec<Change> {
         .collect()
 }
 
-/// What a request has changed of a machine.
+/// Lists the changes that a request made to a VM.
 pub fn of(before: &VmView, after: &VmView) -> Vec<Change> {
     as_of(before, after, after)
 }
@@ -140,7 +138,7 @@ pub fn as_of(before: &VmView, after: &VmView, latest: &VmView) -> Vec<Change> {
     changes
 }
 
-/// As a table, and what there is left to do.
+/// Formats the changes as a table, followed by the steps that remain.
 pub(crate) fn describe(vm: &VmView, changes: &[Change], is_plan: bool) -> String {
     if changes.is_empty() {
         return format!("{} needs no changes", vm.name);
@@ -178,7 +176,7 @@ pub(crate) fn describe(vm: &VmView, changes: &[Change], is_plan: bool) -> String
 }
 
 impl Change {
-    /// Whether the machine loses a disk by it.
+    /// Whether the change removes a disk.
     pub fn detaches(&self) -> bool {
         self.what.starts_with("disk ") && self.to.is_none()
     }
@@ -207,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_storage_move_during_the_wait_is_not_among_the_changes() {
+    fn concurrent_storage_move_is_not_listed() {
         let before = vm(&[("a", "boot.raw")]);
         let after = vm(&[("a", "boot.raw"), ("a", "data.raw")]);
         let latest = vm(&[("b", "boot.m7.raw"), ("a", "data.raw")]);

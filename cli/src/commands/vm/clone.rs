@@ -29,9 +29,6 @@ pub struct CloneArgs {
 }
 
 /// Clones the VM, and waits until the copy is running.
-///
-/// # Errors
-/// If the cluster refuses the clone, or it fails.
 pub async fn run(c: &Context, args: CloneArgs) -> Result<ExitCode, CliError> {
     super::require_name(&args.name, "give one for the clone")?;
     let mut connection = c.connect().await?;
@@ -107,7 +104,7 @@ async fn clone_in_steps(
     .await
 }
 
-/// Has a machine's disks be those that were brought in.
+/// Points the specification's disks at the uploaded files.
 pub(crate) fn attach_disks(spec: &mut proto::admin::VmSpec, disks: &[ImageView]) {
     // These are copies of the test guest's own disks.
     if let Some(proto::admin::vm_spec::Boot::SelfCheck(guest)) = &mut spec.boot {
@@ -122,10 +119,7 @@ pub(crate) fn attach_disks(spec: &mut proto::admin::VmSpec, disks: &[ImageView])
     }
 }
 
-/// Makes a machine of disks that were brought in, which go if it cannot be.
-///
-/// # Errors
-/// If the request fails.
+/// Creates a VM from uploaded disks, and deletes them if the cluster refuses the VM.
 pub(crate) async fn create_with_disks(
     c: &Context,
     connection: &mut Connection,

@@ -62,10 +62,7 @@ fn read_user_data(path: &Path) -> Result<String, CliError> {
 }
 
 impl CloudInitArgs {
-    /// What the guest is told; `None`: nothing, and it gets no such disk.
-    ///
-    /// # Errors
-    /// When a file cannot be read, or an address is none.
+    /// Builds the cloud-init data. Without such options it returns `None`, and the VM gets no cloud-init disk.
     pub(crate) fn build(&self, nics: &[NicSpec]) -> Result<Option<CloudInit>, CliError> {
         if self.user_data.is_none() && self.ssh_key.is_empty() && self.address.is_empty() {
             return Ok(None);
@@ -112,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_come_as_themselves_or_from_a_file_and_a_private_one_is_refused() {
+    fn only_public_keys_and_key_files_are_accepted() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name).display().to_string();
         std::fs::write(path("id.pub"), format!("# mine\n from=\"10.*\" {KEY}\n")).unwrap();
@@ -152,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_for_the_card_that_it_was_given_for() {
+    fn static_address_matches_the_first_nic() {
         let args = |address: &str| CloudInitArgs {
             address: vec![address.into()],
             gateway: vec![[10, 0, 0, 1].into()],

@@ -14,42 +14,40 @@ use tonic::Streaming;
 use crate::Context;
 use crate::client::{CliError, Connection};
 
-/// Typed characters that wait for the console at most.
+/// The number of input chunks that may be queued.
 const CONSOLE_QUEUE: usize = 256;
 /// Ctrl-] leaves the console, as in telnet and virsh.
 const CONSOLE_ESCAPE: u8 = 0x1d;
-/// Why a machine has an owner whose guest went on (`VmView.cause`).
+/// The `VmView.cause` of an ownership change that did not restart the guest.
 const LIVE_MIGRATION: &str = "live migration";
-/// How often it is looked where a machine has gone.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The longest that a machine may be on its way, or its node may take to be replaced.
+/// The longest wait for a VM to finish migrating or failing over.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a guest has to read what was typed, once nothing more comes.
+/// The time that the guest gets to read the remaining input after end of file.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What comes from the keyboard.
 enum InputEvent {
     Bytes(Vec<u8>),
-    /// The person has read enough.
+    /// The user pressed the escape key.
     Detach,
-    /// It was no keyboard, and has ended.
+    /// Standard input ended.
     Eof,
 }
 
-/// Who types: a person, or a script.
+/// Input from a user or a script.
 struct Input {
     keys: mpsc::Receiver<InputEvent>,
     ahead: Typeahead,
-    /// Nothing more comes, and so long is waited for the guest to read what came.
+    /// Set at end of file: the deadline for the guest to read the rest.
     drain_deadline: Option<Instant>,
 }
 
 impl Input {
-    /// Takes the next of what is typed; answers whether that was the last.
+    /// Buffers the next input. Returns whether the session should end.
     async fn next(&mut self) -> bool {
         match self.drain_deadline {
-            // A script waits for its guest; of a person's keys the one that leaves must be heard.
+            // Apply back pressure to a script. A terminal is always read, so that the escape key works.
             None if self.ahead.is_full() && !std::io::stdin().is_terminal() => {
                 return std::future::pending().await;
             }
@@ -83,22 +81,16 @@ impl Input {
 struct Session {
     to: mpsc::Sender<VmConsoleInput>,
     from: Streaming<VmConsoleOutput>,
-    /// How much of what this monitor printed was shown: a new call begins with what it still has.
+    /// The offset up to which this monitor's output was shown. A new call replays the monitor's buffer.
     shown: u64,
 }
 
-/// Why a console has ended.
 enum SessionEnd {
-    /// The person has read enough.
     Detached,
-    /// The machine's monitor, or the node between, is gone.
+    /// The connection to the node or to the VM's monitor ended.
     Disconnected,
 }
 
-/// `vm console`.
-///
-/// # Errors
-/// If the request fails.
 pub(super) async fn run(c: &Context, name: String) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let mut session = Session::open(&mut connection, &name).await?;
@@ -187,7 +179,7 @@ impl Session {
         })
     }
 
-    /// Carries what is typed and what is printed until either side ends.
+    /// Relays input and output until either side ends.
     async fn relay(&mut self, input: &mut Input) -> Result<SessionEnd, CliError> {
         let mut next = None;
         loop {
@@ -228,17 +220,14 @@ async fn fetch_vm(connection: &mut Connection, name: &str) -> Result<VmView, Cli
         .ok_or_else(|| CliError::Local(format!("VM {name} no longer exists")))
 }
 
-/// What has become of a machine whose console ended.
+/// The result of looking for a VM after its console closed.
 enum Reconnection {
-    /// Its console where it runs now, and how it stands.
     Connected(Box<(Session, VmView)>),
-    /// It is to be off.
     Stopped,
-    /// Nobody waits for it.
     Detached,
 }
 
-/// Looks for the machine, unless the person has read enough.
+/// Reconnects to the VM, unless the user detaches first.
 async fn follow(c: &Context, name: &str, input: &mut Input) -> Result<Reconnection, CliError> {
     let found = find(c, name);
     tokio::pin!(found);
@@ -256,14 +245,14 @@ async fn find(c: &Context, name: &str) -> Result<Reconnection, CliError> {
     let deadline = Instant::now() + RECONNECT_TIMEOUT;
     loop {
         let found = async {
-            // Another node may have to be asked than before.
+            // The previous node may be down.
             let mut connection = c.connect().await?;
             let vm = fetch_vm(&mut connection, name).await?;
             if vm.desired == "stopped" {
                 return Ok(Reconnection::Stopped);
             }
             let session = Session::open(&mut connection, name).await?;
-            // As it stands by then.
+            // The VM may have moved while the console was opening.
             let vm = fetch_vm(&mut connection, name).await?;
             Ok(Reconnection::Connected(Box::new((session, vm))))
         };

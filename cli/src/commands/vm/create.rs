@@ -139,12 +139,12 @@ pub struct CreateArgs {
     scheduling: SchedulingArgs,
 }
 
-/// Has a machine's description be another machine's: what tells it from others is new.
+/// Prepares a specification for a copy of the VM, by replacing or clearing everything that identifies the original.
 pub(crate) fn reset_identity(spec: &mut VmSpec) {
     for nic in &mut spec.nics {
         (nic.mac, nic.mac_generated) = (random_mac(), true);
     }
-    // Its address is the other one's.
+    // Static addresses belong to the original.
     if let Some(Boot::Disk(disk)) = &mut spec.boot
         && let Some(cloud_init) = &mut disk.cloud_init
     {
@@ -157,7 +157,7 @@ pub(crate) fn reset_identity(spec: &mut VmSpec) {
     spec.uuid = None;
 }
 
-/// What the machine is to be, before the cluster is asked for its images.
+/// Builds the specification, without resolving its images yet.
 fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
     let profile = Profile::of(args.pc.os.unwrap_or_default());
     let (bus, model) = profile.devices;
@@ -294,7 +294,7 @@ async fn choose_firmware(
     Ok(())
 }
 
-/// Gives a PC what its options say, and the images that they name.
+/// Applies the hardware options of a QEMU guest, and resolves or imports its images.
 async fn apply_qemu_options(
     c: &Context,
     connection: &mut Connection,
@@ -351,15 +351,11 @@ pub(super) fn hot_guest(word: &str) -> Result<HotGuest, ValueError> {
     known.ok_or(ValueError::Expected("slow, leave, stop or post-copy"))
 }
 
-/// What `--on-reboot` and `--on-crash` take.
+/// Parses `--on-reboot` and `--on-crash`.
 pub(super) fn on_end(word: &str) -> Result<OnEnd, ValueError> {
     OnEnd::of_word(word).ok_or(ValueError::Expected("restart or stop"))
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let on_device = has_device(&mut connection, args).await?;
@@ -427,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn windows_gets_what_its_installer_asks_for_unless_people_say_otherwise() {
+    fn windows_defaults_can_be_overridden() {
         let mut spec =
             of("x w --os windows-11 --disk v:64GiB --disk v:1GiB,bus=virtio --nic lan").unwrap();
         assert_eq!((spec.vcpus, spec.memory_mib), (2, 4_096));

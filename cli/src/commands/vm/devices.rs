@@ -15,7 +15,6 @@ use crate::output;
 use crate::span;
 use crate::value_error::ValueError;
 
-/// Where these options stand in the help.
 const HEADING: &str = "Virtual hardware (QEMU guests)";
 
 /// Virtual hardware options for VMs that boot with firmware.
@@ -97,15 +96,11 @@ pub(crate) fn keep_revision(spec: &mut VmSpec) {
 }
 
 impl QemuArgs {
-    /// Whether any of them is given.
     pub fn are_given(&self) -> bool {
         *self != QemuArgs::default()
     }
 
-    /// Has a machine be as they say; files that they name are brought to `volume`.
-    ///
-    /// # Errors
-    /// When an image is not there, or not of its kind.
+    /// Applies the options. Local files that they name are imported to `volume`.
     pub async fn apply(
         &self,
         c: &Context,
@@ -154,10 +149,7 @@ impl QemuArgs {
     }
 }
 
-/// What a machine has as a PC.
-///
-/// # Errors
-/// When it is none.
+/// Returns the QEMU configuration, or fails if the VM does not boot through firmware.
 pub(crate) fn qemu_config(spec: &mut VmSpec) -> Result<&mut DiskBoot, CliError> {
     match &mut spec.boot {
         Some(Boot::Disk(pc)) => Ok(pc),
@@ -168,10 +160,7 @@ pub(crate) fn qemu_config(spec: &mut VmSpec) -> Result<&mut DiskBoot, CliError> 
     }
 }
 
-/// `--cpu-model`: common, host, or one of QEMU's.
-///
-/// # Errors
-/// When it names a model for a machine that has no QEMU.
+/// Applies `--cpu-model`: common, host or, for a QEMU guest, one of QEMU's models.
 pub fn set_cpu_model(spec: &mut VmSpec, word: &str) -> Result<(), CliError> {
     let ours = CpuModel::of_word(word);
     spec.set_cpu_model(ours.unwrap_or_default());
@@ -196,7 +185,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// On that bus, unless it says another.
+    /// Uses the `default` bus unless the option selected one.
     pub(crate) fn to_spec(&self, default: Bus) -> DiskSpec {
         DiskSpec {
             bus: self.bus.unwrap_or(default).into(),
@@ -281,7 +270,7 @@ pub(super) fn disk(text: &str) -> Result<Disk, ValueError> {
     let volume = volume
         .ok_or(ValueError::Expected("VOLUME:SIZE, for example vol-a:40GiB"))?
         .to_owned();
-    // A new one gets the name of its file from the cluster.
+    // The cluster chooses the file name of a new disk.
     let mut spec = DiskSpec {
         volume,
         serial,
@@ -289,7 +278,7 @@ pub(super) fn disk(text: &str) -> Result<Disk, ValueError> {
         ..DiskSpec::default()
     };
     match (parts.next(), parts.next()) {
-        // A device has a size of its own; the cluster says where the volume is none.
+        // A device has its own size. The cluster refuses this form for other volumes.
         (None, _) => {}
         (Some("existing"), None) => {
             return Err(ValueError::Expected(
@@ -318,7 +307,7 @@ pub struct Nic {
 }
 
 impl Nic {
-    /// Of that model, unless it says another.
+    /// Uses the `default` model unless the option selected one.
     pub(crate) fn to_spec(&self, default: NicModel) -> NicSpec {
         NicSpec {
             model: self.model.unwrap_or(default).into(),
@@ -435,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_interface_names_its_network_and_whatever_else_in_any_order() {
+    fn nic_options_parse_in_any_order() {
         let read = nic("lan,vlan=20,52:54:00:00:00:01")
             .unwrap()
             .to_spec(NicModel::E1000e);

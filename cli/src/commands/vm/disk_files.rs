@@ -10,7 +10,7 @@ const NVRAM_BYTES: u64 = 4 << 20;
 /// The files of one former VM.
 #[derive(Debug, Default)]
 pub struct FormerVm {
-    /// Its disks, in order.
+    /// The disks, in the VM's order.
     pub disks: Vec<VolumeFile>,
     /// The file that looks like its UEFI variables and TPM state.
     pub nvram: Option<VolumeFile>,

@@ -23,9 +23,9 @@ use crate::Context;
 use crate::client::{Api, CliError, Connection};
 use crate::output::{self, Format};
 
-/// The longest message of what a program says.
+/// The most client data in one gRPC message.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// How often it is looked whether the disks are still served.
+/// The interval between checks that the export still exists.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `vm export`.
@@ -46,28 +46,23 @@ pub struct ExportArgs {
     on: String,
 }
 
-/// The socket's file; it goes with this.
+/// Removes the socket file when dropped.
 struct Socket(PathBuf);
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // An error means that it was never there.
+        // The file may not have been created.
         let _ = std::fs::remove_file(&self.0);
     }
 }
 
-/// How serving disks has ended.
 enum ExportEnd {
-    /// Because we have had enough, or could not go on: it is ours to end.
+    /// This process finished or failed, and must end the export.
     ByClient(Result<ExitCode, CliError>),
-    /// Somebody else has stopped it, or nobody can serve them: whose the machine is by now is not ours to say.
+    /// The export was stopped elsewhere or lost its node. The VM may be in use again, so this process must not stop it.
     ByCluster(CliError),
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// What the node refused, and when the disks are not served any more.
 pub async fn run(c: &Context, args: ExportArgs) -> Result<ExitCode, CliError> {
     let folder = tempfile::tempdir()?;
     let socket = args.socket.clone();
@@ -113,7 +108,7 @@ pub async fn run(c: &Context, args: ExportArgs) -> Result<ExitCode, CliError> {
     ended
 }
 
-/// Lets programs have the disks, until somebody has had enough.
+/// Serves the disks until the command exits or a signal arrives.
 async fn serve(
     c: &Context,
     connection: &mut Connection,
@@ -145,7 +140,7 @@ fn print_addresses(c: &Context, vm: &VmView, addresses: &[String]) -> Result<(),
     output::text(lines.collect::<Vec<_>>().join("\n"))
 }
 
-/// Returns when the program has ended, or somebody has had enough.
+/// Runs the command, if any, until it exits or a signal arrives.
 async fn run_or_wait(program: Option<&str>, addresses: &[String]) -> Result<ExitCode, CliError> {
     let Some(program) = program else {
         eprintln!("press Ctrl-C to end the export");
@@ -169,7 +164,7 @@ async fn run_or_wait(program: Option<&str>, addresses: &[String]) -> Result<Exit
     }
 }
 
-/// Carries what programs say, until the socket fails.
+/// Forwards each NBD connection until the listener fails.
 async fn forward_all(api: Api, name: &str, mut programs: UnixListenerStream) -> CliError {
     let mut served = JoinSet::new();
     loop {
@@ -186,13 +181,12 @@ async fn forward_all(api: Api, name: &str, mut programs: UnixListenerStream) -> 
     }
 }
 
-/// What a program has of a machine.
 pub(super) enum TunnelTarget {
     Disks,
     Screen,
 }
 
-/// Carries between one program and the machine of that name, until either has had enough.
+/// Forwards one connection to the VM's disks or screen until either side closes it.
 pub(super) async fn forward(
     mut api: Api,
     (name, what): (String, TunnelTarget),
@@ -204,7 +198,7 @@ pub(super) async fn forward(
         data: Vec::new(),
     };
     let requests = ReaderStream::with_capacity(requests, MESSAGE_BYTES);
-    // One that breaks off has gone.
+    // Treat a read error as the end of the client's stream.
     let requests = requests.take_while(|asked| std::future::ready(asked.is_ok()));
     let requests = requests.map(|asked| VmDisksInput {
         name: String::new(),
@@ -224,12 +218,12 @@ pub(super) async fn forward(
         Ok(())
     };
     let carried = carried.await;
-    // An error means that the program has gone first.
+    // This fails if the client has already disconnected.
     let _ = replies.shutdown().await;
     carried
 }
 
-/// Returns when somebody else has stopped it, or its node is lost.
+/// Returns when another client has stopped the export, or its node is lost.
 async fn await_external_end(
     connection: &mut Connection,
     name: &str,
@@ -238,7 +232,7 @@ async fn await_external_end(
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         match find(connection, name).await {
-            // By now somebody may have started it.
+            // The VM may have been started since the last poll.
             Ok(vm)
                 if vm.desired == "stopped"
                     || vm.export != export
@@ -249,7 +243,7 @@ async fn await_external_end(
                 ));
             }
             Err(error) if !error.is_connection_error() => return error,
-            // Another node knows as much.
+            // Any other node can answer instead.
             Err(_) => drop(connection.open_again().await),
             Ok(_) => {}
         }

@@ -45,7 +45,7 @@ use crate::upload::{self, DiskSource, LocalImage};
 
 /// The longest definition. One with its licence in a dozen languages has a tenth of it.
 const DEFINITION_BYTES_MAX: u64 = 4 << 20;
-/// How much of a file is read to recognize its format.
+/// The bytes that are read to recognize a file's format.
 const HEAD_BYTES: u64 = 64 << 10;
 
 /// Reads a definition, within its size limit.
@@ -209,10 +209,6 @@ fn complete(vm: &mut SourceVm, args: &ImportArgs, file: &Path) {
     }
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the definition or a disk cannot be read, or the cluster refuses the VM.
 pub async fn run(c: &Context, args: ImportArgs) -> Result<ExitCode, CliError> {
     let refused = |why: ImportError| {
         CliError::Local(format!(
@@ -237,7 +233,7 @@ pub async fn run(c: &Context, args: ImportArgs) -> Result<ExitCode, CliError> {
     };
     let volume = validate(c, &mut connection, &mut import.vm, &args).await;
     if args.dry_run {
-        // These refusals say nothing about the VM.
+        // These refusals do not depend on the VM.
         let is_no_verdict = |error: &CliError| matches!(error, CliError::Refused { code, .. } if code == "E-DENIED" || code == "E-NOQUORUM");
         return match volume {
             Err(error) if is_no_verdict(&error) => print_dry_run(c, import, Some(&error)),

@@ -1,4 +1,6 @@
-//! `clusterctl vm migrate` and `vm move-storage`.
+//! `clusterctl vm migrate` and `vm move-storage`: request a migration, print its preflight checks, and follow it.
+//!
+//! The cluster runs the migration, so it continues if this process exits.
 
 use std::process::ExitCode;
 
@@ -86,10 +88,6 @@ pub struct MigrateArgs {
     dry_run: bool,
 }
 
-/// `clusterctl migrate`.
-///
-/// # Errors
-/// If the request fails.
 pub async fn migrate(c: &Context, args: MigrateArgs) -> Result<ExitCode, CliError> {
     let request = VmMigrateRequest {
         change: c.change(),

@@ -9,7 +9,7 @@ use crate::client::{CliError, Connection};
 use crate::compat::shutdown;
 use crate::{Context, operations};
 
-/// Has a machine do that, and waits for it. With `force` a guest that has not shut down in time is switched off.
+/// Requests a power action and waits for it. `force` powers off a guest that does not shut down in time.
 pub(super) async fn run(
     c: &Context,
     name: &str,
@@ -104,7 +104,7 @@ pub(crate) async fn shut_down(
     let name = &before.name;
     eprintln!("asked the guest of {name} to shut down");
     let is_gone = |vm: &VmView| match wish {
-        // One that crashes meanwhile is started again.
+        // Require the stopped state, because a VM that crashes meanwhile is restarted.
         Wish::Shutdown => vm.state() == VmState::Stopped,
         _ => vm.node.is_empty() || vm.started > before.started,
     };
@@ -118,7 +118,7 @@ pub(crate) async fn shut_down(
     )))
 }
 
-/// Waits until a machine's monitor has done what was last wanted of it.
+/// Waits until the VM's monitor has carried out the latest request.
 pub(super) async fn await_power_action(
     c: &Context,
     connection: &mut Connection,

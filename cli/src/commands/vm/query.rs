@@ -21,10 +21,7 @@ pub(super) async fn list(connection: &mut Connection, name: &str) -> Result<Vec<
     .await
 }
 
-/// The machine of that name.
-///
-/// # Errors
-/// When there is none.
+/// Looks up a VM by name.
 pub async fn find(connection: &mut Connection, name: &str) -> Result<VmView, CliError> {
     // In a list request, an empty name selects every VM.
     if name.is_empty() {
@@ -42,7 +39,7 @@ pub async fn find(connection: &mut Connection, name: &str) -> Result<VmView, Cli
         })
 }
 
-/// Waits until the machine is in that state and prints it.
+/// Waits for `state` unless `--no-wait` is given, and prints the VM.
 pub(super) async fn await_and_print(
     c: &Context,
     connection: &mut Connection,
@@ -71,10 +68,7 @@ pub(super) async fn await_and_print(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits until a machine is in a state; a machine that is held will not get there.
-///
-/// # Errors
-/// When it is held, or the time is over.
+/// Waits until the VM reaches `state`. Fails early if it should run but is held or paused.
 pub async fn wait_for(
     connection: &mut Connection,
     name: &str,
@@ -109,7 +103,7 @@ pub async fn wait_for(
     })
 }
 
-/// Looks at a machine until that is so or the time is over; answers how it was last.
+/// Polls the VM until `condition` holds or the timeout expires, and returns its last view.
 pub(super) async fn watch(
     connection: &mut Connection,
     name: &str,
@@ -119,7 +113,7 @@ pub(super) async fn watch(
     let deadline = Instant::now() + timeout;
     loop {
         let vm = match find(connection, name).await {
-            // The node that was asked is gone: another one knows as much.
+            // Any other node can answer instead.
             Err(error) if error.is_connection_error() && Instant::now() < deadline => {
                 connection.open_again().await?;
                 continue;

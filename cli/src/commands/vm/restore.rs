@@ -37,9 +37,6 @@ pub struct RestoreArgs {
 }
 
 /// Restores the backup, and waits until the VM is running.
-///
-/// # Errors
-/// If the backup is damaged, or the cluster refuses the VM.
 pub async fn run(c: &Context, args: RestoreArgs) -> Result<ExitCode, CliError> {
     if let Some(name) = &args.name {
         super::require_name(name, "give one with --name")?;

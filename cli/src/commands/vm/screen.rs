@@ -15,17 +15,16 @@ use crate::Context;
 use crate::client::{Api, CliError};
 use crate::output;
 
-/// Where viewers look for the displays :0 to :99.
+/// The ports of the VNC displays :0 to :99.
 const PORTS: std::ops::Range<u16> = 5900..6000;
-/// Pixels of a screen at most: 8K.
+/// The largest screen: 8K.
 const PIXELS_MAX: usize = 7_680 * 4_320;
-/// For a whole picture to come.
 const CAPTURE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Lets viewers on this host have the screen, until somebody has had enough.
+/// Serves the screen to local VNC viewers until a signal arrives.
 pub(super) async fn vnc(c: &Context, name: &str, port: Option<u16>) -> Result<ExitCode, CliError> {
     let api = c.connect().await?.api;
-    // What is in the way is said here, and not by a viewer that only sees its connection end.
+    // Report problems here, because a viewer would only see its connection close.
     picture(api.clone(), name).await?;
     let ports = port.map_or(PORTS.collect(), |port| vec![port]).into_iter();
     let places: Vec<SocketAddr> = ports
@@ -48,7 +47,7 @@ pub(super) async fn vnc(c: &Context, name: &str, port: Option<u16>) -> Result<Ex
             accepted = listener.accept() => accepted?,
             signal = &mut ended => return signal.map(|_| ExitCode::SUCCESS),
         };
-        // The screen is a keyboard too, and the token is this user's alone.
+        // VNC also gives keyboard access under this user's token, so reject other users.
         let sockets = ["tcp", "tcp6"]
             .map(|table| std::fs::read_to_string(format!("/proc/net/{table}")).unwrap_or_default());
         if user_of(&sockets.concat(), from, here) != Some(nix::unistd::geteuid().as_raw()) {
@@ -65,7 +64,7 @@ pub(super) async fn vnc(c: &Context, name: &str, port: Option<u16>) -> Result<Ex
     }
 }
 
-/// Whose socket is connected `from` there `to` here, by the kernel's table (Documentation/networking/proc_net_tcp.rst).
+/// Finds the owner of a connected socket in the kernel's table (Documentation/networking/proc_net_tcp.rst).
 fn user_of(sockets: &str, from: SocketAddr, to: SocketAddr) -> Option<u32> {
     const ESTABLISHED: &str = "01";
     let is = |written: &str, address| match address {
@@ -122,13 +121,13 @@ async fn picture(api: Api, name: &str) -> Result<Framebuffer, CliError> {
         .as_ref()
         .is_err_and(|error| error.kind() != io::ErrorKind::InvalidData)
     {
-        // The connection has ended, and the node says why.
+        // The connection ended, so prefer the node's error.
         carried.await.map_err(io::Error::other)??;
     }
     seen.map_err(|error| CliError::Local(format!("cannot read the screen of {name}: {error}")))
 }
 
-/// A screen: red, green and blue of each pixel, row by row.
+/// RGB pixels, row by row.
 struct Framebuffer {
     width: usize,
     height: usize,
@@ -164,7 +163,7 @@ impl Framebuffer {
         }
     }
 
-    /// Asks a VNC server for all of its screen, as it is (RFC 6143, sections 7.1 to 7.7.1).
+    /// Reads the whole screen from a VNC server, uncompressed (RFC 6143, sections 7.1 to 7.7.1).
     async fn capture(server: &mut DuplexStream) -> io::Result<Framebuffer> {
         /// SetPixelFormat: 32 bits, little-endian, red first. SetEncodings: Raw, DesktopSize.
         const FORMAT: [u8; 20] = [
@@ -175,13 +174,13 @@ impl Framebuffer {
         server.write_all(b"RFB 003.008\n").await?;
         let offered = server.read_u8().await?;
         bytes(server, offered.into()).await?;
-        // No password; and other viewers stay.
+        // Select no authentication and a shared session.
         server.write_all(&[1, 1]).await?;
         if server.read_u32().await? != 0 {
             return invalid_data("the VNC server requires a password");
         }
         let mut picture = Framebuffer::blank(pair(server).await?)?;
-        // Its own format, and its name, which is shorter than 64 KiB.
+        // Skip the server's pixel format and its name, which is shorter than 64 KiB.
         bytes(server, 18).await?;
         let name = server.read_u16().await?;
         bytes(server, name.into()).await?;
@@ -199,7 +198,7 @@ impl Framebuffer {
         }
     }
 
-    /// Takes in one FramebufferUpdate; answers whether it has brought every pixel.
+    /// Applies one FramebufferUpdate, and returns whether it covered every pixel.
     async fn update(&mut self, server: &mut DuplexStream) -> io::Result<bool> {
         const RAW: i32 = 0;
         const DESKTOP_SIZE: i32 = -223;
@@ -223,7 +222,7 @@ impl Framebuffer {
         Ok(brought >= self.width * self.height)
     }
 
-    /// What lies beyond the screen is left out.
+    /// Draws a row, clipped to the screen.
     fn draw(&mut self, (left, row): (usize, usize), drawn: &[u8]) {
         let row = self
             .pixels
@@ -253,11 +252,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_viewer_is_of_the_user_whose_socket_has_called_and_still_does() {
+    fn only_established_sockets_identify_a_user() {
         let sockets = "0: 0100007F:170C 0100007F:9C40 01 0:0 00:0 0 1000 0 1\n1: 0100007F:9C40 0100007F:170C 01 0:0 00:0 0 1001 0 2\n2: 0100007F:9C41 0100007F:170C 05 0:0 00:0 0 0 0 0";
         let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         assert_eq!(user_of(sockets, at(40_000), at(5_900)), Some(1_001));
-        // One that has hung up is nobody's in that table, which reads as root's.
+        // The table lists a closed socket with uid 0, which must not count as root.
         assert_eq!(user_of(sockets, at(40_001), at(5_900)), None);
     }
 }

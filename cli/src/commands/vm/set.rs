@@ -124,8 +124,8 @@ fn device_value<T>(
     Ok((device.to_owned(), parse(value)?))
 }
 
-/// Where among the `wanted` that one is which people mean: by its name, or by its number among those that are `shown`.
-/// A `name` is one within a volume or a network, which goes before it.
+/// Finds a device's index in `wanted`, given its name or its number in `shown`. `name` returns a device's volume or
+/// network, and its name there.
 fn device_index<T>(
     text: &str,
     (shown, wanted): (&[T], &[T]),
@@ -156,7 +156,7 @@ fn stored_mac(text: &str, nics: &[proto::admin::NicSpec]) -> String {
 }
 
 impl SetArgs {
-    /// What of them takes a look at the machine first. `now` is what it is, `spec` what it is to be.
+    /// Applies to `spec` the options that depend on the VM's configuration. Device numbers refer to `now`.
     async fn edit(
         &self,
         c: &Context,
@@ -261,7 +261,6 @@ fn removed_static_nics(before: &VmSpec, after: &VmSpec) -> Vec<String> {
         .collect()
 }
 
-/// `vm rename`.
 pub(super) async fn rename(
     c: &Context,
     name: String,
@@ -284,10 +283,6 @@ pub(super) async fn rename(
     )
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let before = find(&mut connection, &name).await?;
@@ -300,7 +295,7 @@ pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<Exi
     )
     .await?;
     devices::require_device_options(&mut connection, &spec).await?;
-    // Where nothing rests on what was read, the same command is the same request again.
+    // Omit an unchanged specification, so that a retry of the command sends an identical request.
     let spec = (spec != changes::desired_spec(&before)).then_some(spec);
     if args.dry_run || spec.is_some() {
         require_network_api(&mut connection).await?;

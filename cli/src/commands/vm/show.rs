@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machines_tags_are_shown_and_none_are_not() {
+    fn tags_are_shown_only_if_present() {
         let vm = |tags: &[&str]| VmView {
             name: "web-1".into(),
             spec: Some(VmSpec {

@@ -5,9 +5,6 @@ use user_text::quantity;
 use crate::value_error::ValueError;
 
 /// Parses a size in bytes.
-///
-/// # Errors
-/// If the text is not a size.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
     quantity::bytes(text).map_err(|error| error.to_string())
 }
@@ -18,9 +15,6 @@ pub(super) fn parse_disk_bytes(text: &str) -> Result<u64, ValueError> {
 }
 
 /// Parses a size, rounded up to whole MiB. A plain number is MiB.
-///
-/// # Errors
-/// If the text is not a size.
 pub fn parse_mib(text: &str) -> Result<u64, String> {
     quantity::mib(text).map_err(|error| error.to_string())
 }

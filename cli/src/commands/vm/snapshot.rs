@@ -65,10 +65,6 @@ pub enum Command {
     },
 }
 
-/// Runs the command.
-///
-/// # Errors
-/// If the request fails.
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     match command {
@@ -163,7 +159,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A suffix that says whether the guest's file systems were frozen.
+/// Returns a suffix that states whether the guest's file systems were frozen.
 pub(super) fn consistency(quiesced: Option<bool>) -> &'static str {
     match quiesced {
         Some(true) => " (quiesced)",
@@ -196,15 +192,11 @@ fn row(snapshot: &SnapshotView) -> Vec<String> {
     ]
 }
 
-/// One command line may change several: each has an id of its own, and the same again if it is repeated.
+/// Derives a repeatable request ID for each snapshot, because one command may change several.
 fn change(c: &Context, action: SnapshotAction, name: &str) -> Option<Change> {
     c.change_of(&format!("{}-{name}", action as i32))
 }
 
-/// Changes a machine's snapshots.
-///
-/// # Errors
-/// If the request fails.
 pub(crate) async fn send_action(
     c: &Context,
     connection: &mut Connection,
@@ -225,9 +217,6 @@ pub(crate) async fn send_action(
 }
 
 /// Takes a snapshot, and waits until it is taken.
-///
-/// # Errors
-/// What the node refused, or when it takes too long.
 pub async fn take(
     c: &Context,
     connection: &mut Connection,

@@ -9,7 +9,6 @@ use super::{await_and_print, wait_for};
 use crate::Context;
 use crate::client::{CliError, Connection};
 
-/// How long powering off a VM may take.
 const POWER_OFF_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A shorter `--timeout` limits only the client's wait: a script that polls with it must not cut a guest's power.

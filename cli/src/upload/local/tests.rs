@@ -1,4 +1,4 @@
-//! Opens images that `qemu-img` and the usual compressors wrote.
+//! Opens images that `qemu-img` and common compressors wrote.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -348,7 +348,7 @@ fn encrypted_images_and_deltas_are_refused() {
     scene.convert("a.avhdx", "vhdx");
     scene.patch("a.avhdx", |bytes| {
         let metadata = find(bytes, b"metadata");
-        // The file parameters are the first item, and bit 1 of their flags says that there is a parent.
+        // The file parameters are the first item, and bit 1 of their flags indicates a parent.
         bytes[metadata + (64 << 10) + 4] |= 2;
     });
     scene.refuses("a.avhdx", "merge the checkpoints");
@@ -396,7 +396,7 @@ fn a_vhdx_log_is_replayed_without_changing_the_file() {
 }
 
 #[test]
-fn an_image_is_refused_while_qemu_writes_it_and_read_after_a_crash() {
+fn an_image_is_refused_while_qemu_writes_it() {
     let Some(scene) = Scene::new("an_image_is_refused_while") else {
         return;
     };

@@ -7,7 +7,7 @@ use super::guest::{Counters, Sample, Visit};
 use super::report::{ClockStep, Finding};
 use crate::output;
 
-/// How far a clock may step in a migration, in addition to standing still during the downtime.
+/// The largest clock step in a migration, in addition to the time lost during the downtime.
 const STEP_S_MAX: f64 = 1.0;
 /// The relative difference up to which two clock rates count as equal.
 const RATE_TOLERANCE: f64 = 0.02;

@@ -131,7 +131,7 @@ pub(super) struct GuestResult {
     pub hardware_revision: u32,
 }
 
-/// How the guest's clock behaved in a migration.
+/// The step of the guest's clock during a migration.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct ClockStep {
     /// `kvmclock` or `tsc`.

@@ -18,7 +18,7 @@ use crate::{operations, output};
 
 /// A link is reported as slow below this rate, which is less than half of 1 Gbit/s.
 const RATE_BYTES_S_MIN: u64 = 50 << 20;
-/// A shorter transfer says too little about a link to warn about it.
+/// A shorter transfer measures the link too inaccurately for a warning.
 const SIGNIFICANT_BYTES: u64 = 128 << 20;
 
 const LOG_FIX: &str =
@@ -189,7 +189,7 @@ fn is_request_error(error: &CliError) -> bool {
         || matches!(error, CliError::Refused { code, .. } if code == "E-SPEC" || code == "E-LARGE")
 }
 
-/// What the test VMs cannot show.
+/// Lists the properties that this run cannot test.
 fn limitations(plan: &Plan<'_>, hosts: &VecDeque<Host<'_>>) -> Vec<Finding> {
     let mut findings = Vec::new();
     if hosts.len() < 2 {

@@ -18,7 +18,6 @@ pub struct Document {
     pub(super) spec: VmSpec,
 }
 
-/// Why a file does not define VMs.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FileError {
     #[error(transparent)]

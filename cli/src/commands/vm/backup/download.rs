@@ -14,7 +14,7 @@ use crate::operations;
 /// A download fails after this long without data.
 const STALL_MAX: Duration = Duration::from_secs(120);
 
-/// How often the cluster hears of the progress.
+/// The interval between progress reports to the cluster.
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 
 /// Extents that wait for a slow local disk.

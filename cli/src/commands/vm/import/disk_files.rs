@@ -13,10 +13,10 @@ use crate::upload::{self, ImageFormat};
 
 /// Endings that people add when they copy a device or a network volume to a file.
 const COPY_ENDINGS: [&str; 4] = ["", ".qcow2", ".raw", ".img"];
-/// How many directories of a disk's original path are tried below `--disks`.
+/// The number of directories of a disk's original path that are tried below `--disks`.
 const DIRECTORIES_MAX: usize = 4;
 
-/// Where the user says that the disks are.
+/// The options that locate or skip disks.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Choices<'a> {
     /// The directory to search; `None`: the paths in the definition.

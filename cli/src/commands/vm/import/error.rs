@@ -2,7 +2,7 @@
 
 use std::io;
 
-/// Why an import is refused. Each message names the cause and, where there is one, the next step.
+/// A refused import. Each message names the cause and, where there is one, the next step.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ImportError {
     /// The file does not have the syntax or structure of its format.

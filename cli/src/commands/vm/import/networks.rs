@@ -9,7 +9,7 @@ use super::source_vm::{Nic, SourceVm, plain};
 
 /// The longest name of a Linux network interface.
 const BRIDGE_BYTES_MAX: usize = 15;
-/// How `--bridge` names the network of a NIC that has none.
+/// The name in `--bridge` that matches a NIC without a network.
 const NO_NETWORK: &str = "none";
 
 impl Nic {

@@ -24,7 +24,7 @@ const STANDARD: [&str; 5] = [IDE, "6", "20", "23", "24"];
 /// Descriptions of the package and the product.
 const IGNORED: &str = "@* Strings NetworkSection VirtualSystem/@id VirtualSystem/OperatingSystemSection VirtualSystem/BootOrderSection \
     VirtualSystem/EulaSection VirtualSystem/VirtualHardwareSection/System VirtualSystem/VirtualHardwareSection/@transport";
-/// The same for an item, and its address.
+/// The descriptions and the address of an item.
 const IGNORED_OF_ITEMS: &str = "@configuration @bound InstanceID ElementName Caption Description Address AddressOnParent Parent slotInfo.*";
 /// VMware's settings for the old host and VMware Tools.
 const IGNORED_OF_VMWARE: &str = "tools.* powerOpInfo.* nvram pciBridge* hpet0.* svga.* virtualHW.* vmotion.* migrate.* monitor.* flags.* virtual*Supported";
@@ -65,7 +65,7 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
         .find_map(|name| system.peek(&format!("OperatingSystemSection/{name}")));
     vm.set_os(os.unwrap_or_default())?;
     let is_ovirt = ovirt::is_dialect(&envelope, system);
-    // VirtualBox includes its own settings, which say more than its items.
+    // VirtualBox includes its own settings, which are more detailed than its items.
     let machine = system
         .find("Machine")
         .filter(|it| it.find("Hardware").is_some());

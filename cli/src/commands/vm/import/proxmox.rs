@@ -12,9 +12,9 @@ use super::settings::{self, Setting};
 use super::source_vm::{Content, Disk, Nic, SourceVm, plain, vlan};
 use crate::upload::ImageFormat;
 
-/// Where the default storage `local` keeps disks.
+/// The disk directory of the default storage `local`.
 const LOCAL: &str = "/var/lib/vz/images";
-/// Where the default storage `local-lvm` has its devices.
+/// The device directory of the default storage `local-lvm`.
 const LOCAL_LVM: &str = "/dev/pve";
 
 /// The buses, in the order in which Proxmox VE looks for a disk to boot from.
@@ -304,7 +304,7 @@ fn interface(vm: &mut SourceVm, device: &Setting) -> Result<bool, ImportError> {
         vm.drop_trunk(device);
         return Ok(false);
     }
-    // The usual form is MODEL=MAC.
+    // The common form is MODEL=MAC.
     let models = [
         "virtio", "e1000*", "vmxnet3", "rtl8139", "ne2k_*", "pcnet", "i825*",
     ];

@@ -1,7 +1,7 @@
 //! A VM definition of any format as a tree that records which settings an importer has read.
 //!
-//! Whatever an importer neither reads nor explicitly ignores is reported as dropped, so a setting that it does not know
-//! cannot disappear silently. Paths separate names with `/`, and names are compared without regard to case.
+//! Every setting that an importer neither reads nor explicitly ignores is reported as dropped, so an unknown one cannot
+//! disappear silently. Paths separate names with `/`, and names are case-insensitive.
 
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
@@ -33,11 +33,11 @@ const SECRETS: [&str; 8] = [
 enum ReadState {
     #[default]
     Unread,
-    /// The importer has read its value. Its children have their own fates.
+    /// The importer has read the value. The children have their own states.
     Read,
-    /// The importer has accounted for it and all its children.
+    /// The importer has accounted for the setting and all its children.
     Taken,
-    /// It and its children do not affect the guest.
+    /// The setting and its children do not affect the guest.
     Ignored,
 }
 
@@ -97,7 +97,7 @@ impl Setting {
         Some(self.find(path)?.value.as_str()).filter(|value| !value.is_empty())
     }
 
-    /// Reads its own value.
+    /// Marks the setting as read, and returns its value.
     pub fn read(&self) -> &str {
         if self.state.get() == ReadState::Unread {
             self.state.set(ReadState::Read);
@@ -151,12 +151,12 @@ impl Setting {
         !matches.is_empty()
     }
 
-    /// Marks it and all its children as accounted for.
+    /// Marks the setting and all its children as accounted for.
     pub fn take(&self) {
         self.state.set(ReadState::Taken);
     }
 
-    /// Marks it and its unread children as having no effect on the guest.
+    /// Marks the setting and its unread children as having no effect on the guest.
     pub fn ignore_all(&self) {
         self.state.set(if self.is_partly_read() {
             ReadState::Taken
@@ -165,14 +165,14 @@ impl Setting {
         });
     }
 
-    /// The same for the settings at the space-separated `paths`.
+    /// Ignores the settings at the space-separated `paths`.
     pub fn ignore(&self, paths: &str) {
         for path in paths.split_whitespace() {
             self.all(path).into_iter().for_each(Setting::ignore_all);
         }
     }
 
-    /// The same for the unread settings at any depth that satisfy a condition.
+    /// Ignores the unread settings at any depth that satisfy a condition.
     pub fn ignore_where(&self, condition: &impl Fn(&Setting) -> bool) {
         for child in &self.children {
             match child.state.get() == ReadState::Unread && condition(child) {
@@ -182,7 +182,7 @@ impl Setting {
         }
     }
 
-    /// Names it in the report, in place of its path.
+    /// Sets the name that the report shows instead of the path.
     pub fn label(&self, label: impl Into<String>) {
         self.label.get_or_init(|| label.into());
     }
@@ -321,7 +321,7 @@ mod tests {
     use super::super::xml;
 
     #[test]
-    fn whatever_is_not_read_is_reported_without_secrets() {
+    fn unread_settings_are_reported_without_secrets() {
         let root =
             xml::parse("<a x='1'><b y='2' z='3'>text</b><c passwd='p'><d/></c><e f='4'/></a>")
                 .unwrap();

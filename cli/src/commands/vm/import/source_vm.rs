@@ -31,17 +31,17 @@ pub(crate) struct SourceVm {
     pub secure_boot: bool,
     pub tpm: bool,
     pub os: Os,
-    /// Its clock shows local time, and not UTC.
+    /// Whether the real-time clock uses local time instead of UTC.
     pub rtc_local: bool,
     /// The source has no clock setting, so the clock is what the guest OS expects.
     #[serde(skip)]
     pub rtc_follows_os: bool,
-    /// It boots from the first.
+    /// The boot disk comes first.
     pub disks: Vec<Disk>,
     pub cd_drive: bool,
     pub nics: Vec<Nic>,
     pub tags: Vec<String>,
-    /// Its SMBIOS UUID.
+    /// The SMBIOS UUID.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uuid: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -49,13 +49,13 @@ pub(crate) struct SourceVm {
     /// Not shown, because it may contain a password hash.
     #[serde(skip)]
     pub cloud_init: Option<CloudInit>,
-    /// What differs from the original.
+    /// Report lines for the settings that differ from the original.
     pub changed: Vec<String>,
-    /// What is left out.
+    /// Report lines for the settings that are not imported.
     pub dropped: Vec<String>,
     /// The settings that only concern the old host, or describe a device that every VM has.
     pub ignored: BTreeSet<String>,
-    /// What could not be verified.
+    /// Report lines for the properties that could not be verified.
     pub unchecked: Vec<String>,
 }
 
@@ -93,7 +93,7 @@ impl From<Os> for proto::admin::Os {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct Disk {
-    /// Its name in the source, such as `scsi0` or `vda`.
+    /// The disk's name in the source, such as `scsi0` or `vda`.
     pub id: String,
     pub content: Content,
     #[serde(serialize_with = "as_shown")]
@@ -102,21 +102,21 @@ pub(crate) struct Disk {
     pub read_only: bool,
     /// The size that the definition states, and after an inspection the size that the disk will have.
     pub size_bytes: Option<u64>,
-    /// Where the source keeps it: a path, or a storage name and a volume.
+    /// The location in the source: a path, or a storage name and a volume.
     #[serde(skip)]
     pub location: String,
     /// The format that the definition states.
     #[serde(skip)]
     pub format: Option<ImageFormat>,
-    /// It is a device or a network volume, so a copy of it may have any format.
+    /// Whether the source is a device or a network volume, whose copy may have any format.
     #[serde(skip)]
     pub is_device: bool,
-    /// Why it cannot be imported from its original file.
+    /// The reason why the original file cannot be imported.
     #[serde(skip)]
     pub obstacle: Option<&'static str>,
 }
 
-/// What a disk is filled from.
+/// The source of a disk's data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Content {
@@ -135,7 +135,7 @@ impl Default for Content {
     }
 }
 
-/// What a package says about a disk's file.
+/// A disk's file, as a package describes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Packed {
     pub name: String,
@@ -222,7 +222,7 @@ impl SourceVm {
         }
     }
 
-    /// Adds a disk that was on such a controller. A guest without virtio may lack the driver, so it gets SATA.
+    /// Adds a disk, given its original controller. A guest without virtio may lack the driver, so it gets SATA.
     pub(super) fn add_disk(&mut self, mut disk: Disk, controller: &str) -> Result<(), ImportError> {
         if self.disks.len() == DEVICES_MAX {
             return Err(ImportError::TooMany {
@@ -269,7 +269,7 @@ impl SourceVm {
         Ok(())
     }
 
-    /// Adds a NIC that was such a card. A guest without virtio may lack the driver, so it gets an e1000e.
+    /// Adds a NIC, given its original model. A guest without virtio may lack the driver, so it gets an e1000e.
     pub(super) fn add_nic(&mut self, mut nic: Nic, card: &str) -> Result<(), ImportError> {
         if self.nics.len() == DEVICES_MAX {
             return Err(ImportError::TooMany {

@@ -5,14 +5,14 @@ use roxmltree::{Document, Error, Node};
 use super::error::ImportError;
 use super::settings::{DEPTH_MAX, Setting};
 
-/// How often each of these may stand in a document. The parser's stack grows with the tags, and its time with the square of the
-/// others; the largest machines have a tenth as many.
+/// The most occurrences of each marker in a document. The parser's stack grows with the tags, and its time with the
+/// square of the others. The largest VMs have a tenth as many.
 const MARKS_MAX: [(&str, &str, usize); 3] = [
     ("<", "tags", 20_000),
     ("=", "attributes", 20_000),
     ("xmlns", "namespaces", 1_000),
 ];
-/// Enough for all those tags, one within the other.
+/// Enough for the maximum number of tags, all nested.
 const STACK_BYTES: usize = 256 << 20;
 
 /// Returns the root element. A document with a DTD is refused: its entities may grow without end, or name files.
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_made_to_exhaust_its_reader_is_refused() {
+    fn resource_exhaustion_is_refused() {
         for (text, word) in [
             (
                 r#"<!DOCTYPE a [<!ENTITY b "c"><!ENTITY d "&b;&b;">]><a>&d;</a>"#,

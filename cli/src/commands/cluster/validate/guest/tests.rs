@@ -18,7 +18,7 @@ impl Drop for Qemu {
 }
 
 #[test]
-fn the_guest_reports_damaged_memory_a_damaged_disk_reversed_clocks_and_a_stopped_timer() {
+fn the_guest_reports_damage() {
     let (disk, memory) = (disk_file().unwrap(), NamedTempFile::new().unwrap());
     let (serial, far) = UnixStream::pair().unwrap();
     let limit = Duration::from_secs(120);

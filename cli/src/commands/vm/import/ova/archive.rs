@@ -4,17 +4,18 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Take};
 
-/// What is read of an archive to list it: enough for a thousand files. A long name is read whole, however long it says that it is.
+/// The header bytes that may be read, enough for a thousand files. The tar parser reads a long name completely,
+/// whatever length it claims.
 const HEADERS_BYTES_MAX: u64 = 2 << 20;
 
-/// One file.
+/// The location of a file in the archive.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Member {
     pub offset: u64,
     pub size_bytes: u64,
 }
 
-/// A file of which only so much is read, wherever.
+/// Limits the total bytes read, across seeks.
 struct LimitedReader(Take<File>);
 
 impl Read for LimitedReader {
@@ -32,7 +33,7 @@ impl Seek for LimitedReader {
     }
 }
 
-/// Its regular files by their names; links and whatever else it has are as if they were not there.
+/// Lists the regular files by name. Links and other entries are ignored.
 pub(super) fn members(file: File) -> io::Result<BTreeMap<String, Member>> {
     let archive_bytes = file.metadata()?.len();
     let mut archive = tar::Archive::new(LimitedReader(file.take(HEADERS_BYTES_MAX)));

@@ -12,9 +12,9 @@ use tempfile::{NamedTempFile, TempPath};
 use super::archive::{self, Member};
 use crate::upload::decompress;
 
-/// How much a compressed archive may expand. Its disks are usually compressed already, and otherwise sparse.
+/// The largest expansion ratio of a compressed archive. Its disks are usually compressed already, and otherwise sparse.
 const EXPANSION_MAX: u64 = 100;
-/// What a compressed archive may expand to in any case.
+/// The expanded size that is allowed regardless of the ratio.
 const EXPANDED_BYTES_MIN: u64 = 256 << 20;
 
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl Files {
             .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     }
 
-    /// Opens a file. The standard says that names are percent-encoded, but not every exporter encodes them.
+    /// Opens a file. The standard requires percent-encoded names, but not every exporter encodes them.
     pub fn open(&self, name: &str) -> io::Result<Take<File>> {
         match self.open_exactly(name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {

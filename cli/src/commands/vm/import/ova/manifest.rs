@@ -8,7 +8,6 @@ use ring::digest::{self, Algorithm};
 
 use super::super::error::ImportError;
 
-/// What is read at a time.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Checksums in hexadecimal, by the names of their files.
@@ -41,7 +40,6 @@ impl Manifest {
         entries.collect::<Result<_, _>>().map(Manifest)
     }
 
-    /// Whether it has a checksum of that file.
     pub fn has(&self, name: &str) -> bool {
         self.0.contains_key(&key(name))
     }

@@ -1,4 +1,4 @@
-//! Packages that are whole, damaged, or made to get at other files.
+//! Tests intact, damaged and malicious packages.
 
 use std::process::Command;
 
@@ -19,7 +19,7 @@ fn archive(files: &[(&str, &[u8])]) -> Vec<u8> {
     archive.into_inner().unwrap()
 }
 
-/// What the first disk of the package at `path` unpacks to.
+/// Extracts the first disk of the package at `path`.
 fn disk_at(path: &Path) -> Result<Vec<u8>, String> {
     let unpack = || {
         let (mut vm, mut package) = Package::open(path, None)?;
@@ -42,7 +42,7 @@ fn disk_in(archive: &[u8]) -> Result<Vec<u8>, String> {
     disk_at(file.path())
 }
 
-/// What comes of a package; the same as an archive and as a folder.
+/// Extracts a package both as an archive and as a directory, and checks that the results agree.
 fn check(ovf: &str, manifest: &str, disk: &[u8]) -> Result<Vec<u8>, String> {
     let files = [
         ("box.ovf", ovf.as_bytes()),
@@ -65,7 +65,7 @@ fn refused(outcome: Result<Vec<u8>, String>, words: &str) {
 }
 
 #[test]
-fn description_and_disks_are_compared_with_the_manifest() {
+fn files_are_checked_against_the_manifest() {
     let manifest = format!(
         "SHA1 (box.ovf) = {}\r\nSHA256(box.vmdk)= {}\n",
         hex::encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, OVF.as_bytes())),
@@ -84,7 +84,7 @@ fn description_and_disks_are_compared_with_the_manifest() {
 }
 
 #[test]
-fn a_package_leads_to_no_other_file() {
+fn package_cannot_reference_outside_files() {
     for href in [
         "../box.vmdk",
         "/etc/passwd",
@@ -115,9 +115,9 @@ fn a_package_leads_to_no_other_file() {
 }
 
 #[test]
-fn a_package_that_is_cut_short_anywhere_is_refused() {
+fn truncated_package_is_refused() {
     let whole = archive(&[("box.ovf", OVF.as_bytes()), ("box.vmdk", &DISK.repeat(512))]);
-    // Two blocks of zeros end it.
+    // The archive ends with two blocks of zeros.
     for length in (128..whole.len() - 1024).step_by(128) {
         refused(disk_in(&whole[..length]), "truncated");
     }
@@ -126,7 +126,7 @@ fn a_package_that_is_cut_short_anywhere_is_refused() {
 }
 
 #[test]
-fn what_is_no_package_or_has_no_end_is_refused() {
+fn invalid_or_oversized_package_is_refused() {
     refused(disk_in(OVF.as_bytes()), "not a tar archive");
     refused(disk_in(&archive(&[("a", DISK)])), "not an OVA");
     refused(disk_in(&archive(&[("a", DISK), ("a", DISK)])), "twice");
@@ -140,7 +140,7 @@ fn what_is_no_package_or_has_no_end_is_refused() {
 }
 
 #[test]
-fn a_packed_disk_is_unpacked_to_no_more_than_it_holds() {
+fn decompression_is_limited_by_disk_size() {
     let ovf = OVF.replace("<File ", "<File ovf:compression='gzip' ");
     assert_eq!(check(&ovf, "", &gzip(DISK)).unwrap(), DISK);
     refused(check(&ovf, "", &gzip(DISK)[..30]), "gzip");
@@ -160,7 +160,7 @@ fn gzip(content: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn files_may_be_in_directories_encoded_or_compressed_together() {
+fn nested_encoded_and_gzipped_files_open() {
     for (href, descriptor, disk) in [
         ("box.vmdk", "export/box.ovf", "export/box.vmdk"),
         ("disks/box.vmdk", "box.ovf", "disks/box.vmdk"),

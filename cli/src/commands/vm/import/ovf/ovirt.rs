@@ -10,7 +10,7 @@ const IGNORED: &str = "CreationDate ExportDate TemplateId TemplateName OriginalT
     Generation ClusterName ClusterCompatibilityVersion CreatedByUserId QuotaId quota_id DefaultDisplayType default_display_type \
     NumOfIoThreads IsBootMenuEnabled IsSpice* MultiQueuesEnabled VirtioScsiMultiQueues* AllowConsoleReconnect ConsoleDisconnect* \
     TunnelMigration StopTime BootTime Downtime UseLatestVersion app_list VncKeyboardLayout";
-/// The same for an item.
+/// The engine's bookkeeping in an item.
 pub(super) const IGNORED_OF_ITEMS: &str = "Type Device Alias Template ApplicationList StorageId StoragePoolId CreationDate LastModified \
     last_modified_date Name speed OtherResourceType";
 const IGNORED_OF_DISKS: &str = "@size @actual_size @vm_snapshot_id @volume-type @disk-type @disk-alias @disk-description @description \

@@ -70,7 +70,7 @@ fn windows_powershell_may_write_lists_as_objects() {
 }
 
 #[test]
-fn checkpoints_and_binary_configurations_name_the_next_step() {
+fn checkpoint_and_vmcx_errors_give_advice() {
     Source::new("hyperv", APP.replace("os.vhdx", "os_1F.avhdx")).refuses("", "Remove-VMSnapshot");
     Source::new("hyperv", format!("[{APP}, {APP}]")).refuses("", "several VMs");
     let mut source = Source::new("hyperv", "").disk("export/Virtual Machines/1F.vmcx", 1);

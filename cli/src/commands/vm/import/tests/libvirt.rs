@@ -121,7 +121,7 @@ fn interfaces_keep_their_state_and_map_by_any_name() {
 }
 
 #[test]
-fn pool_and_ceph_disks_are_found_by_their_names_and_never_dropped_unasked() {
+fn pool_and_ceph_disks_are_found_by_name() {
     let source = domain("", "<disk type='network'><driver type='raw'/><source protocol='rbd' name='vms/os'><host name='mon'/></source><target dev='vda'/></disk>
         <disk type='volume'><source pool='default' volume='data.raw'/><target dev='vdb'/></disk>");
     assert_eq!(source.import("").unwrap().missing.len(), 2);
@@ -145,7 +145,7 @@ fn a_raw_disk_that_begins_like_a_qcow2_image_stays_raw() {
 }
 
 #[test]
-fn what_cannot_run_here_is_refused() {
+fn unsupported_domains_are_refused() {
     domain("<os><type arch='aarch64'>hvm</type></os>", DISK).refuses("", "architecture aarch64");
     domain("<os><type>exe</type></os>", DISK).refuses("", "container");
     let encrypted = domain(

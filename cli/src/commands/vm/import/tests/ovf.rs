@@ -12,7 +12,7 @@ fn vmware_with(old: &str, new: &str) -> Source {
 }
 
 #[test]
-fn a_vm_from_vmware_gets_devices_that_its_guest_has_drivers_for() {
+fn vmware_guest_gets_compatible_devices() {
     let source = Source::new("ova", VMWARE);
     source.reports(
         "",
@@ -98,7 +98,7 @@ fn an_ovirt_ova_keeps_uefi_virtio_and_its_address() {
 }
 
 #[test]
-fn an_empty_disk_may_have_an_empty_reference_or_a_size_from_a_property() {
+fn empty_disk_variants_are_accepted() {
     vmware_with("ovf:capacity=\"10\"", "ovf:fileRef='' ovf:capacity='3'")
         .reports("", &["spool: 3 GiB (empty)"]);
     let text = VMWARE
@@ -139,7 +139,7 @@ fn generated_network_names_are_valid_and_distinct() {
 }
 
 #[test]
-fn what_cannot_become_one_whole_vm_is_refused() {
+fn incomplete_descriptors_are_refused() {
     for (right, wrong, words) in [
         ("VirtualSystem", "Other", "no VM"),
         ("</Envelope>", "<VirtualSystem/></Envelope>", "several VMs"),

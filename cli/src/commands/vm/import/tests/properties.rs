@@ -16,7 +16,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, rng_seed: RngSeed::Fixed(41), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_damaged_definition_is_refused_or_gives_a_printable_report(
+    fn damaged_input_fails_or_reports_safely(
         (system, sample) in select(&SAMPLES[..]),
         edits in prop::collection::vec((any::<Index>(), 0..12_usize, select(&["", "é", "\u{1b}", "9999999999999999999", "-1", ",", "=", ":", "\n", "*", "/"][..])), 1..4),
     ) {

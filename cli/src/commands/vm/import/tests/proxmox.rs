@@ -132,7 +132,7 @@ fn cloud_init_settings_are_converted() {
 }
 
 #[test]
-fn what_is_no_vm_is_refused() {
+fn invalid_configurations_are_refused() {
     for (text, words) in [
         ("name: a\nnonsense", "line 2"),
         ("", "no settings"),
