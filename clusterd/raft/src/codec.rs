@@ -21,7 +21,7 @@ const ENTRY_VERSION: u8 = 1;
 const KIND_BLANK: u8 = 0;
 const KIND_COMMAND: u8 = 1;
 const KIND_MEMBERSHIP: u8 = 2;
-/// A membership in zstd. Only a cluster at level 3 grows large enough to write one.
+/// A zstd-compressed membership. Only a cluster at level 3 or above grows large enough to write one.
 const KIND_COMPRESSED_MEMBERSHIP: u8 = 3;
 /// A larger membership is compressed, because the store takes at most 64 KiB.
 const PLAIN_MEMBERSHIP_BYTES_MAX: usize = 63 * 1_024;
@@ -30,7 +30,7 @@ const MEMBERSHIP_BYTES_MAX: usize = 1 << 20;
 /// Bytes of an entry besides its payload.
 pub(super) const ENTRY_OVERHEAD: usize = 1 + 1 + 8 * 3 + 4 + 8;
 
-/// Bytes that are not what they should be.
+/// Invalid or corrupt data.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot decode {what}: {why}")]
 pub struct DecodeError {
@@ -100,7 +100,7 @@ impl<'a> Reader<'a> {
         std::mem::take(&mut self.rest)
     }
 
-    /// Ends the reading: nothing may be left over.
+    /// Fails if any bytes remain.
     pub(super) fn end(self) -> Result<(), DecodeError> {
         if self.rest.is_empty() {
             Ok(())
@@ -155,7 +155,7 @@ pub(super) fn take_log_id(reader: &mut Reader<'_>) -> Result<Option<LogId>, Deco
 /// Appends `entry` to `out`.
 ///
 /// # Errors
-/// When a membership cannot be written as JSON or the payload's length does not fit 32 bits.
+/// If a membership cannot be written as JSON or the payload's length does not fit 32 bits.
 pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry) -> Result<(), DecodeError> {
     let start = out.len();
     let (membership_json, compressed);
@@ -232,14 +232,14 @@ pub(super) fn take_entry(reader: &mut Reader<'_>) -> Result<Entry, DecodeError> 
     Ok(Entry { log_id, payload })
 }
 
-/// A checksummed small value (vote, committed, purged) as the store keeps it.
+/// Appends a checksum to a metadata value, such as the vote.
 pub(super) fn seal(value: &[u8]) -> Vec<u8> {
     let mut sealed = value.to_vec();
     sealed.extend_from_slice(&xxh3_64(value).to_le_bytes());
     sealed
 }
 
-/// What [`seal`] sealed, or nothing if it was damaged.
+/// Verifies and removes the checksum of [`seal`].
 pub(super) fn unseal<'a>(what: &'static str, sealed: &'a [u8]) -> Result<&'a [u8], DecodeError> {
     let Some((value, checksum)) = sealed.split_last_chunk::<8>() else {
         return Err(DecodeError::new(what, "too short"));
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_reads_back_as_it_was_written() {
+    fn entries_round_trip() {
         let mut out = Vec::new();
         put_entry(&mut out, &entry(41, b"first")).unwrap();
         put_entry(&mut out, &entry(42, b"")).unwrap();
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_anywhere_in_an_entry_is_noticed() {
+    fn entry_corruption_is_detected() {
         let mut out = Vec::new();
         put_entry(&mut out, &entry(41, b"payload")).unwrap();
         for bit in 0..out.len() * 8 {
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_membership_of_a_thousand_nodes_with_random_names_fits_into_the_store() {
+    fn thousand_node_membership_fits() {
         let random = |node: u64| {
             (0..5)
                 .map(|part| format!("{:016x}", xxh3_64(&(node * 5 + part).to_le_bytes())))

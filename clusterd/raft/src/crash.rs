@@ -25,13 +25,13 @@ use futures::FutureExt;
 use disk::Plan;
 use history::{End, World};
 
-/// Steps of a history, and of what follows a crash.
+/// The steps of a history, and of its continuation after a crash.
 const STEPS: usize = 30;
 const STEPS_AFTER: usize = 6;
 /// Restarts from each crash point.
 const RESTARTS: u64 = 2;
 
-/// Something broken on purpose.
+/// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mutant {
     /// The journal is not synced.
@@ -42,15 +42,15 @@ enum Mutant {
     NoDirectorySync,
     /// The table's flush does not reach the disk.
     NoTableSync,
-    /// The table's content and the generation that speaks for it go in one flush.
+    /// The table's contents and their generation share one flush.
     OneFlush,
     /// Answers come before the sync.
     AnswersEarly,
-    /// A journal's record is taken whatever its checksum says.
+    /// Journal checksums are ignored.
     ChecksumIgnored,
-    /// A sync that fails is taken for one that did not.
+    /// A failed sync counts as successful.
     SyncErrorsIgnored,
-    /// After a sync that failed, the page cache is believed.
+    /// The page cache is trusted after a failed sync.
     CacheTrusted,
 }
 
@@ -68,7 +68,6 @@ impl Mutant {
     ];
 }
 
-/// What was done.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     /// Operations at which a store was stopped or its disk failed.
@@ -78,18 +77,18 @@ struct Counts {
     seeds: u64,
 }
 
-/// The answer of a future that waits for nobody.
+/// Returns the output of a future that is already ready.
 fn now<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().expect("nothing to wait for")
 }
 
-/// Runs every crash point of one seed's history; gives the first violation.
+/// Runs every crash point of one seed's history; returns the first violation.
 fn run_seed(seed: u64, mutant: Option<Mutant>, counts: &mut Counts) -> Result<(), String> {
     counts.seeds += 1;
     let mut whole = World::new(seed, mutant);
     whole.live(STEPS)?;
     let operations = whole.disk().operations;
-    // How a store is made is the same in all histories: a few look at that.
+    // Store creation is the same in all histories, so only some seeds test it.
     let first = match seed % 8 {
         0 => 0,
         _ => {
@@ -121,7 +120,7 @@ fn run_seed(seed: u64, mutant: Option<Mutant>, counts: &mut Counts) -> Result<()
     Ok(())
 }
 
-/// Starts the store of a stopped world again, with more crashes on the way, and lets it go on.
+/// Restarts a stopped store and continues, with further crashes.
 fn again(world: &World, seed: u64, counts: &mut Counts) -> Result<(), String> {
     let mut world = match seed >> 60 {
         0 => world.after_power_loss(seed),
@@ -151,7 +150,7 @@ fn again(world: &World, seed: u64, counts: &mut Counts) -> Result<(), String> {
     Ok(())
 }
 
-/// Runs seeds until `points` crash points are reached; gives the first seed with a violation.
+/// Runs seeds until `points` crash points are reached; returns the first seed with a violation.
 fn search(
     first: u64,
     points: u64,

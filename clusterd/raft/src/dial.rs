@@ -6,20 +6,20 @@ use std::io;
 use cluster_model::NodeId;
 use tonic::transport::Channel;
 
-/// Connects to other nodes. Who is at the other end, and what it may say, is the connection's matter.
+/// Connects to other nodes. The connection is responsible for authenticating and authorizing the peer.
 pub trait Dial: Debug + Send + Sync {
-    /// Where the cluster has that node, once this one has applied it.
+    /// Returns the node's address from the locally applied state.
     fn address_of(&self, node: NodeId) -> Option<String>;
 
-    /// The channel to `address` (`host:port`) that everything short shares.
+    /// Returns the shared channel to `address` (`host:port`), for short requests.
     ///
     /// # Errors
-    /// When `address` is not `host:port`.
+    /// If `address` is not `host:port`.
     fn channel(&self, address: &str) -> io::Result<Channel>;
 
     /// A channel to `address` with a connection of its own, for traffic that others must not delay.
     ///
     /// # Errors
-    /// When `address` is not `host:port`.
+    /// If `address` is not `host:port`.
     fn dedicated(&self, address: &str) -> io::Result<Channel>;
 }

@@ -28,20 +28,19 @@ const MARKER: &str = "raft-store";
 const JOURNAL: &str = "journal";
 /// sled's directory.
 const TABLE: &str = "log";
-/// The table's name for the journal's generation: records of older ones are in the table already.
+/// The table key of the journal's generation. The table already contains all older generations.
 pub(super) const KEY_GENERATION: &str = "journal";
-/// Changes moved to sled in one go while nothing waits: about a millisecond.
+/// The changes moved to sled in one idle step, which takes about a millisecond.
 const SETTLE_MAX: usize = 64;
-/// What the marker says.
 const MARKER_TEXT: &[u8] = b"baton raft store 1\n";
 
-/// Everything that a store holds when it is opened: entries in order, and the small values.
+/// A store's entries, in order, and its metadata.
 pub(super) struct Contents {
     pub entries: Vec<(u64, Vec<u8>)>,
     pub meta: Vec<(Key, Vec<u8>)>,
 }
 
-/// A store of log entries and a few small values; owned by the log thread, so it may block.
+/// A store of log entries and metadata. The log thread owns it, so it may block.
 pub(super) trait LogDisk: Send + 'static {
     /// Reads everything.
     fn load(&mut self) -> io::Result<Contents>;
@@ -49,60 +48,41 @@ pub(super) trait LogDisk: Send + 'static {
     fn write(&mut self, changes: Vec<Change>) -> io::Result<()>;
     /// Returns when everything written survives a loss of power.
     fn sync(&mut self) -> io::Result<()>;
-    /// Does a little of the work that was put off, if there is any; whether more is left.
+    /// Does some deferred work, and returns whether more remains.
     fn settle(&mut self) -> io::Result<bool>;
     /// Reads the entries of a range.
     fn read(&mut self, range: Range<u64>) -> io::Result<Vec<(u64, Vec<u8>)>>;
 }
 
-/// Why a node may not take part with the log it has.
+/// A problem with the log that keeps this node from participating.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The node's log is gone although the node had one.
+    /// The node had a log, which is now gone.
     #[error(
         "the Raft log in {dir} is missing, so this node must not vote; remove the node from the cluster and join it again"
     )]
-    Lost {
-        /// Where it was.
-        dir: PathBuf,
-    },
-    /// There is no log, and none was to be made.
+    Lost { dir: PathBuf },
+    /// There is no log, and the caller did not ask to create one.
     #[error(
         "there is no Raft log in {dir}; restore the directory, or remove the node from the cluster and join it again"
     )]
-    Missing {
-        /// Where it should be.
-        dir: PathBuf,
-    },
-    /// The directory cannot be used.
+    Missing { dir: PathBuf },
     #[error("cannot open the Raft log in {dir}: {source}")]
     Open {
-        /// Where.
         dir: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// What was read is not what was written.
     #[error(
         "the Raft log in {dir} is damaged ({what}), so this node must not vote; remove the node from the cluster and join it again"
     )]
-    Damaged {
-        /// Where.
-        dir: PathBuf,
-        /// What was found.
-        what: String,
-    },
-    /// The log belongs to another node.
+    Damaged { dir: PathBuf, what: String },
     #[error(
         "the Raft log in {dir} belongs to {found}, but this is {expected}; check the data directory"
     )]
     OtherNode {
-        /// Where.
         dir: PathBuf,
-        /// Whose log it is.
         found: cluster_model::NodeId,
-        /// Who opened it.
         expected: cluster_model::NodeId,
     },
 }
@@ -116,15 +96,15 @@ pub(super) struct JournaledDisk<F: Files, T> {
     unsynced: Vec<Change>,
     /// In the journal, not yet in the table; the journal's size bounds it. Entries and removals, in order.
     pending: VecDeque<Change>,
-    /// The small values among them, the newest of each: when they come to the table makes no difference, since
-    /// whoever opens it repeats the journal first.
-    small: BTreeMap<Key, Vec<u8>>,
+    /// The newest pending value of each metadata key. Their order relative to entries does not matter, because opening
+    /// the store replays the journal first.
+    metadata: BTreeMap<Key, Vec<u8>>,
 }
 
 /// The store of a real node.
 pub(super) type SledDisk = JournaledDisk<OsFiles, SledTable>;
 
-/// How large things are; the tests of crashes make them small.
+/// Journal sizes, which the crash tests reduce.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
     /// A new journal, bytes.
@@ -143,7 +123,7 @@ impl Default for Sizes {
 }
 
 impl SledDisk {
-    /// Opens the store in `dir`; makes it only if `create` says so and there never was one.
+    /// Opens the store in `dir`. Creates it only if `create` is set and none ever existed there.
     pub(super) fn open(dir: &Path, create: bool) -> Result<SledDisk, StoreError> {
         JournaledDisk::open_with(OsFiles, dir, create, Sizes::default(), SledTable::open)
     }
@@ -188,7 +168,7 @@ impl<F: Files, T: Table> JournaledDisk<F, T> {
         }
         files.make_dirs(dir).map_err(failed)?;
         if marked {
-            // Who wrote the marker may have been killed before it was durable.
+            // The previous process may have died before the marker was durable.
             files.sync_dir(dir).map_err(failed)?;
         }
         if exists(&data_path)? {
@@ -208,30 +188,30 @@ impl<F: Files, T: Table> JournaledDisk<F, T> {
             sizes,
             unsynced: Vec::new(),
             pending: VecDeque::new(),
-            small: BTreeMap::new(),
+            metadata: BTreeMap::new(),
         };
         for record in records {
             let changes = decode(&record)
                 .map_err(|error| failed(io::Error::new(io::ErrorKind::InvalidData, error)))?;
-            disk.put_off(changes);
+            disk.defer(changes);
         }
         disk.checkpoint().map_err(failed)?;
         files.sync_dir(&table_dir).map_err(failed)?;
         if !marked {
-            // Last: a node that stops before this point has promised nothing to anybody.
+            // Write the marker last. A node that stops earlier has acknowledged nothing.
             files.write_durably(&marker, MARKER_TEXT).map_err(failed)?;
         }
         Ok(disk)
     }
 
-    /// Moves everything in the journal to the table, makes that durable, and begins the journal again.
+    /// Moves the journal's contents durably to the table, and restarts the journal.
     fn checkpoint(&mut self) -> io::Result<()> {
         self.apply(usize::MAX)?;
         self.table.flush()?;
-        // In a flush of its own: when it is durable, everything it speaks for is.
+        // Flush the generation separately, so that it is never durable before the data that it covers.
         let generation = self.journal.generation() + 1;
         self.table
-            .set_small(KEY_GENERATION, generation.to_le_bytes().to_vec())?;
+            .set_metadata(KEY_GENERATION, generation.to_le_bytes().to_vec())?;
         self.table.flush()?;
         self.journal.restart(generation);
         Ok(())
@@ -240,7 +220,7 @@ impl<F: Files, T: Table> JournaledDisk<F, T> {
     /// Moves up to `count` changes from the journal to the table.
     fn apply(&mut self, count: usize) -> io::Result<()> {
         let count = count.min(self.pending.len());
-        // What a later change of these overwrites or removes never reaches the table.
+        // Entries that this batch later overwrites or removes never reach the table.
         let mut puts = BTreeMap::new();
         for change in self.pending.drain(..count) {
             match change {
@@ -253,24 +233,24 @@ impl<F: Files, T: Table> JournaledDisk<F, T> {
                     puts = puts.split_off(&index.saturating_add(1));
                     self.table.remove(0..index.saturating_add(1))?;
                 }
-                Change::Meta { key, value } => drop(self.small.insert(key, value)),
+                Change::Meta { key, value } => drop(self.metadata.insert(key, value)),
             }
         }
         self.table.put(puts)?;
         if self.pending.is_empty() {
-            for (key, value) in std::mem::take(&mut self.small) {
-                self.table.set_small(key.text(), value)?;
+            for (key, value) in std::mem::take(&mut self.metadata) {
+                self.table.set_metadata(key.text(), value)?;
             }
         }
         Ok(())
     }
 
-    /// Puts changes off that are in the journal. Entries that are removed again before they came to the table
-    /// never go there: on a busy log that is nearly all of them.
-    fn put_off(&mut self, changes: Vec<Change>) {
+    /// Queues journaled changes for the table. Entries that are purged meanwhile are skipped, which on a busy log is
+    /// nearly all of them.
+    fn defer(&mut self, changes: Vec<Change>) {
         for change in changes {
             match change {
-                Change::Meta { key, value } => drop(self.small.insert(key, value)),
+                Change::Meta { key, value } => drop(self.metadata.insert(key, value)),
                 Change::RemoveThrough(last) => {
                     while let Some(Change::Put { index, .. }) = self.pending.front()
                         && *index <= last
@@ -284,15 +264,15 @@ impl<F: Files, T: Table> JournaledDisk<F, T> {
         }
     }
 
-    /// Writes changes as one record; they may go to the table as soon as that is durable, not before: a table
-    /// that has some of them without the journal would have them out of order.
+    /// Writes changes as one record. They must not reach the table before the record is durable, because a crash could
+    /// leave an arbitrary subset there.
     fn record(&mut self, payload: &[u8], changes: Vec<Change>) -> io::Result<()> {
         if !self.journal.fits(payload.len()) {
             self.journal.sync()?;
             self.checkpoint()?;
         }
         self.journal.append(payload)?;
-        self.put_off(changes);
+        self.defer(changes);
         Ok(())
     }
 }
@@ -301,7 +281,7 @@ impl<F: Files, T: Table> LogDisk for JournaledDisk<F, T> {
     fn load(&mut self) -> io::Result<Contents> {
         let entries = self.read(0..u64::MAX)?;
         let mut meta = Vec::new();
-        for (name, value) in self.table.smalls()? {
+        for (name, value) in self.table.all_metadata()? {
             if name == KEY_GENERATION.as_bytes() {
                 continue;
             }
@@ -354,9 +334,9 @@ impl<F: Files, T: Table> LogDisk for JournaledDisk<F, T> {
     }
 }
 
-/// The journal's generation that the table speaks of; a new store begins with the first.
+/// Reads the journal generation from the table. A new store starts at 1.
 fn generation(table: &impl Table, marked: bool) -> io::Result<u64> {
-    match table.small(KEY_GENERATION)? {
+    match table.metadata(KEY_GENERATION)? {
         Some(value) => value
             .try_into()
             .map(u64::from_le_bytes)

@@ -10,32 +10,28 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
-/// What the store does with files and directories.
 pub(super) trait Files: Clone + Send + Sync + 'static {
-    /// An open file.
     type File: FileAt;
     /// Opens a file that exists, for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Self::File>;
-    /// Opens it past the page cache: memory, offsets and lengths must be multiples of its block.
+    /// Opens a file for direct I/O. Buffers, offsets and lengths must be block-aligned.
     fn open_direct(&self, path: &Path) -> io::Result<Self::File>;
-    /// Opens a file for writing, empty.
+    /// Creates or truncates a file.
     fn create(&self, path: &Path) -> io::Result<Self::File>;
-    /// Whether something has this name.
     fn exists(&self, path: &Path) -> io::Result<bool>;
     /// The paths in a directory.
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
-    /// Gives a file another name, in place of what had it.
+    /// Renames a file, replacing any existing target.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Makes a directory in one that exists.
+    /// Creates a directory whose parent exists.
     fn make_dir(&self, path: &Path) -> io::Result<()>;
     /// Makes a directory's names durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Lets go of what the page cache has of a file: reads then show what the disk has.
+    /// Drops a file's cached pages, so that reads show the disk's contents.
     fn forget_cached(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes a directory and what is missing above it, durably.
+    /// Durably creates a directory and its missing parents.
     fn make_dirs(&self, dir: &Path) -> io::Result<()> {
         let Some(parent) = dir.parent().filter(|parent| *parent != Path::new("")) else {
             return Ok(());
@@ -44,7 +40,7 @@ pub(super) trait Files: Clone + Send + Sync + 'static {
             self.make_dirs(parent)?;
             self.make_dir(dir)?;
         }
-        // Also when it was there: who made it may have been killed before this.
+        // Sync even if the directory existed, because its creator may have died before doing so.
         self.sync_dir(parent)
     }
 
@@ -59,24 +55,21 @@ pub(super) trait Files: Clone + Send + Sync + 'static {
     }
 }
 
-/// The extension of a file that is not whole yet.
+/// The extension of an incomplete file.
 pub(super) const TEMPORARY: &str = "tmp";
 
 /// An open file.
 pub(super) trait FileAt: Send + 'static {
-    /// Its length, bytes.
     fn length(&self) -> io::Result<u64>;
-    /// Reads so many bytes.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
-    /// Writes all bytes.
     fn write_all_at(&self, content: &[u8], offset: u64) -> io::Result<()>;
     /// Makes what was written durable.
     fn sync_data(&self) -> io::Result<()>;
-    /// The same, with everything that is known about the file.
+    /// Makes the data and all metadata durable.
     fn sync_all(&self) -> io::Result<()>;
 }
 
-/// The machine's own files.
+/// The host's file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct OsFiles;
 

@@ -10,30 +10,31 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::handle::{Applied, ProposeError, RaftHandle, decode, encode};
+use super::error::ProposeError;
+use super::handle::{Applied, RaftHandle, decode, encode};
 use super::machine::Machine;
 use super::reads::{Confirmed, ReadError};
 use crate::MESSAGE_BYTES_MAX;
 
-/// How long one leader may take before we look whether there is another: it may be cut off and not know.
-const TRY: Duration = Duration::from_secs(2);
-/// Without news of a leader we look again after this long.
-const PAUSE: Duration = Duration::from_millis(50);
+/// The timeout per attempt, because a leader may be partitioned without knowing it.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The delay before a retry if the leader has not changed.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// What became of one attempt.
+/// The outcome of one attempt.
 enum Attempt<T, E> {
     Done(T),
-    /// It will not get better.
+    /// A permanent failure.
     Failed(E),
     /// Nothing was written; try again.
-    Again(E),
-    /// It may have been written; try again.
-    Unsure(E),
+    Retry(E),
+    /// The command may have been written; try again.
+    Uncertain(E),
 }
 
 impl<M: Machine> RaftHandle<M> {
-    /// Proposes `command` here or at the leader, again and again over leader changes until `within` has
-    /// passed. The command carries its own request id, so asking again never does it twice.
+    /// Proposes `command` at the leader, and retries across leader changes for `within`. The command's request ID makes
+    /// retries idempotent.
     ///
     /// # Errors
     /// `NotLeader` if it surely was not written, `Unknown` if it may have been.
@@ -45,11 +46,8 @@ impl<M: Machine> RaftHandle<M> {
         self.propose_for(command, None, within).await
     }
 
-    /// The same for a person who showed `credential`: the leader looks at it where this node may not speak for
-    /// people.
-    ///
-    /// # Errors
-    /// See [`RaftHandle::propose_or_forward`].
+    /// Like [`RaftHandle::propose_or_forward`], on behalf of a user. The leader checks `credential` if this node may
+    /// not act for users.
     pub async fn propose_for(
         &self,
         command: &M::Command,
@@ -61,7 +59,7 @@ impl<M: Machine> RaftHandle<M> {
         let deadline = Instant::now() + within;
         let mut unsure = false;
         loop {
-            let patience = TRY.min(deadline.saturating_duration_since(Instant::now()));
+            let patience = ATTEMPT_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
             let error = match self.try_propose(bytes.clone(), credential, patience).await {
                 Attempt::Done((index, answer)) => {
                     return Ok(Applied {
@@ -70,8 +68,8 @@ impl<M: Machine> RaftHandle<M> {
                     });
                 }
                 Attempt::Failed(error) => return Err(error),
-                Attempt::Again(error) => error,
-                Attempt::Unsure(error) => {
+                Attempt::Retry(error) => error,
+                Attempt::Uncertain(error) => {
                     unsure = true;
                     error
                 }
@@ -98,8 +96,8 @@ impl<M: Machine> RaftHandle<M> {
         if leader.is_me {
             return match self.propose_bytes(bytes, patience).await {
                 Ok(done) => Attempt::Done(done),
-                Err(error @ ProposeError::NotLeader { .. }) => Attempt::Again(error),
-                Err(error @ ProposeError::Unknown { .. }) => Attempt::Unsure(error),
+                Err(error @ ProposeError::NotLeader { .. }) => Attempt::Retry(error),
+                Err(error @ ProposeError::Unknown { .. }) => Attempt::Uncertain(error),
                 Err(error) => Attempt::Failed(error),
             };
         }
@@ -107,7 +105,7 @@ impl<M: Machine> RaftHandle<M> {
             leader: leader.leader,
         };
         let Some(client) = self.peer(leader.address.as_deref()) else {
-            return Attempt::Again(not_leader);
+            return Attempt::Retry(not_leader);
         };
         let request = ProposeRequest {
             command: bytes.to_vec(),
@@ -122,31 +120,31 @@ impl<M: Machine> RaftHandle<M> {
             Ok(reply) if reply.not_leader.is_empty() => {
                 Attempt::Done((reply.log_index, reply.outcome.into()))
             }
-            Ok(_) => Attempt::Again(not_leader),
+            Ok(_) => Attempt::Retry(not_leader),
             Err(status) => match status.code() {
                 Code::InvalidArgument | Code::Unimplemented => {
                     Attempt::Failed(ProposeError::Malformed {
                         why: status.message().to_owned(),
                     })
                 }
-                _ => Attempt::Unsure(ProposeError::Unknown {
+                _ => Attempt::Uncertain(ProposeError::Unknown {
                     why: status.message().to_owned(),
                 }),
             },
         }
     }
 
-    /// The index that a linearizable read must have applied; it has been applied here when this returns, so
-    /// [`RaftHandle::state`] may be read. Works on any node.
+    /// Waits until [`RaftHandle::state`] is current enough for a linearizable read, and returns the read index. Works
+    /// on any node.
     ///
     /// # Errors
-    /// When nobody confirmed it in time.
+    /// If no leader confirms the index in time.
     pub async fn read_index(&self) -> Result<u64, ReadError> {
         let patience = self.inner.options.patience;
         let deadline = Instant::now() + patience;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let error = match self.try_read_index(TRY.min(left)).await {
+            let error = match self.try_read_index(ATTEMPT_TIMEOUT.min(left)).await {
                 Attempt::Done(index) => {
                     let left = deadline.saturating_duration_since(Instant::now());
                     return match self
@@ -162,7 +160,7 @@ impl<M: Machine> RaftHandle<M> {
                     };
                 }
                 Attempt::Failed(error) => return Err(error),
-                Attempt::Again(error) | Attempt::Unsure(error) => error,
+                Attempt::Retry(error) | Attempt::Uncertain(error) => error,
             };
             if !self.wait_for_leader(deadline).await {
                 return Err(error);
@@ -176,15 +174,15 @@ impl<M: Machine> RaftHandle<M> {
             return match tokio::time::timeout(patience, self.confirm_leadership()).await {
                 Ok(Ok(Confirmed { index, .. })) => Attempt::Done(index),
                 Ok(Err(ReadError::Stopped)) => Attempt::Failed(ReadError::Stopped),
-                Ok(Err(error)) => Attempt::Again(error),
-                Err(_) => Attempt::Again(ReadError::TimedOut { after: patience }),
+                Ok(Err(error)) => Attempt::Retry(error),
+                Err(_) => Attempt::Retry(ReadError::TimedOut { after: patience }),
             };
         }
         let not_leader = ReadError::NotLeader {
             leader: leader.leader,
         };
         let Some(client) = self.peer(leader.address.as_deref()) else {
-            return Attempt::Again(not_leader);
+            return Attempt::Retry(not_leader);
         };
         match ask(client, patience, |mut client| async move {
             client.read_index(ReadIndexRequest {}).await
@@ -192,8 +190,8 @@ impl<M: Machine> RaftHandle<M> {
         .await
         {
             Ok(reply) if reply.not_leader.is_empty() => Attempt::Done(reply.index),
-            Ok(_) => Attempt::Again(not_leader),
-            Err(status) => Attempt::Again(ReadError::NoQuorum {
+            Ok(_) => Attempt::Retry(not_leader),
+            Err(status) => Attempt::Retry(ReadError::NoQuorum {
                 why: status.message().to_owned(),
             }),
         }
@@ -202,15 +200,18 @@ impl<M: Machine> RaftHandle<M> {
     /// Answers a peer's `Peer.Propose`.
     ///
     /// # Errors
-    /// A status that says whether the command may have been written: `InvalidArgument` never.
+    /// `InvalidArgument` guarantees that the command was not written. After other errors, it may have been.
     pub async fn serve_propose(&self, request: ProposeRequest) -> Result<ProposeReply, Status> {
-        // Read at the door: an entry that a state machine cannot read would stop every node.
+        // Validate before proposing, because an unreadable entry would stop every node.
         let command = serde_json::from_slice::<M::Command>(&request.command).map_err(|error| {
             Status::invalid_argument(format!("the command is malformed: {error}"))
         })?;
         self.may_write(&command)
             .map_err(|refusal| Status::invalid_argument(refusal.to_string()))?;
-        match self.propose_bytes(request.command.into(), TRY).await {
+        match self
+            .propose_bytes(request.command.into(), ATTEMPT_TIMEOUT)
+            .await
+        {
             Ok((log_index, answer)) => Ok(ProposeReply {
                 outcome: answer.to_vec(),
                 log_index,
@@ -236,7 +237,7 @@ impl<M: Machine> RaftHandle<M> {
     /// Answers a peer's `Peer.ReadIndex`.
     ///
     /// # Errors
-    /// When this node leads and could not confirm it.
+    /// If this node leads and could not confirm it.
     pub async fn serve_read_index(
         &self,
         _request: ReadIndexRequest,
@@ -264,13 +265,13 @@ impl<M: Machine> RaftHandle<M> {
         )
     }
 
-    /// Waits for news of a leader, or a moment; `false` when the deadline has come.
+    /// Waits briefly for a leader change. Returns `false` once the deadline has passed.
     async fn wait_for_leader(&self, deadline: Instant) -> bool {
         let mut leadership = self.inner.leadership.clone();
         leadership.mark_unchanged();
-        let until = deadline.min(Instant::now() + PAUSE);
+        let until = deadline.min(Instant::now() + RETRY_PAUSE);
         if let Ok(Err(_)) = tokio::time::timeout_at(until, leadership.changed()).await {
-            // openraft has ended: there will be no news.
+            // openraft has stopped, so no change will come.
             tokio::time::sleep_until(until).await;
         }
         Instant::now() < deadline

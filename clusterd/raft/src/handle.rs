@@ -8,25 +8,26 @@ use bytes::Bytes;
 use cluster_model::cluster::recovery::LogEnd;
 use cluster_model::{ClusterState, NodeId};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ClientWriteError, Fatal, ForwardToLeader};
+use openraft::errors::{ClientWriteError, Fatal};
 use openraft::impls::ProgressResponder;
 use openraft::vote::RaftLeaderId;
 use proto::peer::raft_server::RaftServer;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::error::{ProposeError, WaitError, leader_of, stopped};
 use super::latency::Histogram;
 use super::log::{LogStore, LogThread};
 use super::machine::Machine;
 use super::proposer::{self, Proposal, Written};
-use super::reads::{self, ReadWaiter};
+use super::reads::{self, Confirmed, ReadError, ReadWaiter};
 use super::service::{Raft, RaftService};
 use super::state::{DigestAt, Published};
-use super::status::{self, Leadership};
-use super::types::{CommandBytes, LeaderId, Member, TypeConfig};
+use super::status::{self, Leadership, MemberStatus, RaftStatus};
+use super::types::{CommandBytes, LeaderId, Member};
 use super::{COMMAND_BYTES_MAX, Options};
 use crate::dial::Dial;
 
-/// A node's part in the replicated log; clones are the same node.
+/// A node's handle to the replicated log. Clones refer to the same node.
 #[derive(Debug)]
 pub struct RaftHandle<M: Machine = ClusterState> {
     pub(super) inner: Arc<Inner<M>>,
@@ -46,7 +47,7 @@ pub(super) struct Inner<M: Machine> {
     pub(super) raft: Raft<M>,
     pub(super) reads: mpsc::Sender<ReadWaiter>,
     pub(super) latency: Histogram,
-    /// Held while the membership changes: two changes at once could leave it half way.
+    /// Serializes membership changes, because concurrent ones could leave a joint configuration.
     pub(super) membership: tokio::sync::Mutex<()>,
     pub(super) leadership: watch::Receiver<Leadership>,
     state: watch::Receiver<Arc<M>>,
@@ -68,53 +69,8 @@ impl<M: Machine> std::fmt::Debug for Inner<M> {
 /// A command that was applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied<R> {
-    /// Its entry.
     pub index: u64,
-    /// What the state machine answered.
     pub reply: R,
-}
-
-/// Why a proposal has no answer.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ProposeError {
-    /// This node does not lead; nothing was written.
-    #[error("this node is not the leader ({})", leader.map_or_else(|| "no leader is known".to_owned(), |leader| format!("{leader} is")))]
-    NotLeader {
-        /// Who does, if known.
-        leader: Option<NodeId>,
-    },
-    /// The command may or may not come to be applied: ask again under the same request id.
-    #[error("the outcome of the command is unknown: {why}")]
-    Unknown {
-        /// What happened.
-        why: String,
-    },
-    /// The command can never be written.
-    #[error(
-        "the command has {bytes} bytes, over the limit of {COMMAND_BYTES_MAX}; make it smaller or split it"
-    )]
-    TooLarge {
-        /// Its size.
-        bytes: usize,
-    },
-    /// Not every node could read it.
-    #[error("{why}")]
-    TooNew {
-        /// What to do about that.
-        why: String,
-    },
-    /// What came back or was to be sent cannot be encoded or decoded.
-    #[error("the command or its reply is malformed: {why}")]
-    Malformed {
-        /// How.
-        why: String,
-    },
-    /// This node's log has stopped: its disk failed, or it was shut down.
-    #[error("this node's Raft log has stopped: {why}")]
-    Stopped {
-        /// Why.
-        why: String,
-    },
 }
 
 impl<M: Machine> RaftHandle<M> {
@@ -152,7 +108,6 @@ impl<M: Machine> RaftHandle<M> {
         }
     }
 
-    /// This node's number.
     pub fn node(&self) -> NodeId {
         self.inner.options.node
     }
@@ -162,10 +117,10 @@ impl<M: Machine> RaftHandle<M> {
         RaftService::server(self.node().0, self.inner.raft.clone())
     }
 
-    /// Makes a Raft group of this node alone, if its log is new; does nothing if it has members already.
+    /// Creates a Raft group of only this node. Does nothing if the log already has members.
     ///
     /// # Errors
-    /// When the log has stopped.
+    /// If the log has stopped.
     pub async fn bootstrap(&self, name: &str, address: &str) -> Result<(), ProposeError> {
         let stopped = |error: &dyn std::fmt::Display| ProposeError::Stopped {
             why: error.to_string(),
@@ -196,17 +151,17 @@ impl<M: Machine> RaftHandle<M> {
         self.inner.state.clone()
     }
 
-    /// Who leads, and in which term; changes are published.
+    /// Watches the leader and term.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.leadership.clone()
     }
 
-    /// Who leads, as far as this node knows.
+    /// Returns the leader, as far as this node knows.
     pub fn leader(&self) -> Option<NodeId> {
         self.inner.leadership.borrow().leader
     }
 
-    /// Whether this node takes itself for the leader; only [`RaftHandle::confirm_leadership`] proves it.
+    /// Whether this node believes that it leads. Only [`RaftHandle::confirm_leadership`] proves it.
     pub fn is_leader(&self) -> bool {
         self.inner.leadership.borrow().is_me
     }
@@ -219,7 +174,7 @@ impl<M: Machine> RaftHandle<M> {
     /// Waits until the entry at `index` has been applied here.
     ///
     /// # Errors
-    /// When `within` has passed, or the log has stopped.
+    /// If `within` has passed, or the log has stopped.
     pub async fn wait_applied(&self, index: u64, within: Duration) -> Result<(), WaitError> {
         let mut applied = self.inner.applied.clone();
         let reached = applied.wait_for(|next| *next > index);
@@ -237,7 +192,7 @@ impl<M: Machine> RaftHandle<M> {
     /// [`RaftHandle::state`] may be older than what this node once showed.
     ///
     /// # Errors
-    /// When `within` has passed (no leader was heard, say), or the log has stopped.
+    /// If `within` expires, for example without a leader, or the log has stopped.
     pub async fn wait_recovered(&self, within: Duration) -> Result<(), WaitError> {
         match self.inner.raft.wait_for_recovery(Some(within)).await {
             Ok(metrics) => {
@@ -256,7 +211,7 @@ impl<M: Machine> RaftHandle<M> {
         }
     }
 
-    /// Where a member of the group is reached, `host:port`.
+    /// Returns a member's address (`host:port`).
     pub fn address_of(&self, node: NodeId) -> Option<String> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -267,7 +222,7 @@ impl<M: Machine> RaftHandle<M> {
             .map(|member| member.address.clone())
     }
 
-    /// How far this node's copy of the log goes, agreed on or not.
+    /// Returns the end of this node's log, including uncommitted entries.
     pub fn log_end(&self) -> LogEnd {
         let (last, _) = self.inner.store.bounds();
         last.map_or(LogEnd::default(), |last| LogEnd {
@@ -296,7 +251,7 @@ impl<M: Machine> RaftHandle<M> {
         })
     }
 
-    /// An entry that a node cannot read would stop it.
+    /// Rejects a command that some node cannot read, because that entry would stop the node.
     pub(super) fn may_write(&self, command: &M::Command) -> Result<(), ProposeError> {
         let state = self.inner.state.borrow().clone();
         state
@@ -304,7 +259,7 @@ impl<M: Machine> RaftHandle<M> {
             .map_err(|why| ProposeError::TooNew { why })
     }
 
-    /// Proposes an encoded command; gives the entry's index and the encoded reply.
+    /// Proposes an encoded command; returns the entry's index and the encoded reply.
     pub(super) async fn propose_bytes(
         &self,
         command: Bytes,
@@ -322,7 +277,7 @@ impl<M: Machine> RaftHandle<M> {
             if proposals.send(proposal).await.is_err() {
                 return Err(stopped(&Fatal::Stopped));
             }
-            // Without an answer its fate is unknown: it may have been on its way.
+            // Without a reply the outcome is unknown, because the command may already be in the log.
             written.await.unwrap_or_else(|_| {
                 Err(ProposeError::Unknown {
                     why: "the proposal batch ended without a reply".to_owned(),
@@ -332,8 +287,8 @@ impl<M: Machine> RaftHandle<M> {
         self.timed(patience, proposing).await
     }
 
-    /// Proposes `command` as the leader of `term`: what a leader decided by what it knows as that leader. If
-    /// this node leads in that term no longer when the log takes it, nothing is written, even if it leads again.
+    /// Proposes `command` only as the leader of `term`, for decisions that rest on that leader's knowledge. Nothing is
+    /// written in a later term, even if this node leads again.
     ///
     /// # Errors
     /// See [`ProposeError`]; after `Unknown` the command may still be applied.
@@ -371,7 +326,7 @@ impl<M: Machine> RaftHandle<M> {
         })
     }
 
-    /// Waits for a proposal for `patience`, and counts how long it took.
+    /// Awaits a proposal with a timeout, and records its latency.
     async fn timed(&self, patience: Duration, proposing: impl Future<Output = Written>) -> Written {
         let begun = Instant::now();
         let Ok(written) = tokio::time::timeout(patience, proposing).await else {
@@ -386,43 +341,79 @@ impl<M: Machine> RaftHandle<M> {
         written
     }
 
-    /// Returns when the log's disk has nothing left to do that was put off: what a measurement of the disk waits for.
+    /// Waits until the store has finished its deferred work, so that disk measurements are not disturbed.
     pub async fn settle(&self) {
         self.inner.log.settle().await;
     }
 
-    /// Leaves the group's work: stops openraft and closes the store, which can then be opened again.
+    /// Proves that this node leads: a quorum answers a heartbeat that was sent after this call began. Calls
+    /// that wait at the same time share a round.
+    pub async fn confirm_leadership(&self) -> Result<Confirmed, ReadError> {
+        let (reply, answer) = oneshot::channel();
+        self.inner
+            .reads
+            .send(reply)
+            .await
+            .map_err(|_| ReadError::Stopped)?;
+        answer.await.map_err(|_| ReadError::Stopped)?
+    }
+
+    /// The state of this node's log.
+    pub fn metrics(&self) -> RaftStatus {
+        let receiver = self.inner.raft.metrics();
+        let metrics = receiver.borrow_watched().clone();
+        let membership = metrics.membership_config.membership();
+        let voters: Vec<u64> = membership.voter_ids().collect();
+        let members = membership.nodes().map(|(id, member)| {
+            let replication = metrics
+                .replication
+                .as_ref()
+                .and_then(|replication| replication.get(id));
+            let matched = match replication {
+                Some(matched) => matched.as_ref().map(|log_id| log_id.index),
+                None => None,
+            };
+            let lag = replication.map(|_| {
+                let next = |index: Option<u64>| index.map_or(0, |index| index + 1);
+                next(metrics.last_log_index).saturating_sub(next(matched))
+            });
+            let status = MemberStatus {
+                name: member.name.clone(),
+                address: member.address.clone(),
+                voter: voters.contains(id),
+                matched,
+                lag,
+            };
+            (NodeId(*id), status)
+        });
+        RaftStatus {
+            leadership: self.inner.leadership.borrow().clone(),
+            last_log: metrics.last_log_index,
+            committed: metrics
+                .cluster_committed
+                .as_ref()
+                .map(|log_id| log_id.index),
+            applied: self.applied(),
+            snapshot: metrics.snapshot.as_ref().map(|log_id| log_id.index),
+            purged: metrics.purged.as_ref().map(|log_id| log_id.index),
+            members: members.collect(),
+            joint: membership.get_joint_config().len() > 1,
+            commit_latency: self.inner.latency.summary(),
+            digest: *self.digest().borrow(),
+            stopped: metrics
+                .running_state
+                .as_ref()
+                .err()
+                .map(ToString::to_string),
+        }
+    }
+
+    /// Stops openraft and closes the store, which can then be reopened.
     pub async fn shutdown(&self) {
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(%error, "the Raft log did not stop cleanly");
         }
         self.inner.log.close().await;
-    }
-}
-
-/// Why an entry was not seen applied.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WaitError {
-    /// Time is up.
-    #[error("this node has not applied entry {index} yet (last applied: {applied:?})")]
-    Late {
-        /// What was waited for.
-        index: u64,
-        /// What is applied.
-        applied: Option<u64>,
-    },
-    /// Nothing will be applied any more.
-    #[error("this node's Raft log has stopped")]
-    Stopped,
-}
-
-pub(super) fn leader_of(to: &ForwardToLeader<TypeConfig>) -> Option<NodeId> {
-    to.leader_id.map(NodeId)
-}
-
-pub(super) fn stopped(fatal: &Fatal<TypeConfig>) -> ProposeError {
-    ProposeError::Stopped {
-        why: fatal.to_string(),
     }
 }
 

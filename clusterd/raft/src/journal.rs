@@ -1,7 +1,7 @@
 //! A write-ahead journal in front of the store, which makes a commit durable with one write and one sync.
 //!
 //! ```text
-//! record   magic u32 | length u32 | generation u64 | sequence u48 | place u16 | xxh3 u64 | payload | zeros to 4 KiB
+//! record   magic u32 | length u32 | generation u64 | sequence u48 | index u16 | xxh3 u64 | payload | zeros to 4 KiB
 //! file     record 0 | record 1 | … | record n | older generations' records, or zeros
 //! ```
 //! sled alone waits for the disk twice per commit (its `sync_file_range`, then our `fdatasync`) and rewrites tree
@@ -24,14 +24,14 @@ use super::files::{FileAt, Files, TEMPORARY};
 /// Size of a new file, bytes: at least 8,000 commits between two moves to sled. That is more entries than
 /// the log keeps, so that on a busy log most of them are purged before they would be moved.
 pub const JOURNAL_BYTES: u64 = 32 << 20;
-/// A file beyond this is not ours to read into memory.
+/// A larger file is rejected instead of being read into memory.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 /// The largest payload of one record, bytes; more is split.
 pub(super) const RECORD_BYTES_MAX: usize = 1 << 20;
 const BLOCK: usize = 4096;
 const MAGIC: u32 = 0x4c4a_5442;
 const HEADER: usize = 4 + 4 + 8 + 8 + 8;
-/// Bits of a record's number; those above are its place in its sync.
+/// The bits of the sequence number. The higher bits hold the record's index within its sync.
 const SEQUENCE_BITS: u32 = 48;
 
 /// The journal, open for one generation.
@@ -42,14 +42,14 @@ pub(super) struct Journal<F> {
     /// Records written since the last sync.
     unsynced: u64,
     position: u64,
-    /// Of the file, which an earlier version may have made.
+    /// The file's size, which an earlier version may have chosen differently.
     size: u64,
     /// Reused for each record.
     buffer: Vec<u8>,
 }
 
 impl<F: FileAt> Journal<F> {
-    /// Makes an empty journal of `bytes` with all its blocks written, so that later syncs change no metadata.
+    /// Creates an empty journal with all its blocks written, so that later syncs change no metadata.
     pub(super) fn create(files: &impl Files<File = F>, path: &Path, bytes: u64) -> io::Result<()> {
         let temporary = path.with_extension(TEMPORARY);
         let file = files.create(&temporary)?;
@@ -62,10 +62,10 @@ impl<F: FileAt> Journal<F> {
         files.sync_dir(path.parent().unwrap_or(Path::new(".")))
     }
 
-    /// Opens the journal and gives the payloads of `generation`, in order.
+    /// Opens the journal and returns the payloads of `generation`, in order.
     ///
     /// # Errors
-    /// When the file cannot be read, a record that was acknowledged is damaged (one that was durable when a
+    /// If the file cannot be read, a record that was acknowledged is damaged (one that was durable when a
     /// later one was written), or there is a record of a later generation: the table has lost what it had.
     pub(super) fn open(
         files: &impl Files<File = F>,
@@ -73,8 +73,8 @@ impl<F: FileAt> Journal<F> {
         generation: u64,
     ) -> io::Result<(Journal<F>, Vec<Vec<u8>>)> {
         let file = files.open(path)?;
-        // Who wrote it may have been killed before its sync, and what is read here moves to the table at once;
-        // after a sync that failed the page cache may show what the disk does not have.
+        // The writer may have died before syncing, and these records go to the table at once. After a failed sync, the
+        // page cache may also differ from the disk.
         file.sync_data()?;
         files.forget_cached(path)?;
         let size = file.length()?;
@@ -111,7 +111,7 @@ impl<F: FileAt> Journal<F> {
                     record.generation
                 )));
             }
-            let durable = record.sequence.saturating_sub(record.place);
+            let durable = record.sequence.saturating_sub(record.index_in_sync);
             if record.generation == generation && durable > end {
                 return Err(refused(format!(
                     "record {end} is damaged, but a later record is intact"
@@ -130,7 +130,7 @@ impl<F: FileAt> Journal<F> {
         Ok((journal, payloads))
     }
 
-    /// Begins again at the front: everything of older generations is void.
+    /// Restarts at the beginning of the file, which invalidates older generations.
     pub(super) fn restart(&mut self, generation: u64) {
         self.generation = generation;
         self.sequence = 0;
@@ -138,7 +138,6 @@ impl<F: FileAt> Journal<F> {
         self.position = 0;
     }
 
-    /// This journal's generation.
     pub(super) fn generation(&self) -> u64 {
         self.generation
     }
@@ -174,7 +173,7 @@ impl<F: FileAt> Journal<F> {
         self.position += record.len() as u64;
         self.sequence += 1;
         self.unsynced += 1;
-        // A place has to fit in what is left of the number.
+        // Sync before the index overflows its bits.
         match self.unsynced >> (u64::BITS - SEQUENCE_BITS) {
             0 => Ok(()),
             _ => self.sync(),
@@ -189,8 +188,8 @@ impl<F: FileAt> Journal<F> {
     }
 }
 
-/// The file, written past the page cache, where its file system can do that: the write then goes to the disk
-/// at once and the sync has no pages to look for.
+/// Opens the file for direct I/O if the file system supports it. Writes then start at once, and a sync has no dirty
+/// pages to find.
 fn direct<F: Files>(files: &F, path: &Path) -> io::Result<F::File> {
     let file = files.open_direct(path)?;
     // A disk with larger blocks than ours refuses this as it would refuse our writes.
@@ -198,7 +197,7 @@ fn direct<F: Files>(files: &F, path: &Path) -> io::Result<F::File> {
     Ok(file)
 }
 
-/// `length` bytes of `buffer` that begin at a block's boundary in memory, as direct writes ask.
+/// Returns `length` block-aligned bytes of `buffer`, as direct I/O requires.
 fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
     if buffer.len() < length + BLOCK {
         buffer.resize(length + BLOCK, 0);
@@ -210,8 +209,8 @@ fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
 struct Record<'a> {
     generation: u64,
     sequence: u64,
-    /// How many records of its sync came before it.
-    place: u64,
+    /// The number of earlier records in the same sync.
+    index_in_sync: u64,
     payload: &'a [u8],
 }
 
@@ -229,7 +228,7 @@ fn parse(bytes: &[u8]) -> Option<Record<'_>> {
     (length <= RECORD_BYTES_MAX && checksum(covered, payload) == expected).then_some(Record {
         generation,
         sequence: number & ((1 << SEQUENCE_BITS) - 1),
-        place: number >> SEQUENCE_BITS,
+        index_in_sync: number >> SEQUENCE_BITS,
         payload,
     })
 }
@@ -246,7 +245,7 @@ fn blocks(payload_bytes: usize) -> usize {
     (HEADER + payload_bytes).next_multiple_of(BLOCK)
 }
 
-/// Makes whatever looks like a record one, as a reader that does not look at checksums takes it.
+/// Repairs all record checksums, to simulate a reader that ignores them.
 #[cfg(test)]
 pub(super) fn make_checksums_right(content: &mut [u8]) {
     for at in (0..content.len()).step_by(BLOCK) {
@@ -264,8 +263,8 @@ mod tests {
     use std::fs::File;
     use std::os::unix::fs::FileExt;
 
-    use super::super::files::OsFiles;
     use super::*;
+    use crate::files::OsFiles;
 
     fn new() -> (tempfile::TempDir, std::path::PathBuf) {
         let dir = tempfile::tempdir().unwrap();
@@ -282,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn records_read_back_in_order_and_older_generations_are_void() {
+    fn only_the_current_generation_is_read() {
         let (_dir, path) = new();
         let (mut journal, records) = Journal::open(&OsFiles, &path, 1).unwrap();
         assert!(records.is_empty());
@@ -303,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_record_at_the_end_was_not_acknowledged_and_a_damaged_one_before_it_was() {
+    fn only_the_last_sync_may_be_torn() {
         let (_dir, path) = new();
         let (mut journal, _) = Journal::open(&OsFiles, &path, 1).unwrap();
         for n in 0..3u8 {
@@ -319,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn of_records_under_one_sync_any_may_be_missing() {
+    fn any_unsynced_record_may_be_missing() {
         let (_dir, path) = new();
         let (mut journal, _) = Journal::open(&OsFiles, &path, 1).unwrap();
         journal.append(b"acknowledged").unwrap();
@@ -334,9 +333,9 @@ mod tests {
     }
 
     #[test]
-    fn a_full_journal_takes_nothing_more() {
+    fn full_journal_rejects_records() {
         let (_dir, path) = new();
-        // As large as an earlier version made it: it is used as it is.
+        // A journal of an earlier version keeps its size.
         let file = File::options().write(true).open(&path).unwrap();
         file.set_len(8 << 20).unwrap();
         let (mut journal, _) = Journal::open(&OsFiles, &path, 1).unwrap();

@@ -18,13 +18,9 @@ pub(super) struct Histogram {
 /// Quantiles of a latency, microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LatencySummary {
-    /// Durations counted.
     pub count: u64,
-    /// Half took at most this long.
     pub p50_us: u64,
-    /// All but one in a hundred took at most this long.
     pub p99_us: u64,
-    /// The longest.
     pub max_us: u64,
 }
 
@@ -132,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_histogram_says_zero() {
+    fn empty_histogram_reports_zero() {
         assert_eq!(Histogram::new().summary(), LatencySummary::default());
     }
 }

@@ -10,14 +10,42 @@
 //! openraft's types stay inside this crate; the daemon uses [`RaftHandle`]. A node whose log is lost or damaged gets a
 //! [`StartError::Store`] and does not participate, because it must never vote with a log other than the one it
 //! acknowledged. This crate never erases a log.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `types` | openraft's type configuration |
+//! | `codec` | Binary encoding of entries and votes |
+//! | `wire` | Encoding of Raft messages |
+//! | `level0` | Converts data from before format levels |
+//! | `machine` | The state machine trait |
+//! | `files` | File system interface |
+//! | `journal` | Write-ahead journal |
+//! | `disk` | Durable storage: sled behind the journal |
+//! | `snapshot` | Snapshot files |
+//! | `piggyback` | Sends commit notifications with the next entries |
+//! | `log` | The log store and its writer thread |
+//! | `state` | Applies entries and publishes the state |
+//! | `dial` | Interface for connecting to peers |
+//! | `network` | Sends Raft messages |
+//! | `service` | Receives Raft messages |
+//! | `error` | Errors of proposals and waits |
+//! | `latency` | Commit latency histogram |
+//! | `proposer` | Batches proposals |
+//! | `reads` | Linearizable reads |
+//! | `status` | Leadership and replication status |
+//! | `handle` | The daemon's interface |
+//! | `forward` | Forwards requests to the leader |
+//! | `members` | Membership changes |
 
 #![forbid(unsafe_code)]
 
 mod codec;
+mod compat;
 #[cfg(test)]
 mod crash;
 mod dial;
 mod disk;
+mod error;
 mod files;
 mod forward;
 mod handle;
@@ -46,13 +74,15 @@ use cluster_model::{ClusterState, NodeId};
 use openraft::{Config, SnapshotPolicy};
 
 pub use codec::DecodeError;
+pub use compat::*;
 pub use dial::Dial;
 pub use disk::StoreError;
-pub use handle::{Applied, ProposeError, RaftHandle, WaitError};
+pub use error::{ProposeError, WaitError};
+pub use handle::{Applied, RaftHandle};
 pub use journal::JOURNAL_BYTES;
 pub use latency::LatencySummary;
 pub use level0::level0_issuing;
-pub use log::single_voter::{Found, begin_from, go_on_alone, look};
+pub use log::single_voter::{StoredLog, create_log_from_state, force_single_voter, inspect_log};
 pub use machine::{Machine, digest_json};
 pub use members::MembershipError;
 pub use reads::{Confirmed, ReadError};
@@ -69,24 +99,23 @@ use network::Network;
 use snapshot::SnapshotDir;
 use state::StateMachine;
 
-/// The largest message either side takes, bytes: a batch of log entries (1 MiB and one entry), a chunk of a snapshot.
+/// The largest message, which holds a batch of entries (1 MiB plus one entry) or a snapshot chunk.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 20;
-/// The largest command, bytes of its JSON: with the entry's frame it stays under what the store takes.
+/// The largest command as JSON. With the entry's header, it stays within the store's value limit.
 pub const COMMAND_BYTES_MAX: usize = VALUE_BYTES_MAX - 1024;
 /// Replication sends at most this many entries at once.
 const ENTRIES_PER_APPEND: u64 = 512;
-/// How long a follower may take over a snapshot before the leader begins again.
+/// The time allowed for a follower to install a snapshot before the leader retries.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Bytes of a snapshot in one message.
 const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;
 
-/// How fast a lost leader is replaced.
+/// Heartbeat and election timing, which determines how fast a lost leader is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// The leader is heard at least this often.
+    /// The leader's heartbeat interval.
     pub heartbeat: Duration,
-    /// A follower that has not heard the leader for this long begins an election: drawn anew each time
-    /// between the two.
+    /// The range of the randomized election timeout.
     pub election: (Duration, Duration),
 }
 
@@ -108,8 +137,8 @@ impl Timing {
         }
     }
 
-    /// What openraft calls its minimum and maximum. Its followers wait for the leader's lease (the
-    /// maximum) and then for a draw between the two, so `max + min = first` and `max + max = last`.
+    /// Returns openraft's minimum and maximum election timeouts. Its followers wait for the leader's lease (the
+    /// maximum) plus a random time between the two, so `max + min = first` and `max + max = last`.
     fn openraft(&self) -> (u64, u64) {
         let (first, last) = (
             self.election.0.as_millis() as u64,
@@ -120,27 +149,26 @@ impl Timing {
     }
 }
 
-/// What a node's Raft needs to know.
+/// A node's Raft settings.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// This node's number; it holds one log for ever.
+    /// This node's ID, which is bound to one log permanently.
     pub node: NodeId,
-    /// Where log and snapshots are; nothing else may be in it.
+    /// A directory that holds only the log and the snapshots.
     pub dir: PathBuf,
-    /// Whether the log may be made if there never was one: `true` only to make a cluster or to join one.
+    /// Whether to create the log if none ever existed. Set only when creating or joining a cluster.
     pub create: bool,
-    /// How fast a lost leader is replaced.
     pub timing: Timing,
-    /// A snapshot is written every so many entries...
+    /// The number of entries between snapshots.
     pub snapshot_every: u64,
-    /// ...and this many entries before it are kept for followers that are a little behind.
+    /// The number of entries kept before a snapshot, for slightly lagging followers.
     pub keep: u64,
-    /// How long a proposal or read waits before its outcome is called unknown.
+    /// The timeout for proposals and reads.
     pub patience: Duration,
 }
 
 impl Options {
-    /// The usual settings.
+    /// Returns the default settings.
     pub fn new(node: NodeId, dir: impl Into<PathBuf>) -> Options {
         Options {
             node,
@@ -161,7 +189,7 @@ impl Options {
             election_timeout_min,
             election_timeout_max,
             enable_pre_vote: Some(true),
-            // A restarted leader asks again: its state may be older than what it once answered from.
+            // A restarted leader must be elected again, because its state may be older than one that it has served.
             enable_leader_restore: Some(false),
             max_payload_entries: ENTRIES_PER_APPEND,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
@@ -180,32 +208,22 @@ impl Options {
     }
 }
 
-/// Why a node cannot take part in the log.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Its log is lost, damaged or another node's: it may not vote. It can be removed from the cluster and
-    /// join again under a new number.
+    /// The log is lost, damaged or another node's, so this node must not vote. It can be removed and join again with a
+    /// new ID.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The settings contradict each other.
     #[error("invalid Raft settings: {why}")]
-    Settings {
-        /// Which and how.
-        why: String,
-    },
+    Settings { why: String },
     /// openraft did not start.
     #[error("cannot start the Raft log: {why}")]
-    Stopped {
-        /// What it says.
-        why: String,
-    },
+    Stopped { why: String },
 }
 
-/// Opens this node's log and takes part in the Raft group that it says it belongs to. A new log belongs to
-/// none: [`RaftHandle::bootstrap`] makes one of it, or a leader's [`RaftHandle::add_learner`] takes it in.
-///
-/// # Errors
-/// See [`StartError`].
+/// Opens this node's log and joins the Raft group recorded in it. A new log has no group until
+/// [`RaftHandle::bootstrap`], or a leader's [`RaftHandle::add_learner`].
 pub async fn start<M: Machine>(
     options: Options,
     dialer: impl Dial + 'static,
@@ -213,11 +231,8 @@ pub async fn start<M: Machine>(
     begin(options, Arc::new(dialer)).await
 }
 
-/// [`start`] for a cluster's state. All that openraft makes of its types is then compiled with this crate, which every build
-/// optimises.
-///
-/// # Errors
-/// See [`StartError`].
+/// [`start`] for the cluster's state. It is not generic, so openraft is instantiated in this crate, with this crate's
+/// optimization level.
 pub async fn start_cluster(
     options: Options,
     dialer: Arc<dyn Dial>,

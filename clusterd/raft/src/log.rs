@@ -16,9 +16,10 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use cluster_model::NodeId;
+use host_util::lock::MutexExt;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{mpsc, oneshot};
 
@@ -30,9 +31,9 @@ use memory::{Memory, check, decode, weight};
 pub(super) use thread::LogThread;
 pub(super) use thread::{Job, Writer};
 
-/// Entries handed to replication at once, bytes: a message stays far below its limit.
+/// The most bytes per replication batch, well below the message limit.
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// Entries read from the disk at once on the way to replication.
+/// The most entries per disk read for replication.
 const DISK_READ_MAX: u64 = 64;
 /// Jobs that may wait for the log thread; more make openraft wait.
 const JOBS_MAX: usize = 4_096;
@@ -50,7 +51,7 @@ impl LogStore {
     /// thread.
     ///
     /// # Errors
-    /// When anything read is not what a node with this number once wrote there.
+    /// If the log is damaged or belongs to another node.
     pub(super) fn open(
         dir: &Path,
         node: NodeId,
@@ -67,7 +68,7 @@ impl LogStore {
         Ok((log, thread))
     }
 
-    /// The same without the thread: the caller gives the writer what waits for it.
+    /// Like [`LogStore::open`], without the thread. The caller passes the jobs to the writer.
     pub(super) fn prepare<D: LogDisk>(
         dir: &Path,
         node: NodeId,
@@ -120,14 +121,14 @@ impl LogStore {
         Ok((LogStore { memory, jobs, end }, writer, waiting))
     }
 
-    /// Where the log ends, kept up to date.
+    /// Returns a live view of the log's end.
     pub(super) fn end(&self) -> LogEnd {
         self.end.clone()
     }
 
     /// The last entry and the last purged one, as openraft calls them: `(last, purged)`.
     pub(super) fn bounds(&self) -> (Option<LogId>, Option<LogId>) {
-        let memory = lock(&self.memory);
+        let memory = self.memory.locked();
         (memory.last, memory.purged)
     }
 
@@ -139,14 +140,14 @@ impl LogStore {
     async fn entries(&self, range: Range<u64>, bytes_max: Option<usize>) -> io::Result<Vec<Entry>> {
         loop {
             let (from_disk, mut recent, truncations) = {
-                let memory = lock(&self.memory);
+                let memory = self.memory.locked();
                 let present = memory.range();
                 let (start, end) = (range.start.max(present.start), range.end.min(present.end));
                 let tail_start = memory.tail_start();
                 let from_disk = start..end.min(tail_start);
                 let mut recent = Vec::new();
                 let mut bytes = 0;
-                // With a bound, what is on the disk comes alone: the caller asks again for the rest.
+                // A bounded read returns only the disk's part. The caller asks again for the rest.
                 if start < end && (bytes_max.is_none() || from_disk.is_empty()) {
                     let skip = (start.max(tail_start) - tail_start) as usize;
                     let take = end.saturating_sub(start.max(tail_start)) as usize;
@@ -168,7 +169,7 @@ impl LogStore {
                 None => from_disk,
             };
             let mut entries = self.read_disk(from_disk).await?;
-            let memory = lock(&self.memory);
+            let memory = self.memory.locked();
             if memory.truncations == truncations {
                 if let Some(max) = bytes_max {
                     let mut bytes = 0;
@@ -187,7 +188,7 @@ impl LogStore {
 
     /// Makes changes and returns when they are durable.
     async fn durable(&self, new: Vec<Change>) -> io::Result<()> {
-        let mut changes: Vec<Change> = lock(&self.memory).take_commit().into_iter().collect();
+        let mut changes: Vec<Change> = self.memory.locked().take_commit().into_iter().collect();
         changes.extend(new);
         let (reply, answer) = oneshot::channel();
         self.send(Job::Durable { changes, reply }).await?;
@@ -220,11 +221,6 @@ fn invalid(error: DecodeError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-fn lock(memory: &Mutex<Memory>) -> MutexGuard<'_, Memory> {
-    // No step that changes it can panic half way.
-    memory.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn to_range(range: &impl RangeBounds<u64>) -> Range<u64> {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
@@ -248,7 +244,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(lock(&self.memory).vote)
+        Ok(self.memory.locked().vote)
     }
 
     async fn limited_get_log_entries(
@@ -283,21 +279,21 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             value: codec::seal(&value),
         };
         self.durable(vec![change]).await?;
-        lock(&self.memory).vote = Some(*vote);
+        self.memory.locked().vote = Some(*vote);
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        // Written with the next change, or when the log closes: to wake the log thread for it alone costs every
-        // commit, and an older commit point only means that more is learnt again after a restart.
-        let mut memory = lock(&self.memory);
+        // Write this with the next change or at close. Waking the log thread would slow every commit, and a stale
+        // commit index is simply learned again after a restart.
+        let mut memory = self.memory.locked();
         memory.committed = committed;
         memory.commit_unwritten = true;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(lock(&self.memory).committed)
+        Ok(self.memory.locked().committed)
     }
 
     async fn append<I>(
@@ -311,8 +307,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let mut changes = Vec::with_capacity(entries.len() + 1);
-        // What it commits was asked for before.
-        changes.extend(lock(&self.memory).take_commit());
+        // The commit index refers to earlier entries, so it may be written first.
+        changes.extend(self.memory.locked().take_commit());
         for entry in &entries {
             let mut value = Vec::new();
             codec::put_entry(&mut value, entry).map_err(invalid)?;
@@ -332,7 +328,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             });
         }
         let end = {
-            let mut memory = lock(&self.memory);
+            let mut memory = self.memory.locked();
             for entry in entries {
                 memory.push(entry);
             }
@@ -349,7 +345,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let from = {
-            let mut memory = lock(&self.memory);
+            let mut memory = self.memory.locked();
             let from = last
                 .map_or(0, |last| last.index + 1)
                 .max(memory.range().start);
@@ -368,14 +364,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             from
         };
         self.end.set(from);
-        // Durable before openraft goes on: a snapshot that contradicts what is removed here may follow, and a
-        // log that came back beside it would be one that never was.
+        // Sync before returning. A conflicting snapshot may follow, and a crash must not bring the removed entries back
+        // next to it.
         self.durable(vec![Change::RemoveFrom(from)]).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         {
-            let mut memory = lock(&self.memory);
+            let mut memory = self.memory.locked();
             if memory.purged.is_some_and(|purged| purged >= upto) {
                 return Ok(());
             }
@@ -392,7 +388,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let mut value = Vec::new();
         codec::put_log_id(&mut value, Some(&upto));
-        let mut changes: Vec<Change> = lock(&self.memory).take_commit().into_iter().collect();
+        let mut changes: Vec<Change> = self.memory.locked().take_commit().into_iter().collect();
         changes.extend([
             Change::Meta {
                 key: Key::Purged,

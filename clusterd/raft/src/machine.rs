@@ -16,18 +16,13 @@ use super::level0;
 pub trait Machine:
     Clone + Debug + Default + Serialize + DeserializeOwned + Send + Sync + 'static
 {
-    /// What can be asked.
     type Command: Clone + Debug + Serialize + DeserializeOwned + Send + Sync + 'static;
-    /// What it answers.
     type Reply: Clone + Debug + Serialize + DeserializeOwned + Send + Sync + 'static;
 
     /// Applies the command of the entry at `index`.
     fn apply(&mut self, index: u64, command: &Self::Command) -> Self::Reply;
 
-    /// Whether every node can read that command; nothing else is written. Says why not.
-    ///
-    /// # Errors
-    /// In words.
+    /// Checks that every node can read the command. Otherwise returns the reason, and the command is not written.
     fn may_write(&self, _command: &Self::Command) -> Result<(), String> {
         Ok(())
     }

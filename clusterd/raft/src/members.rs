@@ -8,53 +8,37 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 
-use super::handle::{RaftHandle, leader_of};
+use super::error::leader_of;
+use super::handle::RaftHandle;
 use super::machine::Machine;
 use super::reads::ReadError;
 use super::types::{Member, TypeConfig};
 
-/// How long a change of the membership may take to commit.
-const CHANGE_PATIENCE: Duration = Duration::from_secs(10);
+/// The timeout for committing a membership change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A learner this close to the leader's log may vote.
 const LAG_MAX: u64 = 1_000;
 
-/// Why the membership was not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// Only the leader changes it.
     #[error("this node is not the leader ({})", leader.map_or_else(|| "no leader is known".to_owned(), |leader| format!("{leader} is")))]
-    NotLeader {
-        /// Who does, if known.
-        leader: Option<NodeId>,
-    },
-    /// It may or may not have been changed; look at the membership and ask again.
+    NotLeader { leader: Option<NodeId> },
+    /// The change may have happened. Check the membership and retry.
     #[error("the outcome of the membership change is unknown: {why}")]
-    Unknown {
-        /// What happened.
-        why: String,
-    },
-    /// The change is not allowed.
+    Unknown { why: String },
     #[error("cannot change the membership: {why}")]
-    Refused {
-        /// Why.
-        why: String,
-    },
-    /// The lead went to somebody else than was asked for: a transfer is one try, and where its message comes late the others
-    /// elect whom they like.
+    Refused { why: String },
+    /// Another node won the election. A transfer is a single attempt, and a late message lets the others elect any
+    /// node.
     #[error("{leader} became the leader instead of the requested node")]
-    LedByAnother {
-        /// Who leads.
-        leader: NodeId,
-    },
+    LedByAnother { leader: NodeId },
     /// The new voter has not caught up.
     #[error("{node} is still {lag} entries behind; it becomes a voter when it has caught up")]
     Behind {
-        /// Who.
         node: NodeId,
-        /// How far; `u64::MAX` if nothing was heard of it.
+        /// The lag in entries; `u64::MAX` if the node has not responded.
         lag: u64,
     },
-    /// The log has stopped.
     #[error("this node's Raft log has stopped")]
     Stopped,
 }
@@ -62,11 +46,7 @@ pub enum MembershipError {
 type Change = ChangeMembers<u64, Member>;
 
 impl<M: Machine> RaftHandle<M> {
-    /// Lets a node in without a vote; the leader begins to send it the log. A member already in is left as
-    /// it is.
-    ///
-    /// # Errors
-    /// See [`MembershipError`].
+    /// Adds a non-voting member, and starts replicating to it. An existing member stays unchanged.
     pub async fn add_learner(
         &self,
         node: NodeId,
@@ -95,10 +75,7 @@ impl<M: Machine> RaftHandle<M> {
         }
     }
 
-    /// Changes in place where a member is reached.
-    ///
-    /// # Errors
-    /// See [`MembershipError`].
+    /// Changes a member's address.
     pub async fn readdress(
         &self,
         node: NodeId,
@@ -123,9 +100,6 @@ impl<M: Machine> RaftHandle<M> {
     }
 
     /// Gives a learner a vote, once it has caught up (waits up to `within` for that).
-    ///
-    /// # Errors
-    /// See [`MembershipError`].
     pub async fn promote(&self, node: NodeId, within: Duration) -> Result<(), MembershipError> {
         let _one = self.begin_change().await?;
         if self
@@ -141,10 +115,7 @@ impl<M: Machine> RaftHandle<M> {
             .await
     }
 
-    /// Takes a node's vote and lets it go on as a learner.
-    ///
-    /// # Errors
-    /// See [`MembershipError`].
+    /// Turns a voter into a learner.
     pub async fn demote(&self, node: NodeId) -> Result<(), MembershipError> {
         let _one = self.begin_change().await?;
         if !self
@@ -159,10 +130,7 @@ impl<M: Machine> RaftHandle<M> {
             .await
     }
 
-    /// Takes a node out of the group: for ever, unless it is let in again at another address.
-    ///
-    /// # Errors
-    /// See [`MembershipError`].
+    /// Removes a node from the group.
     pub async fn remove(&self, node: NodeId) -> Result<(), MembershipError> {
         let _one = self.begin_change().await?;
         match self.metrics().members.get(&node) {
@@ -226,9 +194,9 @@ impl<M: Machine> RaftHandle<M> {
         }
     }
 
-    /// One change at a time; a change that a lost leader left half way is finished first.
+    /// Takes the membership lock, and first finishes any change that a lost leader left incomplete.
     async fn begin_change(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, MembershipError> {
-        let one = tokio::time::timeout(CHANGE_PATIENCE, self.inner.membership.lock())
+        let one = tokio::time::timeout(CHANGE_TIMEOUT, self.inner.membership.lock())
             .await
             .map_err(|_| MembershipError::Refused {
                 why: "another membership change is in progress".into(),
@@ -265,10 +233,10 @@ impl<M: Machine> RaftHandle<M> {
         keep_as_learners: bool,
     ) -> Result<(), MembershipError> {
         let changing = self.inner.raft.change_membership(change, keep_as_learners);
-        let changed = tokio::time::timeout(CHANGE_PATIENCE, changing)
+        let changed = tokio::time::timeout(CHANGE_TIMEOUT, changing)
             .await
             .map_err(|_| MembershipError::Unknown {
-                why: format!("no answer within {} s", CHANGE_PATIENCE.as_secs()),
+                why: format!("no answer within {} s", CHANGE_TIMEOUT.as_secs()),
             })?;
         changed.map_err(refused)?;
         let metrics = self.inner.raft.metrics();

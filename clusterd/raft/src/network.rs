@@ -6,13 +6,14 @@
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_model::NodeId;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
+use host_util::lock::MutexExt;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
@@ -28,23 +29,23 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use super::dial::Dial;
-use super::piggyback::{Carried, LogEnd};
+use super::piggyback::{CommitPiggyback, LogEnd};
 use super::snapshot::SnapshotData;
 use super::state::Snapshot;
 use super::types::{Member, TypeConfig, Vote};
 use super::wire::{self, AppendRequest};
 use crate::MESSAGE_BYTES_MAX;
 
-/// A peer that leaves an append unanswered for one to two of these is given up: its disk may stall for
-/// a while, and heartbeats tell a dead one sooner.
-const APPEND_PATIENCE: Duration = Duration::from_secs(2);
+/// An append fails after one to two of these without a reply. That tolerates disk stalls; heartbeats detect a dead peer
+/// sooner.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// A peer that refuses an append stream is tried again after this.
 const REFUSED_PAUSE: Duration = Duration::from_millis(200);
 
 type RpcError = RPCError<TypeConfig>;
 type RpcResult<T> = Result<T, RpcError>;
 
-/// Makes the clients that openraft asks for.
+/// Creates clients for openraft.
 pub(super) struct Network {
     pub dialer: Arc<dyn Dial>,
     pub log_end: LogEnd,
@@ -56,7 +57,7 @@ impl Network {
             target,
             member_address: node.address.clone(),
             dialer: self.dialer.clone(),
-            fell_silent: AtomicBool::new(false),
+            unreachable: AtomicBool::new(false),
             connected: Mutex::new(None),
             log_end: self.log_end.clone(),
         }
@@ -79,19 +80,19 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// Speaks to one peer over one connection at a time.
+/// A client for one peer, with one connection at a time.
 ///
-/// Where the peer is stands in two places: in the log's list of nodes, which a node that was started elsewhere has
-/// changed itself, and in Raft's membership, which follows that. Either may be the older one (a node that has just
-/// started has not applied all that its log holds), so whichever leads nowhere gives way to the other. A voter that
-/// moved would else be deaf until a membership change that may need its vote.
+/// A peer's address is in two places: the replicated node list, which a moved node updates itself, and Raft's
+/// membership, which follows. Either may be stale, because a node that has just started has not applied its whole log.
+/// The client therefore switches between them on failure. Otherwise a moved voter would be unreachable until a
+/// membership change that may need its vote.
 pub(super) struct Client {
     target: u64,
-    /// Where Raft's membership has the peer.
+    /// The peer's address in Raft's membership.
     member_address: String,
     dialer: Arc<dyn Dial>,
-    /// The last request found nobody, or somebody else.
-    fell_silent: AtomicBool,
+    /// The last request reached no node, or the wrong one.
+    unreachable: AtomicBool,
     /// The address connected to, and the connection.
     connected: Mutex<Option<(String, RaftClient<Channel>)>>,
     log_end: LogEnd,
@@ -100,16 +101,13 @@ pub(super) struct Client {
 impl Client {
     fn client(&self) -> RpcResult<RaftClient<Channel>> {
         let logged = self.dialer.address_of(NodeId(self.target));
-        let mut connected = self
-            .connected
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        let now_at = connected.as_ref().map(|(address, _)| address.as_str());
+        let mut connected = self.connected.locked();
+        let current_address = connected.as_ref().map(|(address, _)| address.as_str());
         let address = next_address(
-            now_at,
+            current_address,
             logged.as_deref(),
             &self.member_address,
-            self.fell_silent.swap(false, Ordering::Relaxed),
+            self.unreachable.swap(false, Ordering::Relaxed),
         );
         if let Some((at, client)) = &*connected
             && at == address
@@ -165,9 +163,9 @@ impl Client {
     fn refused(&self, status: &Status) -> RpcError {
         let text = format!("node-{}: {}", self.target, status.message());
         match status.code() {
-            // Nobody there, or somebody else: to ask again at once gains nothing.
+            // The peer is absent or is another node, so an immediate retry is useless.
             Code::Unavailable | Code::FailedPrecondition | Code::Unimplemented | Code::Unknown => {
-                self.fell_silent.store(true, Ordering::Relaxed);
+                self.unreachable.store(true, Ordering::Relaxed);
                 RPCError::Unreachable(Unreachable::from_string(text))
             }
             _ => RPCError::Network(NetworkError::from_string(text)),
@@ -175,7 +173,7 @@ impl Client {
     }
 
     fn silent(&self, after: Duration) -> RpcError {
-        self.fell_silent.store(true, Ordering::Relaxed);
+        self.unreachable.store(true, Ordering::Relaxed);
         RPCError::Unreachable(Unreachable::from_string(format!(
             "node-{} did not answer within {} ms",
             self.target,
@@ -184,17 +182,17 @@ impl Client {
     }
 }
 
-/// Where to reach a peer: where the log has it; after a failure at the other place, if there is one.
+/// Selects the peer's address: the node list's at first, and the other one after each failure.
 fn next_address<'a>(
-    now_at: Option<&str>,
+    current_address: Option<&str>,
     logged: Option<&'a str>,
     member: &'a str,
-    fell_silent: bool,
+    unreachable: bool,
 ) -> &'a str {
     let logged = logged.unwrap_or(member);
-    match now_at {
-        Some(now_at) if fell_silent && now_at == logged => member,
-        Some(now_at) if !fell_silent && now_at == member => member,
+    match current_address {
+        Some(current_address) if unreachable && current_address == logged => member,
+        Some(current_address) if !unreachable && current_address == member => member,
         _ => logged,
     }
 }
@@ -217,7 +215,7 @@ impl NetStreamAppend<TypeConfig> for Client {
             let target = self.target;
             let sent = Arc::new(AtomicU64::new(0));
             let counter = sent.clone();
-            let input = Carried::new(input, self.log_end.clone());
+            let input = CommitPiggyback::new(input, self.log_end.clone());
             let requests = tokio_stream::StreamExt::map_while(input, move |request| {
                 counter.fetch_add(1, Ordering::Relaxed);
                 wire::append_request(target, &request)
@@ -228,18 +226,18 @@ impl NetStreamAppend<TypeConfig> for Client {
             });
             // The setup is bounded by the connect timeout and by this one.
             let opened = tokio::time::timeout(
-                option.soft_ttl().max(APPEND_PATIENCE),
+                option.soft_ttl().max(APPEND_TIMEOUT),
                 client.append(requests),
             );
             let answers = match opened.await {
                 Ok(Ok(answers)) => answers.into_inner(),
                 Ok(Err(status)) => {
-                    // Answered late on purpose: openraft opens the next stream at once, and a dead peer
-                    // refuses thousands of times a second.
+                    // Delay the error, because openraft retries at once and would be refused thousands of times per
+                    // second.
                     tokio::time::sleep(REFUSED_PAUSE).await;
                     return Err(self.refused(&status));
                 }
-                Err(_) => return Err(self.silent(APPEND_PATIENCE)),
+                Err(_) => return Err(self.silent(APPEND_TIMEOUT)),
             };
             let state = Some(Answers {
                 answers,
@@ -251,8 +249,8 @@ impl NetStreamAppend<TypeConfig> for Client {
                 Box::pin(futures::stream::unfold(state, move |state| async move {
                     let mut state = state?;
                     let answer = state.next(this).await?;
-                    let go_on = matches!(answer, Ok(Ok(_)));
-                    Some((answer, go_on.then_some(state)))
+                    let continues = matches!(answer, Ok(Ok(_)));
+                    Some((answer, continues.then_some(state)))
                 }));
             Ok(stream)
         })
@@ -269,16 +267,16 @@ struct Answers {
 impl Answers {
     async fn next(&mut self, client: &Client) -> Option<RpcResult<StreamAppendResult<TypeConfig>>> {
         loop {
-            // An idle stream may be silent for ever; one that owes an answer may not.
+            // An idle stream may be silent forever; one that owes an answer may not.
             let owed = self.sent.load(Ordering::Relaxed) > self.received;
-            match tokio::time::timeout(APPEND_PATIENCE, self.answers.message()).await {
+            match tokio::time::timeout(APPEND_TIMEOUT, self.answers.message()).await {
                 Ok(Ok(Some(answer))) => {
                     self.received += 1;
                     return Some(wire::parse_append_answer(&answer.payload).map_err(broken));
                 }
                 Ok(Ok(None)) => return None,
                 Ok(Err(status)) => return Some(Err(client.refused(&status))),
-                Err(_) if owed => return Some(Err(client.silent(APPEND_PATIENCE))),
+                Err(_) if owed => return Some(Err(client.silent(APPEND_TIMEOUT))),
                 Err(_) => {}
             }
         }
@@ -376,7 +374,7 @@ impl NetTransferLeader<TypeConfig> for Client {
 
 impl NetBackoff<TypeConfig> for Client {
     fn backoff(&self) -> Option<Backoff> {
-        // The configured one.
+        // Use the configured backoff.
         None
     }
 }
@@ -386,15 +384,16 @@ mod tests {
     use super::next_address;
 
     #[test]
-    fn a_peer_is_looked_for_where_the_log_has_it_and_then_where_the_group_has_it() {
-        let look = |now_at, silent| next_address(now_at, Some("new"), "old", silent);
+    fn failure_switches_to_the_other_address() {
+        let look =
+            |current_address, silent| next_address(current_address, Some("new"), "old", silent);
         assert_eq!(look(None, false), "new");
         assert_eq!(look(Some("old"), true), "new");
         assert_eq!(look(Some("new"), true), "old");
-        // Whoever answers stays.
+        // A working address is kept.
         assert_eq!(look(Some("old"), false), "old");
         assert_eq!(look(Some("new"), false), "new");
-        // It moved again, or its node is not in the log yet.
+        // The peer has moved again, or is not in the node list yet.
         assert_eq!(look(Some("older"), false), "new");
         assert_eq!(next_address(Some("old"), None, "old", true), "old");
     }

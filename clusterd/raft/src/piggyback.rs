@@ -14,10 +14,10 @@ use futures::Stream;
 
 use super::wire::AppendRequest;
 
-/// How often other tasks may run before a commit point goes alone.
-const TURNS: u32 = 64;
+/// The number of yields before a commit index is sent without entries.
+const YIELDS_MAX: u32 = 64;
 
-/// The index that the log's next entry will have, for whoever does not hold the log. Only a hint.
+/// The index of the log's next entry, shared with the replication streams. Only a hint.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LogEnd(Arc<AtomicU64>);
 
@@ -31,41 +31,41 @@ impl LogEnd {
     }
 }
 
-/// A stream of append requests whose commit points wait for the next entries, see the module.
-pub(super) struct Carried<S> {
+/// Wraps a stream of append requests, and delays those that would carry only a commit index.
+pub(super) struct CommitPiggyback<S> {
     input: S,
     log_end: LogEnd,
-    /// Where the log ends at the receiver, when it has all that was sent.
+    /// The end of the follower's log once it has everything sent so far.
     sent_end: u64,
-    /// Whether the input had nothing when it was last asked: woken since, it may have a commit point alone.
+    /// Whether the input was pending at the last poll. A wakeup may then be for a commit index alone.
     idle: bool,
-    turns: u32,
+    yields: u32,
 }
 
-impl<S> Carried<S> {
-    pub(super) fn new(input: S, log_end: LogEnd) -> Carried<S> {
-        Carried {
+impl<S> CommitPiggyback<S> {
+    pub(super) fn new(input: S, log_end: LogEnd) -> CommitPiggyback<S> {
+        CommitPiggyback {
             input,
             log_end,
             sent_end: 0,
             idle: false,
-            turns: 0,
+            yields: 0,
         }
     }
 }
 
-impl<S: Stream<Item = AppendRequest> + Unpin> Stream for Carried<S> {
+impl<S: Stream<Item = AppendRequest> + Unpin> Stream for CommitPiggyback<S> {
     type Item = AppendRequest;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<AppendRequest>> {
         let nothing_new = self.log_end.get() <= self.sent_end;
-        if self.idle && nothing_new && self.turns < TURNS {
-            self.turns += 1;
+        if self.idle && nothing_new && self.yields < YIELDS_MAX {
+            self.yields += 1;
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
         let polled = Pin::new(&mut self.input).poll_next(cx);
-        self.turns = 0;
+        self.yields = 0;
         self.idle = polled.is_pending();
         if let Poll::Ready(Some(request)) = &polled {
             let before = request.prev_log_id.map_or(0, |last| last.index + 1);
@@ -81,8 +81,8 @@ mod tests {
     use futures::channel::mpsc;
     use openraft::EntryPayload;
 
-    use super::super::types::{Entry, LogId, Vote};
     use super::*;
+    use crate::types::{Entry, LogId, Vote};
 
     fn request(entries: std::ops::Range<u64>) -> AppendRequest {
         let at = |index| LogId {
@@ -103,27 +103,27 @@ mod tests {
     }
 
     #[test]
-    fn entries_go_at_once_and_a_commit_point_alone_after_others_had_their_turns() {
+    fn only_bare_commits_are_delayed() {
         let log_end = LogEnd::default();
         let (sender, input) = mpsc::unbounded();
-        let mut carried = Carried::new(input, log_end.clone());
+        let mut piggyback = CommitPiggyback::new(input, log_end.clone());
         let mut cx = Context::from_waker(std::task::Waker::noop());
         log_end.set(3);
         sender.unbounded_send(request(0..3)).unwrap();
-        assert!(carried.poll_next_unpin(&mut cx).is_ready());
-        assert!(carried.poll_next_unpin(&mut cx).is_pending());
+        assert!(piggyback.poll_next_unpin(&mut cx).is_ready());
+        assert!(piggyback.poll_next_unpin(&mut cx).is_pending());
         // The same end again: a commit point alone.
         sender.unbounded_send(request(3..3)).unwrap();
-        for _ in 0..TURNS {
-            assert!(carried.poll_next_unpin(&mut cx).is_pending());
+        for _ in 0..YIELDS_MAX {
+            assert!(piggyback.poll_next_unpin(&mut cx).is_pending());
         }
-        assert!(carried.poll_next_unpin(&mut cx).is_ready());
-        // New entries while a commit point waits end its waiting.
+        assert!(piggyback.poll_next_unpin(&mut cx).is_ready());
+        // New entries end the delay.
         for _ in 0..3 {
-            assert!(carried.poll_next_unpin(&mut cx).is_pending());
+            assert!(piggyback.poll_next_unpin(&mut cx).is_pending());
         }
         log_end.set(5);
         sender.unbounded_send(request(3..5)).unwrap();
-        assert!(carried.poll_next_unpin(&mut cx).is_ready());
+        assert!(piggyback.poll_next_unpin(&mut cx).is_ready());
     }
 }

@@ -16,21 +16,21 @@ use openraft::errors::{ClientWriteError, Fatal};
 use openraft::raft::WriteResult;
 use tokio::sync::{mpsc, oneshot};
 
-use super::handle::{ProposeError, leader_of, stopped};
+use super::error::{ProposeError, leader_of, stopped};
 use super::machine::Machine;
 use super::service::Raft;
 use super::types::{CommandBytes, TypeConfig};
 
-/// Proposals that may wait for their round; more wait to be let in.
+/// The capacity of the proposal queue. Further proposers wait.
 const WAITING_MAX: usize = 4_096;
 /// The largest group.
 const GROUP_MAX: usize = 512;
-/// How often a group lets other tasks run before it goes without them.
-const TURNS: usize = 32;
+/// The number of yields before an incomplete batch is proposed.
+const YIELDS_MAX: usize = 32;
 /// A round that takes longer no longer keeps the next one from beginning.
 const ROUND_MAX: Duration = Duration::from_millis(5);
 
-/// What comes of a proposal: the entry's index and the encoded reply.
+/// A proposal's result: the entry's index and the encoded reply.
 pub(super) type Written = Result<(u64, Bytes), ProposeError>;
 
 /// An encoded command on its way into the log.
@@ -53,7 +53,7 @@ async fn run<M: Machine>(raft: Raft<M>, mut waiting: mpsc::Receiver<Proposal>, p
     while waiting.recv_many(&mut group, GROUP_MAX).await > 0 {
         gather(&mut group, &mut waiting, last_group).await;
         last_group = group.len();
-        // Who no longer waits has said that the outcome is unknown: not written is the better one.
+        // A proposer that gave up has reported an unknown outcome. Not writing its command is the safer one.
         group.retain(|proposal| !proposal.answer.is_closed());
         let (commands, answers): (Vec<_>, VecDeque<_>) = group
             .drain(..)
@@ -76,13 +76,13 @@ async fn run<M: Machine>(raft: Raft<M>, mut waiting: mpsc::Receiver<Proposal>, p
     }
 }
 
-/// Lets others come into `group` until it has `expected`.
+/// Yields until `group` has `expected` proposals, at most [`YIELDS_MAX`] times.
 async fn gather(
     group: &mut Vec<Proposal>,
     waiting: &mut mpsc::Receiver<Proposal>,
     expected: usize,
 ) {
-    for _ in 0..TURNS {
+    for _ in 0..YIELDS_MAX {
         if group.len() >= expected {
             return;
         }
@@ -112,7 +112,7 @@ async fn answer(
             Err(fatal) => return refuse(answers, &fatal),
         };
         if let Some(answer) = answers.pop_front() {
-            // The proposer may have lost its patience.
+            // The proposer may have timed out.
             let _ = answer.send(written);
         }
     }
@@ -121,7 +121,7 @@ async fn answer(
 
 fn refuse(answers: VecDeque<oneshot::Sender<Written>>, fatal: &Fatal<TypeConfig>) {
     for answer in answers {
-        // The proposer may have lost its patience.
+        // The proposer may have timed out.
         let _ = answer.send(Err(stopped(fatal)));
     }
 }
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_group_takes_in_everyone_who_was_ready_to_propose() {
+    async fn batch_includes_all_ready_proposers() {
         let (proposals, mut waiting) = mpsc::channel(WAITING_MAX);
         let proposers: Vec<_> = (0..15)
             .map(|_| {
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_group_goes_without_those_who_do_not_come_and_waits_for_nobody_it_does_not_expect() {
+    async fn batch_does_not_wait_for_absent_proposers() {
         let (proposals, mut waiting) = mpsc::channel(WAITING_MAX);
         let mut group = vec![proposal()];
         gather(&mut group, &mut waiting, 16).await;

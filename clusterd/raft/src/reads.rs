@@ -2,6 +2,8 @@
 //!
 //! A round proves that a quorum followed this leader at some time after the round began. A request therefore joins the
 //! next round, never one in progress, and shares it with the other requests that arrive meanwhile.
+//!
+//! The leader relies on this before it grants a node lease, so that a deposed leader grants none.
 
 use std::time::Duration;
 
@@ -10,16 +12,16 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{LinearizerOption, ReadPolicy};
 use tokio::sync::{mpsc, oneshot};
 
-use super::handle::{RaftHandle, WaitError, leader_of};
+use super::error::{WaitError, leader_of};
 use super::machine::Machine;
 use super::service::Raft;
 
-/// Requests that may wait for a round; more wait to be let in.
+/// The capacity of the request queue. Further readers wait.
 const WAITING_MAX: usize = 4_096;
 
 pub(super) type ReadWaiter = oneshot::Sender<Result<Confirmed, ReadError>>;
 
-/// Proof that this node led, at some moment after it was asked.
+/// Proof that this node was the leader at some time after the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Confirmed {
     /// The term it led in. Two leaders may share a term; the pair (term, node) is unique.
@@ -28,28 +30,14 @@ pub struct Confirmed {
     pub index: u64,
 }
 
-/// Why a read cannot be answered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// This node does not lead.
     #[error("this node is not the leader ({})", leader.map_or_else(|| "no leader is known".to_owned(), |leader| format!("{leader} is")))]
-    NotLeader {
-        /// Who does, if known.
-        leader: Option<NodeId>,
-    },
-    /// No quorum answered.
+    NotLeader { leader: Option<NodeId> },
     #[error("no quorum of the cluster's voters answered: {why}")]
-    NoQuorum {
-        /// Who did.
-        why: String,
-    },
-    /// The answer did not come in time.
+    NoQuorum { why: String },
     #[error("no linearizable read within {} ms", after.as_millis())]
-    TimedOut {
-        /// How long it took.
-        after: Duration,
-    },
-    /// This node's log has stopped.
+    TimedOut { after: Duration },
     #[error("this node's Raft log has stopped")]
     Stopped,
 }
@@ -73,7 +61,7 @@ pub(super) fn start<M: Machine>(raft: Raft<M>, patience: Duration) -> mpsc::Send
         while waiting.recv_many(&mut round, WAITING_MAX).await > 0 {
             let confirmed = confirm(&raft, patience).await;
             for waiter in round.drain(..) {
-                // Whoever asked may have gone away.
+                // The reader may be gone.
                 let _ = waiter.send(confirmed.clone());
             }
         }
@@ -101,22 +89,5 @@ async fn confirm<M: Machine>(raft: &Raft<M>, patience: Duration) -> Result<Confi
         }
         Ok(Err(RaftError::Fatal(_))) => Err(ReadError::Stopped),
         Err(_) => Err(ReadError::TimedOut { after: patience }),
-    }
-}
-
-impl<M: Machine> RaftHandle<M> {
-    /// Proves that this node leads: a quorum answers a heartbeat that was sent after this call began. Calls
-    /// that wait at the same time share a round.
-    ///
-    /// # Errors
-    /// See [`ReadError`].
-    pub async fn confirm_leadership(&self) -> Result<Confirmed, ReadError> {
-        let (reply, answer) = oneshot::channel();
-        self.inner
-            .reads
-            .send(reply)
-            .await
-            .map_err(|_| ReadError::Stopped)?;
-        answer.await.map_err(|_| ReadError::Stopped)?
     }
 }

@@ -32,12 +32,12 @@ impl<M: Machine> RaftService<M> {
     }
 
     /// The body of a request, if it is for this node.
-    fn mine<'a>(&self, payload: &'a [u8]) -> Result<&'a [u8], Status> {
-        mine(self.node, payload)
+    fn body_for_node<'a>(&self, payload: &'a [u8]) -> Result<&'a [u8], Status> {
+        body_for_node(self.node, payload)
     }
 }
 
-fn mine(node: u64, payload: &[u8]) -> Result<&[u8], Status> {
+fn body_for_node(node: u64, payload: &[u8]) -> Result<&[u8], Status> {
     let (target, body) = wire::target(payload).map_err(malformed)?;
     if target == node {
         Ok(body)
@@ -72,7 +72,8 @@ impl<M: Machine> RaftRpc for RaftService<M> {
         let node = self.node;
         let requests = tokio_stream::StreamExt::map_while(request.into_inner(), move |message| {
             let request = message.and_then(|message| {
-                wire::parse_append_request(mine(node, &message.payload)?).map_err(malformed)
+                wire::parse_append_request(body_for_node(node, &message.payload)?)
+                    .map_err(malformed)
             });
             match request {
                 Ok(request) => Some(request),
@@ -96,7 +97,7 @@ impl<M: Machine> RaftRpc for RaftService<M> {
     async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let payload = request.into_inner().payload;
         let (kind, rpc): (u8, VoteRequest<TypeConfig>) =
-            wire::parse_json(self.mine(&payload)?).map_err(malformed)?;
+            wire::parse_json(self.body_for_node(&payload)?).map_err(malformed)?;
         let vote = match kind {
             0 => self.raft.vote(rpc).await,
             1 => self.raft.pre_vote(rpc).await,
@@ -117,7 +118,7 @@ impl<M: Machine> RaftRpc for RaftService<M> {
             .await?
             .ok_or_else(|| Status::invalid_argument("no snapshot was received"))?;
         let (_, head): (u8, SnapshotHead) =
-            wire::parse_json(self.mine(&first.payload)?).map_err(malformed)?;
+            wire::parse_json(self.body_for_node(&first.payload)?).map_err(malformed)?;
         if head.bytes > SNAPSHOT_BYTES_MAX {
             return Err(Status::invalid_argument(format!(
                 "the snapshot has {} bytes, over {SNAPSHOT_BYTES_MAX}",
@@ -141,7 +142,7 @@ impl<M: Machine> RaftRpc for RaftService<M> {
             )));
         }
         let data = SnapshotData(content.into());
-        // Checked before openraft takes it: what it cannot install would stop this node.
+        // Validate first, because a snapshot that openraft cannot install would stop this node.
         let (meta, data) = tokio::task::spawn_blocking(move || {
             super::snapshot::decode::<M>(&data).map(|(meta, _)| (meta, data))
         })
@@ -172,7 +173,7 @@ impl<M: Machine> RaftRpc for RaftService<M> {
     ) -> Result<Response<RaftMessage>, Status> {
         let payload = request.into_inner().payload;
         let (_, request): (u8, TransferLeaderRequest<TypeConfig>) =
-            wire::parse_json(self.mine(&payload)?).map_err(malformed)?;
+            wire::parse_json(self.body_for_node(&payload)?).map_err(malformed)?;
         answer(
             &self
                 .raft

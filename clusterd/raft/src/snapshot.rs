@@ -30,11 +30,10 @@ const SUFFIX: &str = "snapshot";
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotData(pub Bytes);
 
-/// What a snapshot says about itself.
 #[derive(Serialize, Deserialize)]
 struct Header {
     meta: SnapshotMeta,
-    /// [`Machine::digest`] of the state: decoding gave back what was encoded.
+    /// [`Machine::digest`] of the state, which verifies that decoding restores it exactly.
     digest: u64,
 }
 
@@ -62,7 +61,7 @@ pub(super) fn encode(
     out[at..at + 8].copy_from_slice(&length.to_le_bytes());
     out.extend_from_slice(&xxh3_64(&out).to_le_bytes());
     if out.len() as u64 > SNAPSHOT_BYTES_MAX {
-        // Nobody would read it again.
+        // No node would be able to read it.
         let why = format!(
             "the snapshot would have {} bytes, over {SNAPSHOT_BYTES_MAX}",
             out.len()
@@ -72,7 +71,7 @@ pub(super) fn encode(
     Ok(SnapshotData(out.into()))
 }
 
-/// Checks a snapshot's bytes and reads what it says about itself, not the state.
+/// Verifies a snapshot's checksum, and returns its header and the undecoded state.
 fn open(data: &SnapshotData) -> Result<(Header, &[u8]), DecodeError> {
     let bad = |why: &str| DecodeError::new("snapshot", why);
     let Some((covered, checksum)) = data.0.split_last_chunk::<8>() else {
@@ -114,23 +113,16 @@ pub(super) fn decode<M: Machine>(data: &SnapshotData) -> Result<(SnapshotMeta, M
     Ok((header.meta, state))
 }
 
-/// A state as a file of its own, which says whether it is whole.
-///
-/// # Errors
-/// When it has no JSON.
+/// Encodes a state as a standalone checksummed file.
 pub fn write_state(state: &ClusterState) -> Result<Bytes, DecodeError> {
     encode(&SnapshotMeta::default(), state).map(|data| data.0)
 }
 
-/// Reads what [`write_state`] wrote, and checks that it is that.
-///
-/// # Errors
-/// When it is something else, or damaged.
+/// Verifies and decodes the output of [`write_state`].
 pub fn read_state(bytes: Bytes) -> Result<ClusterState, DecodeError> {
     decode(&SnapshotData(bytes)).map(|(_, state)| state)
 }
 
-/// What a snapshot says of itself, and its state.
 type Decoded<M> = (SnapshotMeta, M);
 
 /// A directory that holds the newest snapshot.
@@ -151,7 +143,8 @@ impl<F: Files> SnapshotDir<F> {
             source,
         };
         files.make_dirs(dir).map_err(failed)?;
-        // Who named what is here may have been killed before it was durable, and the log is cut by it.
+        // The previous process may have died before its rename was durable, and the log is purged on the basis of this
+        // snapshot.
         files.sync_dir(dir).map_err(failed)?;
         let this = SnapshotDir {
             files,
@@ -169,7 +162,7 @@ impl<F: Files> SnapshotDir<F> {
                         newest = Some((meta, state));
                     }
                 }
-                // Without it the log may still begin at its beginning; if not, opening the log says so.
+                // The log may be complete without this snapshot. If not, opening it fails.
                 Err(error) => {
                     tracing::error!(path = %path.display(), %error, "a snapshot is damaged")
                 }

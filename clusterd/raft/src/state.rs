@@ -33,18 +33,18 @@ pub struct DigestAt {
     pub digest: u64,
 }
 
-/// Two copies of a state that take turns in being published.
-struct Twin<M: Machine> {
+/// Two copies of a state that are published alternately.
+struct DoubleBuffer<M: Machine> {
     front: Arc<M>,
     back: Arc<M>,
-    /// What `front` has applied and `back` has not.
+    /// The commands that `front` has applied and `back` has not.
     missed: Vec<(u64, M::Command)>,
 }
 
-impl<M: Machine> Twin<M> {
-    fn new(state: M) -> Twin<M> {
+impl<M: Machine> DoubleBuffer<M> {
+    fn new(state: M) -> DoubleBuffer<M> {
         let front = Arc::new(state);
-        Twin {
+        DoubleBuffer {
             back: front.clone(),
             front,
             missed: Vec::new(),
@@ -57,7 +57,7 @@ impl<M: Machine> Twin<M> {
             self.back = Arc::new((*self.front).clone());
             self.missed.clear();
         }
-        // Unique now: a clone is made above otherwise, and nobody else can get at `back`.
+        // `back` is unique now, so this does not clone.
         let state = Arc::make_mut(&mut self.back);
         for (index, command) in self.missed.drain(..) {
             state.apply(index, &command);
@@ -65,7 +65,7 @@ impl<M: Machine> Twin<M> {
         state
     }
 
-    /// Makes the copy that was applied to the front.
+    /// Makes the updated copy the front.
     fn swap(&mut self, applied: Vec<(u64, M::Command)>) -> Arc<M> {
         std::mem::swap(&mut self.front, &mut self.back);
         self.missed = applied;
@@ -73,7 +73,7 @@ impl<M: Machine> Twin<M> {
     }
 }
 
-/// What the state machine tells the rest of the node.
+/// The state machine's outputs to the rest of the node.
 pub(super) struct Published<M: Machine> {
     pub state: watch::Receiver<Arc<M>>,
     /// The index up to which `state` has applied the log, plus one; 0 for nothing.
@@ -81,9 +81,8 @@ pub(super) struct Published<M: Machine> {
     pub digest: watch::Receiver<DigestAt>,
 }
 
-/// The state machine.
 pub(super) struct StateMachine<M: Machine> {
-    twin: Twin<M>,
+    buffer: DoubleBuffer<M>,
     applied: Option<LogId>,
     membership: StoredMembership,
     snapshots: SnapshotDir,
@@ -93,18 +92,18 @@ pub(super) struct StateMachine<M: Machine> {
 }
 
 impl<M: Machine> StateMachine<M> {
-    /// Begins with `snapshot` (or with nothing).
+    /// Starts from `snapshot`, or from an empty state.
     pub(super) fn new(
         snapshots: SnapshotDir,
         snapshot: Option<(SnapshotMeta, M)>,
     ) -> (StateMachine<M>, Published<M>) {
         let (meta, state) = snapshot.unwrap_or_default();
-        let twin = Twin::new(state);
-        let (state_tx, state) = watch::channel(twin.front.clone());
+        let buffer = DoubleBuffer::new(state);
+        let (state_tx, state) = watch::channel(buffer.front.clone());
         let (applied_tx, applied) = watch::channel(next_index(meta.last_log_id.as_ref()));
         let (digest_tx, digest) = watch::channel(DigestAt::default());
         let machine = StateMachine {
-            twin,
+            buffer,
             applied: meta.last_log_id,
             membership: meta.last_membership,
             snapshots,
@@ -124,16 +123,16 @@ impl<M: Machine> StateMachine<M> {
 
     fn publish(&mut self, commands: Vec<(u64, M::Command)>) {
         if !commands.is_empty() {
-            let front = self.twin.swap(commands);
+            let front = self.buffer.swap(commands);
             self.state_tx.send_replace(front);
         }
         self.applied_tx
             .send_replace(next_index(self.applied.as_ref()));
     }
 
-    /// Takes the digest of the published state beside the applying of further entries.
+    /// Computes the published state's digest in the background.
     fn take_digest(&self, index: u64) {
-        let (state, digest_tx) = (self.twin.front.clone(), self.digest_tx.clone());
+        let (state, digest_tx) = (self.buffer.front.clone(), self.digest_tx.clone());
         tokio::task::spawn_blocking(move || {
             let digest = state.digest();
             digest_tx.send_if_modified(|last| {
@@ -181,8 +180,8 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
                         self.membership = StoredMembership::new(Some(entry.log_id), membership);
                     }
                     EntryPayload::Normal(bytes) => {
-                        // The leader read it before it proposed it. If we cannot, we are older than the
-                        // leader: to stop is right, to skip it would make this state another one.
+                        // The leader could read this command, so a failure means that this node is older. It must stop,
+                        // because skipping the entry would make its state diverge.
                         let command: M::Command = M::decode_command(&bytes.0).map_err(|error| {
                             invalid(DecodeError::new(
                                 "command",
@@ -190,8 +189,8 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
                             ))
                         })?;
                         let state = match commands.is_empty() {
-                            true => self.twin.next(),
-                            false => Arc::make_mut(&mut self.twin.back),
+                            true => self.buffer.next(),
+                            false => Arc::make_mut(&mut self.buffer.back),
                         };
                         let reply = state.apply(index, &command);
                         commands.push((index, command));
@@ -213,7 +212,7 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
                     self.take_digest(index);
                 }
             }
-            // First the state, then the answers: who has an answer finds its effect.
+            // Publish before replying, so that a proposer sees its command's effect.
             self.publish(commands);
             for (responder, answer) in answers {
                 responder.send(AnswerBytes(answer));
@@ -229,7 +228,7 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
         };
         Builder {
             meta,
-            state: self.twin.front.clone(),
+            state: self.buffer.front.clone(),
             snapshots: self.snapshots.clone(),
         }
     }
@@ -252,10 +251,10 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
             Ok(state)
         })
         .await?;
-        self.twin = Twin::new(state);
+        self.buffer = DoubleBuffer::new(state);
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
-        self.state_tx.send_replace(self.twin.front.clone());
+        self.state_tx.send_replace(self.buffer.front.clone());
         self.applied_tx
             .send_replace(next_index(self.applied.as_ref()));
         tracing::info!(
@@ -274,7 +273,7 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
 
 pub(super) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
-/// Writes the state of one moment as a snapshot, beside the applying of further entries.
+/// Writes a snapshot of one state while later entries are applied.
 pub(super) struct Builder<M: Machine> {
     meta: SnapshotMeta,
     state: Arc<M>,

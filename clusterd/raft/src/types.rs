@@ -22,10 +22,9 @@ pub(super) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfi
 pub(super) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub(super) type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
 
-/// Where a member of the Raft group is reached, kept in the log with the membership itself.
+/// A Raft member's name and address, stored with the membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// What people call it.
     pub name: String,
     /// `host:port` of its peer service.
     pub address: String,

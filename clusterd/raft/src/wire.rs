@@ -45,7 +45,7 @@ pub(super) fn target(payload: &[u8]) -> Result<(u64, &[u8]), DecodeError> {
     Ok((target, reader.rest()))
 }
 
-/// A request that is JSON, with a leading byte that says which kind.
+/// Encodes a request as a kind byte followed by JSON.
 pub(super) fn json_request(
     target: u64,
     kind: u8,
@@ -156,8 +156,8 @@ mod tests {
     use openraft::EntryPayload;
     use openraft::vote::RaftLeaderId;
 
-    use super::super::types::{CommandBytes, Entry, LeaderId, LogId};
     use super::*;
+    use crate::types::{CommandBytes, Entry, LeaderId, LogId};
 
     fn log_id(index: u64) -> LogId {
         LogId {
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn an_append_reads_back_and_a_cut_one_is_refused() {
+    fn append_round_trips_and_truncation_fails() {
         let command = CommandBytes(bytes::Bytes::from_static(b"command"));
         let request = AppendRequest {
             vote: Vote::new_committed(4, 2),

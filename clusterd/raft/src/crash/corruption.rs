@@ -19,13 +19,13 @@ fn closed(seed: u64) -> World {
     world
 }
 
-/// Refused, with what was said; or opened with everything in it.
+/// Returns the reason if the store refuses to open. Panics if it opens with data missing.
 fn opened(world: &World, seed: u64, what: &str) -> Option<String> {
     let refused = world.after_power_loss(seed).open_damaged();
     refused.unwrap_or_else(|violation| panic!("seed {seed}, {what}: {violation}"))
 }
 
-/// Where in a journal the bytes of records are that a later sync came after.
+/// Returns the byte offsets of journal records that precede the last sync.
 fn acknowledged(journal: &[u8]) -> Vec<usize> {
     let number = |at: usize| u64::from_le_bytes(journal[at..at + 8].try_into().unwrap());
     let starts = (0..journal.len()).step_by(BLOCK);
@@ -54,7 +54,7 @@ fn acknowledged(journal: &[u8]) -> Vec<usize> {
 }
 
 #[test]
-fn a_bit_that_flips_in_an_acknowledged_record_is_refused() {
+fn corrupt_acknowledged_record_is_detected() {
     let (mut flips, mut refusals) = (0, 0);
     for seed in 0..SEEDS {
         let world = closed(seed);
@@ -86,7 +86,7 @@ fn a_bit_that_flips_in_an_acknowledged_record_is_refused() {
 }
 
 #[test]
-fn a_snapshot_that_is_damaged_is_refused_or_not_needed() {
+fn corrupt_snapshot_is_detected_or_unneeded() {
     let (mut damages, mut refusals) = (0, 0);
     for seed in 0..SEEDS {
         let world = closed(seed);
@@ -111,7 +111,7 @@ fn a_snapshot_that_is_damaged_is_refused_or_not_needed() {
 }
 
 #[test]
-fn a_table_that_goes_back_is_refused_or_the_journal_has_what_it_lost() {
+fn table_rollback_is_detected_or_replayed() {
     let (mut returns, mut refusals) = (0, 0);
     for seed in 0..SEEDS {
         let world = World::new(seed, None);
@@ -133,7 +133,7 @@ fn a_table_that_goes_back_is_refused_or_the_journal_has_what_it_lost() {
 }
 
 #[test]
-fn a_store_whose_files_are_gone_is_not_made_again() {
+fn lost_store_is_not_recreated() {
     for seed in 0..SEEDS {
         for gone in ["raft-store", "journal", "log/db"] {
             let world = closed(seed);

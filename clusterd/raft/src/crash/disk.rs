@@ -40,11 +40,11 @@ impl Seeded {
     }
 }
 
-/// Which of the changes that were not synced are there after a loss of power.
+/// The unsynced changes that survive a power failure.
 pub(super) enum Survivors {
     All,
     None,
-    /// The first so many; of the last of these, the first part.
+    /// This many changes from the start. The last one may be partial.
     Prefix(usize),
     /// Each sector by itself.
     Any,
@@ -60,7 +60,7 @@ impl Survivors {
         }
     }
 
-    /// Whether a change that cannot be torn is there.
+    /// Whether an atomic change survives.
     pub(super) fn keeps(&self, nth: usize, rng: &mut Seeded) -> bool {
         match self {
             Survivors::All => true,
@@ -71,11 +71,11 @@ impl Survivors {
     }
 }
 
-/// When something happens.
+/// The fault to inject, and the operation at which it occurs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Plan {
     Nothing,
-    /// The process or the machine stops in this operation.
+    /// The process or the host stops during this operation.
     Crash(u64),
     /// This operation fails, and those after it do not.
     Fail(u64),
@@ -122,7 +122,7 @@ enum Write {
 }
 
 impl Write {
-    /// Writes those sectors that `keeps` says.
+    /// Writes the sectors that `keeps` selects.
     fn apply(&self, target: &mut Vec<u8>, sector: usize, mut keeps: impl FnMut(usize) -> bool) {
         match self {
             Write::Empty => {
@@ -146,7 +146,7 @@ impl Write {
     }
 }
 
-/// A file: what the process sees, what the disk has, and what is on its way.
+/// A file's cached contents, durable contents and pending writes.
 #[derive(Clone, Default)]
 struct Content {
     cached: Vec<u8>,
@@ -166,7 +166,7 @@ impl Content {
         }
     }
 
-    /// What is pending gets to the disk in part.
+    /// Makes a random part of the pending writes durable.
     fn tear(&mut self, sector: usize, rng: &mut Seeded) {
         let survivors = Survivors::draw(rng, self.pending.len());
         let pending = std::mem::take(&mut self.pending);
@@ -261,7 +261,7 @@ impl Disk {
                 change.apply(&mut disk.names_durable);
             }
         }
-        // What is in a directory that is not there is not there.
+        // Entries disappear with their directory.
         let durable = disk.names_durable.clone();
         disk.names_durable.retain(|path, _| {
             path.ancestors()
@@ -277,7 +277,7 @@ impl Disk {
         disk
     }
 
-    /// Counts an operation; the plan's happens here.
+    /// Counts an operation, and injects the planned fault if it is due.
     pub(super) fn turn(&mut self) -> io::Result<Turn> {
         if self.down {
             return Err(io::Error::other("the power is off"));
@@ -443,7 +443,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Takes a name away, as somebody with a shell does.
+    /// Deletes a file behind the store's back.
     pub(super) fn lose(&mut self, path: &Path) {
         self.names.remove(path);
         self.names_durable.remove(path);

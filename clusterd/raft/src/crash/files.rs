@@ -4,12 +4,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::super::files::{FileAt, Files};
-use super::super::journal;
 use super::Mutant;
 use super::disk::Disk;
+use crate::files::{FileAt, Files};
+use crate::journal;
 
-/// What direct writes must be multiples of.
+/// The alignment of direct I/O.
 const BLOCK: usize = 4096;
 
 /// The files of a [`Disk`]; clones share it.

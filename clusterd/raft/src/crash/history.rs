@@ -9,26 +9,27 @@ use std::pin::Pin;
 use bytes::Bytes;
 use cluster_model::NodeId;
 use futures::FutureExt;
+use host_util::error_chain;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use openraft::vote::RaftLeaderId;
 use tokio::sync::mpsc;
 
-use super::super::disk::{self, Contents, JournaledDisk, LogDisk, Sizes, StoreError};
-use super::super::log::{Job, LogStore, Writer};
-use super::super::snapshot::{self, SnapshotDir};
-use super::super::types::{CommandBytes, Entry, LeaderId, LogId, SnapshotMeta, TypeConfig, Vote};
 use super::disk::{Disk, Plan, Seeded};
 use super::files::SimFiles;
 use super::oracle::{Change, Oracle, Seen, Tally};
 use super::table::SimTable;
 use super::{Mutant, now};
+use crate::disk::{self, Contents, JournaledDisk, LogDisk, Sizes, StoreError};
+use crate::log::{Job, LogStore, Writer};
+use crate::snapshot::{self, SnapshotDir};
+use crate::types::{CommandBytes, Entry, LeaderId, LogId, SnapshotMeta, TypeConfig, Vote};
 
 const BASE: &str = "/data";
 const BLOCK: u64 = 4096;
 
-/// A store that answers before it has synced, if told so; what it put off it does with the next change.
+/// A store that, if `early` is set, acknowledges first and syncs only with the next change.
 struct Answers {
     disk: JournaledDisk<SimFiles, SimTable>,
     early: bool,
@@ -58,7 +59,7 @@ impl LogDisk for Answers {
     }
 }
 
-/// Whether a request was answered well, once it is.
+/// Resolves to whether a request succeeded.
 type Answer = Pin<Box<dyn Future<Output = bool>>>;
 
 /// An open store.
@@ -67,16 +68,16 @@ struct Node {
     writer: Writer<Answers>,
     jobs: mpsc::Receiver<Job>,
     snapshots: SnapshotDir<SimFiles>,
-    /// Requests that wait for the disk: what they end at, and their answers.
+    /// Pending requests, each with the number of its last change.
     waiting: Vec<(usize, Answer)>,
 }
 
-/// How a life of the store ended, if not with a violation.
+/// The outcome of a run without violations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// It did all it was asked.
+    /// All steps completed.
     Done,
-    /// The plan's operation came.
+    /// The planned fault occurred.
     Stopped,
 }
 
@@ -87,9 +88,9 @@ pub(super) struct World {
     oracle: Oracle,
     sizes: Sizes,
     term: u64,
-    /// The store was open once: it may never be made again.
+    /// The store has been opened, so it must never be created again.
     made: bool,
-    /// The disk failed under a snapshot in this life: the log knows nothing of it, and openraft stops.
+    /// A snapshot write failed in this run. The log does not notice that, but openraft would stop.
     snapshot_failed: bool,
 }
 
@@ -171,7 +172,7 @@ impl World {
         Ok((node, snapshot))
     }
 
-    /// Opens the store and checks what it says; nothing if its disk stopped meanwhile.
+    /// Opens and verifies the store. Returns `None` if a fault interrupts this.
     fn open(&mut self) -> Result<Option<Node>, String> {
         match self.open_store() {
             Ok(_) if self.disk().failed => Err("opened, although its disk failed".into()),
@@ -187,35 +188,35 @@ impl World {
                 Ok(Some(node))
             }
             Err(_) if self.stopped() => Ok(None),
-            Err(error) => Err(format!("refused: {}", chain(&error))),
+            Err(error) => Err(format!("refused: {}", error_chain::format(&error))),
         }
     }
 
-    /// Opens a store whose disk was damaged: whether it refused, with what it said.
+    /// Opens a damaged store, and returns the reason if it refuses.
     pub(super) fn open_damaged(&mut self) -> Result<Option<String>, String> {
         match self.open_store() {
             Ok((node, snapshot)) => {
                 self.oracle.check(Seen::of(&node.log), snapshot)?;
                 Ok(None)
             }
-            Err(error) => Ok(Some(chain(&error))),
+            Err(error) => Ok(Some(error_chain::format(&error))),
         }
     }
 
-    /// Lets a store come back without the snapshots it acknowledged, if its log tells everything.
+    /// Allows the loss of acknowledged snapshots, as long as the log is complete.
     pub(super) fn forget_snapshots(&mut self) {
         for (.., acknowledged) in &mut self.oracle.snapshots {
             *acknowledged = false;
         }
     }
 
-    /// Opens the store and asks `steps` things of it.
+    /// Opens the store and runs `steps` random operations.
     pub(super) fn live(&mut self, steps: usize) -> Result<End, String> {
         self.snapshot_failed = false;
         let Some(mut node) = self.open()? else {
             return Ok(End::Stopped);
         };
-        // As openraft begins: what a snapshot holds beyond the log's end is purged from it.
+        // Like openraft at startup, purge the log if the snapshot is ahead of it.
         if let Some(snapshot) = self.oracle.snapshot()
             && self.oracle.newest.last() < Some(snapshot)
         {
@@ -227,7 +228,7 @@ impl World {
                 self.pump(&mut node)?;
             }
             if self.stopped() {
-                // Whoever still asks gets an error.
+                // Further requests must fail.
                 self.append(&mut node, 1)?;
                 self.pump(&mut node)?;
                 return Ok(End::Stopped);
@@ -236,7 +237,7 @@ impl World {
         Ok(End::Done)
     }
 
-    /// The same, and then everything is written and the store closed.
+    /// Runs `steps` operations, writes everything and closes the store.
     pub(super) fn live_and_close(&mut self, steps: usize) -> Result<(), String> {
         let Some(mut node) = self.open()? else {
             return Err("stopped".into());
@@ -376,7 +377,7 @@ impl World {
         Ok(())
     }
 
-    /// Writes a snapshot; whether that was acknowledged.
+    /// Writes a snapshot, and returns whether it was acknowledged.
     fn snapshot(&mut self, node: &mut Node, last: LogId) -> Result<bool, String> {
         let tally = Tally {
             salt: self.rng.next(),
@@ -429,7 +430,7 @@ impl World {
         self.listen(node)
     }
 
-    /// Lets the log thread's work be done.
+    /// Runs the log thread's pending jobs.
     fn pump(&mut self, node: &mut Node) -> Result<(), String> {
         while let Ok(first) = node.jobs.try_recv() {
             let jobs = &mut node.jobs;
@@ -477,15 +478,4 @@ fn log_id(term: u64, index: u64) -> LogId {
 
 fn next(id: Option<LogId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
-}
-
-/// An error with what caused it.
-fn chain(error: &StoreError) -> String {
-    let mut text = error.to_string();
-    let mut cause = std::error::Error::source(error);
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 use serde::{Deserialize, Serialize};
 
-use super::super::log::LogStore;
-use super::super::machine::Machine;
-use super::super::types::{Entry, LogId, Vote};
 use super::now;
+use crate::log::LogStore;
+use crate::machine::Machine;
+use crate::types::{Entry, LogId, Vote};
 
 /// One step of the store's history; an append is one for each entry.
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ pub(super) enum Change {
     Committed(LogId),
 }
 
-/// What can be seen of a store.
+/// A store's observable state.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Seen {
     pub vote: Option<Vote>,
@@ -86,7 +86,7 @@ impl Seen {
     }
 }
 
-/// The state that snapshots are of: it only has to be the one that was written.
+/// Arbitrary snapshot contents, which only have to read back unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Tally {
     pub salt: u64,
@@ -113,7 +113,7 @@ pub(super) struct Oracle {
 }
 
 impl Oracle {
-    /// Counts a change that was asked for; gives its number.
+    /// Records a requested change, and returns its number.
     pub(super) fn ask(&mut self, change: Change) -> usize {
         self.newest.apply(&change);
         self.changes.push(change);
@@ -133,12 +133,12 @@ impl Oracle {
         acknowledged.map(|(id, ..)| *id).max()
     }
 
-    /// Up to where the node may have applied the log.
+    /// Returns the last entry that the node may have applied.
     pub(super) fn applied(&self) -> Option<LogId> {
         self.newest.committed.max(self.snapshot())
     }
 
-    /// Compares what a store says at its start with what it may say, and takes that for acknowledged.
+    /// Checks that a reopened store is in a valid state, which becomes the new acknowledged state.
     pub(super) fn check(
         &mut self,
         seen: Seen,
@@ -156,7 +156,7 @@ impl Oracle {
             if written.is_none_or(|(_, other, _)| *other != tally) {
                 return Err(format!("a snapshot {id} that was never written"));
             }
-            // Older ones do not matter any more, newer ones never came to be.
+            // Older snapshots no longer matter, and newer ones were lost.
             self.snapshots = vec![(id, tally, true)];
         } else {
             self.snapshots.clear();

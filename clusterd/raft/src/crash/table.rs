@@ -1,4 +1,4 @@
-//! A table on the simulated disk, which loses everything that [`super::super::disk::table`] allows a table to lose.
+//! A table on the simulated disk, which loses everything that [`crate::disk::table`] allows a table to lose.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,28 +6,28 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::super::disk::KEY_GENERATION;
-use super::super::disk::table::{DATA, Table};
-use super::super::files::Files;
 use super::Mutant;
 use super::disk::{Seeded, Survivors, Turn};
 use super::files::SimFiles;
+use crate::disk::KEY_GENERATION;
+use crate::disk::table::{DATA, Table};
+use crate::files::Files;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Key {
     Entry(u64),
-    Small(String),
+    Metadata(String),
 }
 
 pub(super) type Rows = BTreeMap<Key, Arc<[u8]>>;
 
-/// What the table holds, durable and not.
+/// The table's cached and durable contents.
 #[derive(Clone, Default)]
 pub(super) struct TableState {
     cached: Rows,
     durable: Rows,
     pending: Vec<(Key, Option<Arc<[u8]>>)>,
-    /// What was durable after each flush, if somebody wants to go back.
+    /// The durable rows after each flush, for rollback tests.
     pub history: Option<Vec<Rows>>,
 }
 
@@ -130,27 +130,27 @@ impl SimTable {
 }
 
 impl Table for SimTable {
-    fn small(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+    fn metadata(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         let disk = self.files.lock();
-        let value = disk.table.cached.get(&Key::Small(name.to_owned()));
+        let value = disk.table.cached.get(&Key::Metadata(name.to_owned()));
         Ok(value.map(|value| value.to_vec()))
     }
 
-    fn smalls(&self) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    fn all_metadata(&self) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let disk = self.files.lock();
-        let small = disk
+        let metadata = disk
             .table
             .cached
             .iter()
             .filter_map(|(key, value)| match key {
-                Key::Small(name) => Some((name.clone().into_bytes(), value.to_vec())),
+                Key::Metadata(name) => Some((name.clone().into_bytes(), value.to_vec())),
                 Key::Entry(_) => None,
             });
-        Ok(small.collect())
+        Ok(metadata.collect())
     }
 
-    fn set_small(&mut self, name: &str, value: Vec<u8>) -> io::Result<()> {
-        self.change(vec![(Key::Small(name.to_owned()), Some(value.into()))])
+    fn set_metadata(&mut self, name: &str, value: Vec<u8>) -> io::Result<()> {
+        self.change(vec![(Key::Metadata(name.to_owned()), Some(value.into()))])
     }
 
     fn entries(&self, range: Range<u64>) -> io::Result<Vec<(u64, Vec<u8>)>> {
@@ -181,7 +181,7 @@ impl Table for SimTable {
     fn flush(&mut self) -> io::Result<()> {
         let mut disk = self.files.lock();
         let disk = &mut *disk;
-        let speaks = Key::Small(KEY_GENERATION.to_owned());
+        let speaks = Key::Metadata(KEY_GENERATION.to_owned());
         match disk.turn()? {
             Turn::Go if disk.is(Mutant::NoTableSync) => {}
             Turn::Go

@@ -4,11 +4,11 @@ use std::time::Instant;
 
 use super::{Counts, Mutant, search};
 
-/// Crash points of the test in a landing and in the long tier; [`POINTS`] asks for more.
+/// The crash points before a merge and in the long tier. [`POINTS`] overrides them.
 const POINTS_DEFAULT: [u64; 2] = [4_000, 12_000];
 /// Crash points within which a mutant must be caught.
 const POINTS_MUTANT: u64 = 3_000;
-/// How many crash points, from which seed on, and where the figures go.
+/// The variables for the number of crash points and the first seed.
 const POINTS: &str = "BATON_CRASH_POINTS";
 const SEED: &str = "BATON_CRASH_SEED";
 
@@ -18,7 +18,7 @@ fn variable(name: &str, default: u64) -> u64 {
 }
 
 #[test]
-fn a_store_holds_what_it_acknowledged_after_a_crash_at_any_operation() {
+fn acknowledged_data_survives_any_crash() {
     let mut counts = Counts::default();
     let [landing, long] = POINTS_DEFAULT;
     let default = host_util::testing::by_tier(landing, long);

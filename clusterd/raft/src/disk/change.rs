@@ -4,13 +4,13 @@
 //! put             1 | index u64 | length u32 | value
 //! remove from     2 | index u64
 //! remove through  3 | index u64
-//! small value     16 + its place in `Key::ALL` | length u32 | value
+//! metadata        16 + its index in `Key::ALL` | length u32 | value
 //! ```
 
 use std::io;
 
-use super::super::codec::{DecodeError, Reader};
 use super::damaged;
+use crate::codec::{DecodeError, Reader};
 
 /// One change of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,20 +21,19 @@ pub(in super::super) enum Change {
     RemoveFrom(u64),
     /// Removes every entry up to and including an index.
     RemoveThrough(u64),
-    /// Writes one of the small values.
+    /// Writes a metadata value.
     Meta { key: Key, value: Vec<u8> },
 }
 
-/// The small values.
+/// The metadata keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in super::super) enum Key {
-    /// The vote.
     Vote,
     /// The commit point.
     Committed,
     /// The last entry removed from the front.
     Purged,
-    /// Whose log this is.
+    /// The node that owns the log.
     Node,
 }
 
@@ -54,7 +53,7 @@ impl Key {
 const TAG_PUT: u8 = 1;
 const TAG_REMOVE_FROM: u8 = 2;
 const TAG_REMOVE_THROUGH: u8 = 3;
-/// The tag of a small value is this and its place in [`Key::ALL`].
+/// A metadata tag is this plus the key's index in [`Key::ALL`].
 const TAG_META: u8 = 16;
 
 pub(super) fn encoded_bytes(change: &Change) -> usize {

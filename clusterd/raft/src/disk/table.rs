@@ -16,24 +16,20 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use super::super::files::{Files, OsFiles};
+use crate::files::{Files, OsFiles};
 
 /// sled's page cache, bytes: the tail of the log is in our own memory.
 const CACHE_BYTES: u64 = 16 << 20;
 /// sled's data file, in its directory.
 pub(in super::super) const DATA: &str = "db";
 
-/// Entries by index and small values by name; see the module for what may be lost.
+/// Entries by index and metadata by name, with the durability described above.
 pub(in super::super) trait Table: Send + 'static {
-    /// A small value.
-    fn small(&self, name: &str) -> io::Result<Option<Vec<u8>>>;
-    /// Every small value.
-    fn smalls(&self) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>>;
-    /// Writes a small value.
-    fn set_small(&mut self, name: &str, value: Vec<u8>) -> io::Result<()>;
+    fn metadata(&self, name: &str) -> io::Result<Option<Vec<u8>>>;
+    fn all_metadata(&self) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>>;
+    fn set_metadata(&mut self, name: &str, value: Vec<u8>) -> io::Result<()>;
     /// The entries of a range, in order.
     fn entries(&self, range: Range<u64>) -> io::Result<Vec<(u64, Vec<u8>)>>;
-    /// Writes entries.
     fn put(&mut self, entries: BTreeMap<u64, Vec<u8>>) -> io::Result<()>;
     /// Removes the entries of a range.
     fn remove(&mut self, range: Range<u64>) -> io::Result<()>;
@@ -51,7 +47,7 @@ pub(in super::super) struct SledTable {
 }
 
 impl SledTable {
-    /// Opens or makes the table in `dir`.
+    /// Opens or creates the table in `dir`.
     pub(super) fn open(dir: &Path) -> io::Result<SledTable> {
         let db = sled::Config::new()
             .path(dir)
@@ -70,12 +66,12 @@ impl SledTable {
 }
 
 impl Table for SledTable {
-    fn small(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+    fn metadata(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         let value = self.meta.get(name).map_err(to_io)?;
         Ok(value.map(|value| value.to_vec()))
     }
 
-    fn smalls(&self) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    fn all_metadata(&self) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
         self.meta
             .iter()
             .map(|item| {
@@ -85,7 +81,7 @@ impl Table for SledTable {
             .collect()
     }
 
-    fn set_small(&mut self, name: &str, value: Vec<u8>) -> io::Result<()> {
+    fn set_metadata(&mut self, name: &str, value: Vec<u8>) -> io::Result<()> {
         self.meta.insert(name, value).map(drop).map_err(to_io)
     }
 

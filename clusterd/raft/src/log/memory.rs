@@ -5,14 +5,14 @@ use std::ops::Range;
 
 use cluster_model::NodeId;
 
-use super::super::codec::{self, DecodeError, Reader};
-use super::super::disk::{Change, Contents, Key};
-use super::super::types::{Entry, LogId, Vote};
+use crate::codec::{self, DecodeError, Reader};
+use crate::disk::{Change, Contents, Key};
+use crate::types::{Entry, LogId, Vote};
 
 /// Entries kept in memory, bytes; older durable ones are read from the disk.
 pub(super) const TAIL_BYTES_MAX: usize = 32 << 20;
 
-/// What is known without asking the disk.
+/// The log's metadata and newest entries.
 #[derive(Default)]
 pub(super) struct Memory {
     pub(super) vote: Option<Vote>,
@@ -21,12 +21,12 @@ pub(super) struct Memory {
     pub(super) commit_unwritten: bool,
     pub(super) purged: Option<LogId>,
     pub(super) last: Option<LogId>,
-    /// Where the log begins, if anything is in it.
+    /// The first index, if the log is not empty.
     pub(super) first: u64,
     /// The newest entries, without a gap, up to `last`.
     pub(super) tail: VecDeque<Entry>,
     pub(super) tail_bytes: usize,
-    /// Entries below this index are durable, so the tail may let go of them.
+    /// Entries below this index are durable, and may be evicted from the tail.
     pub(super) durable_end: u64,
     /// Counts truncations: a read that spans disk and memory notices one in between.
     pub(super) truncations: u64,
@@ -70,7 +70,7 @@ impl Memory {
         self.tail.push_back(entry);
     }
 
-    /// Lets go of the oldest durable entries while the tail is over its bound.
+    /// Evicts the oldest durable entries while the tail exceeds its limit.
     pub(super) fn trim(&mut self) {
         while self.tail_bytes > TAIL_BYTES_MAX {
             match self.tail.front() {
@@ -96,7 +96,7 @@ pub(super) fn weight(entry: &Entry) -> usize {
     payload + codec::ENTRY_OVERHEAD
 }
 
-/// Turns what the disk holds into what is known, or says what is wrong with it.
+/// Validates the disk's contents, and returns the in-memory state and the log's owner.
 pub(super) fn check(
     contents: Contents,
     snapshot: Option<LogId>,

@@ -15,35 +15,33 @@ use cluster_model::{ClusterState, Envelope, NodeId};
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, Membership};
 
-use super::super::codec;
-use super::super::disk::{Change, Key, LogDisk, SledDisk, StoreError};
-use super::super::files::OsFiles;
-use super::super::machine::Machine;
-use super::super::snapshot::{self, SnapshotDir};
-use super::super::types::{
+use super::memory::{check, decode};
+use crate::codec;
+use crate::disk::{Change, Key, LogDisk, SledDisk, StoreError};
+use crate::files::OsFiles;
+use crate::machine::Machine;
+use crate::snapshot::{self, SnapshotDir};
+use crate::types::{
     CommandBytes, Entry, LeaderId, LogId, Member, SnapshotMeta, StoredMembership, Vote,
 };
-use super::memory::{check, decode};
 
-/// What a stopped node's files say.
+/// The contents of a stopped node's log.
 #[derive(Debug)]
-pub struct Found {
-    /// The state with all that the log has, agreed on or not.
+pub struct StoredLog {
+    /// The state after all entries, including uncommitted ones.
     pub state: ClusterState,
-    /// Where the log ends.
     pub end: LogEnd,
-    /// Who votes by its last membership: one set, or two while one takes the place of the other.
+    /// The voters of the last membership: one set, or two during a change.
     pub voters: Vec<BTreeSet<NodeId>>,
 }
 
-/// An open log, with what it says.
-struct Opened {
+struct OpenLog {
     disk: SledDisk,
-    found: Found,
+    found: StoredLog,
     last: Option<LogId>,
     /// The newest term that the node has seen.
     term: u64,
-    /// The snapshot's end, if the log's own entries end before it: they do not count any more.
+    /// The snapshot's last entry, if the log ends before it and is therefore obsolete.
     overtaken_by: Option<LogId>,
 }
 
@@ -61,7 +59,7 @@ fn damaged(dir: &Path) -> impl Fn(codec::DecodeError) -> StoreError + '_ {
     }
 }
 
-fn open(dir: &Path, node: NodeId) -> Result<Opened, StoreError> {
+fn open(dir: &Path, node: NodeId) -> Result<OpenLog, StoreError> {
     let (_, snapshot) = SnapshotDir::open::<ClusterState>(OsFiles, &dir.join("snapshots"))?;
     let (meta, mut state) = snapshot.unwrap_or_default();
     let mut disk = SledDisk::open(dir, false)?;
@@ -96,9 +94,9 @@ fn open(dir: &Path, node: NodeId) -> Result<Opened, StoreError> {
         index: last.index,
     });
     let voted = memory.vote.map_or(0, |vote| vote.leader_id.term);
-    Ok(Opened {
+    Ok(OpenLog {
         disk,
-        found: Found { state, end, voters },
+        found: StoredLog { state, end, voters },
         last,
         term: voted.max(end.term),
         overtaken_by: meta.last_log_id.filter(|_| memory.last < meta.last_log_id),
@@ -114,12 +112,12 @@ fn voters_of(membership: &Membership<u64, Member>) -> Vec<BTreeSet<NodeId>> {
 /// Reads the log in `dir`, which no daemon uses.
 ///
 /// # Errors
-/// When it cannot be read, or is another node's.
-pub fn look(dir: &Path, node: NodeId) -> Result<Found, StoreError> {
+/// If it cannot be read, or is another node's.
+pub fn inspect_log(dir: &Path, node: NodeId) -> Result<StoredLog, StoreError> {
     open(dir, node).map(|opened| opened.found)
 }
 
-/// The membership of one.
+/// Builds a membership with one voter.
 fn only(node: NodeId, member: Member) -> Membership<u64, Member> {
     let voters = vec![BTreeSet::from([node.0])];
     // The one voter is among the members.
@@ -156,17 +154,14 @@ fn meta(key: Key, write: impl FnOnce(&mut Vec<u8>)) -> Change {
     }
 }
 
-/// Makes `node` the only voter of the log in `dir`, and `envelope` the entry behind that. Both are there or neither.
-///
-/// # Errors
-/// When the log cannot be read or written.
-pub fn go_on_alone(
+/// Atomically appends a membership with `node` as the only voter, followed by `envelope`.
+pub fn force_single_voter(
     dir: &Path,
     node: NodeId,
     member: Member,
     envelope: &Envelope,
 ) -> Result<(), StoreError> {
-    let Opened {
+    let OpenLog {
         mut disk,
         last,
         term,
@@ -201,12 +196,9 @@ pub fn go_on_alone(
         .map_err(failed(dir))
 }
 
-/// Begins a log in `dir`, which has none, with `state` and one voter; `envelope` is its first entry. The number of whoever
-/// votes is that entry's index.
-///
-/// # Errors
-/// When there is a log, or it cannot be written.
-pub fn begin_from(
+/// Creates a log in `dir` from `state`, with one voter and `envelope` as its first entry. Returns the voter's ID, which
+/// is that entry's index. The caller must ensure that `dir` has no log.
+pub fn create_log_from_state(
     dir: &Path,
     state: &ClusterState,
     member: Member,

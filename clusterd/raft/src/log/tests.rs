@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use cluster_model::NodeId;
+use host_util::lock::MutexExt;
 use openraft::EntryPayload;
 use openraft::StorageError;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
@@ -17,13 +18,13 @@ use openraft::type_config::TypeConfigExt;
 use openraft::vote::RaftLeaderId;
 use serde::{Deserialize, Serialize};
 
-use super::super::disk::{Change, Contents, Key, LogDisk, SledDisk, StoreError};
-use super::super::files::OsFiles;
-use super::super::machine::Machine;
-use super::super::snapshot::SnapshotDir;
-use super::super::state::StateMachine;
-use super::super::types::{CommandBytes, Entry, LeaderId, LogId, TypeConfig, Vote};
 use super::{LogStore, LogThread};
+use crate::disk::{Change, Contents, Key, LogDisk, SledDisk, StoreError};
+use crate::files::OsFiles;
+use crate::machine::Machine;
+use crate::snapshot::SnapshotDir;
+use crate::state::StateMachine;
+use crate::types::{CommandBytes, Entry, LeaderId, LogId, TypeConfig, Vote};
 
 /// Applies anything.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -169,7 +170,7 @@ async fn append(log: &mut LogStore, entries: Vec<Entry>) -> io::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_survives_a_loss_of_power() {
+async fn acknowledged_data_survives_power_loss() {
     let disk = Volatile::default();
     let (mut log, _thread) = open(&disk).unwrap();
     for index in 0..50 {
@@ -185,7 +186,7 @@ async fn what_was_acknowledged_survives_a_loss_of_power() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_sync_is_reported_and_nothing_is_acknowledged_after_it() {
+async fn failed_sync_is_permanent() {
     let disk = Volatile::default();
     let (mut log, _thread) = open(&disk).unwrap();
     append(&mut log, vec![entry(1, 0, 10)]).await.unwrap();
@@ -198,7 +199,7 @@ async fn a_failed_sync_is_reported_and_nothing_is_acknowledged_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn entries_that_left_the_memory_are_read_from_the_disk() {
+async fn evicted_entries_are_read_from_disk() {
     let disk = Volatile::default();
     let (mut log, _thread) = open(&disk).unwrap();
     // 40 MiB: more than the tail holds.
@@ -212,7 +213,7 @@ async fn entries_that_left_the_memory_are_read_from_the_disk() {
         .await
         .unwrap();
     }
-    let held = super::lock(&log.memory).tail_bytes;
+    let held = log.memory.locked().tail_bytes;
     assert!(held <= super::memory::TAIL_BYTES_MAX, "{held}");
     let all = log.try_get_log_entries(0..800).await.unwrap();
     assert_eq!(
@@ -221,7 +222,7 @@ async fn entries_that_left_the_memory_are_read_from_the_disk() {
             .collect::<Vec<_>>(),
         (0..800).collect::<Vec<_>>()
     );
-    // Bounded reads stop early but go on from there.
+    // Bounded reads stop early, and can be continued.
     let mut next = 0;
     while next < 800 {
         let some = log.limited_get_log_entries(next, 800).await.unwrap();
@@ -237,7 +238,7 @@ async fn entries_that_left_the_memory_are_read_from_the_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn truncated_and_purged_entries_are_gone_after_a_restart() {
+async fn removed_entries_stay_gone_after_restart() {
     let disk = Volatile::default();
     let (mut log, thread) = open(&disk).unwrap();
     append(&mut log, (0..20).map(|index| entry(1, index, 10)).collect())
@@ -260,7 +261,7 @@ async fn truncated_and_purged_entries_are_gone_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_misplaced_or_missing_entry_keeps_the_log_shut() {
+async fn damaged_log_does_not_open() {
     let disk = Volatile::default();
     let (mut log, thread) = open(&disk).unwrap();
     append(&mut log, (0..5).map(|index| entry(1, index, 10)).collect())
@@ -320,7 +321,7 @@ fn last_of(dir: &Path) -> Option<LogId> {
 /// The directory that a child of the next test writes to until it is killed.
 const CHILD_DIR: &str = "BATON_TEST_LOG_DIR";
 
-/// Appends for ever, and says each index once it is acknowledged.
+/// Appends forever, and prints each acknowledged index.
 async fn append_until_killed(dir: &Path) {
     let disk = SledDisk::open(dir, true).unwrap();
     let (mut log, _thread) = LogStore::open(dir, NodeId(1), None, disk).unwrap();
@@ -335,15 +336,15 @@ async fn append_until_killed(dir: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_store_opens_again_with_everything_that_was_acknowledged() {
+async fn acknowledged_data_survives_a_kill() {
     if let Some(dir) = std::env::var_os(CHILD_DIR) {
         append_until_killed(Path::new(&dir)).await;
     }
     let base = tempfile::tempdir().unwrap();
     let dir = base.path().join("store");
-    let name = "log::tests::a_killed_store_opens_again_with_everything_that_was_acknowledged";
+    let name = "log::tests::acknowledged_data_survives_a_kill";
     let mut acknowledged = 0;
-    // 30 KB each: the journal begins anew every 250 or so, sometimes just before the kill.
+    // The entries have 30 KB each, so the runs leave different amounts in the journal.
     for stop_after in [3, 300, 251, 1, 400] {
         let mut child = std::process::Command::new(std::env::current_exe().unwrap())
             .args(["--exact", name, "--nocapture"])
@@ -375,12 +376,12 @@ async fn a_killed_store_opens_again_with_everything_that_was_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_journal_alone_brings_back_what_sled_had_not_made_durable() {
+async fn journal_restores_unflushed_entries() {
     let base = tempfile::tempdir().unwrap();
     let (dir, survivor) = (base.path().join("store"), base.path().join("survivor"));
     let disk = SledDisk::open(&dir, true).unwrap();
     let (mut log, _thread) = LogStore::open(&dir, NodeId(1), None, disk).unwrap();
-    // What sled has on the disk at its last checkpoint...
+    // Combine sled's files from its last checkpoint...
     copy_dir(&dir, &survivor);
     for index in 0..100 {
         append(&mut log, vec![entry(1, index, 200)]).await.unwrap();

@@ -3,28 +3,28 @@
 use std::io;
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use host_util::lock::MutexExt;
 use openraft::storage::IOFlushed;
 use tokio::sync::{mpsc, oneshot};
 
-use super::super::disk::{Change, LogDisk};
-use super::super::types::TypeConfig;
-use super::lock;
 use super::memory::Memory;
+use crate::disk::{Change, LogDisk};
+use crate::types::TypeConfig;
 
-/// Jobs written under one sync: enough for every client that can wait, little enough to answer soon.
+/// The most jobs per sync: enough for all waiting clients, and few enough to reply promptly.
 const GROUP_MAX: usize = 1_024;
 
-/// Put-off work begins when nothing was asked for this long: sled's share of a commit costs more than the
-/// commit, and on a busy log it waits until the journal is full.
+/// Deferred work starts after this much idle time. Updating sled costs more than the commit, so a busy log defers it
+/// until the journal is full.
 const IDLE: Duration = Duration::from_millis(20);
 
 type Entries = Vec<(u64, Vec<u8>)>;
 
-/// What the log thread is asked to do, in order.
+/// A request to the log thread. Requests are handled in order.
 pub(in super::super) enum Job {
     /// Writes entries and tells openraft when they are durable; the log then ends at `end`.
     Append {
@@ -44,7 +44,7 @@ pub(in super::super) enum Job {
         range: Range<u64>,
         reply: oneshot::Sender<io::Result<Entries>>,
     },
-    /// Does all that was put off.
+    /// Completes all deferred work.
     Settle { reply: oneshot::Sender<()> },
     /// Syncs, closes the store and ends.
     Close,
@@ -56,7 +56,7 @@ pub(in super::super) struct LogThread {
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
 }
 
-/// The answer of a thread that has ended.
+/// Returns the error for a thread that has exited.
 pub(super) fn gone() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the Raft log is closed")
 }
@@ -67,7 +67,7 @@ impl LogThread {
         waiting: mpsc::Receiver<Job>,
         jobs: mpsc::Sender<Job>,
     ) -> io::Result<LogThread> {
-        // Only for a wait with a bound on this thread.
+        // This runtime only provides timeouts.
         let timer = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .build()?;
@@ -80,7 +80,7 @@ impl LogThread {
         })
     }
 
-    /// Returns when nothing is left of the work that the log thread puts off.
+    /// Waits until all deferred work is complete.
     pub(in super::super) async fn settle(&self) {
         let (reply, settled) = oneshot::channel();
         // Either error means that the thread has ended.
@@ -92,11 +92,7 @@ impl LogThread {
     pub(in super::super) async fn close(&self) {
         // An error means that the thread has ended already.
         let _ = self.jobs.send(Job::Close).await;
-        let thread = self
-            .thread
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let thread = self.thread.locked().take();
         if let Some(thread) = thread
             && tokio::task::spawn_blocking(move || thread.join().is_err())
                 .await
@@ -107,7 +103,7 @@ impl LogThread {
     }
 }
 
-/// What waits for the sync of a group.
+/// A request that waits for its batch's sync.
 enum Waiting {
     Append {
         end: u64,
@@ -167,7 +163,7 @@ fn run(mut writer: Writer<impl LogDisk>, mut jobs: Jobs) {
     }
 }
 
-/// What the log thread does, without the thread.
+/// The log thread's logic, which tests drive without the thread.
 pub(in super::super) struct Writer<D> {
     disk: D,
     memory: Arc<Mutex<Memory>>,
@@ -183,13 +179,13 @@ impl<D: LogDisk> Writer<D> {
         }
     }
 
-    /// Does a little of what was put off; whether more is left.
+    /// Does some deferred work, and returns whether more remains.
     pub(in super::super) fn settle(&mut self) -> bool {
         // A failure is remembered; the next job reports it.
         guard(&mut self.failed, || self.disk.settle()).unwrap_or(false)
     }
 
-    /// Does `first` and whatever `more` gives under one sync; whether the store is to be closed.
+    /// Handles `first` and the jobs from `more` with one sync. Returns whether to close the store.
     pub(in super::super) fn round(
         &mut self,
         first: Job,
@@ -237,11 +233,11 @@ impl<D: LogDisk> Writer<D> {
                 Job::Settle { reply } => {
                     // Not a part of the round: its changes are not in the journal yet.
                     while guard(failed, || disk.settle()).unwrap_or(false) {}
-                    // The asker may have gone away.
+                    // The caller may be gone.
                     let _ = reply.send(());
                 }
                 Job::Close => {
-                    changes.extend(lock(memory).take_commit());
+                    changes.extend(memory.locked().take_commit());
                     closing = true;
                     break;
                 }
@@ -258,7 +254,7 @@ impl<D: LogDisk> Writer<D> {
     }
 
     fn durable(&self, end: u64) {
-        let mut memory = lock(&self.memory);
+        let mut memory = self.memory.locked();
         // A truncation may have passed the write meanwhile.
         memory.durable_end = end.min(memory.range().end);
         memory.trim();
@@ -269,8 +265,8 @@ impl<D: LogDisk> Writer<D> {
             Ok(()) => Ok(()),
             Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
         };
-        // Newest first: openraft keeps the newest only, so the older ones then wake nobody. In the order of
-        // the log each would wake it, and a second wake within a microsecond makes it sleep for a timer tick.
+        // Reply newest first. openraft keeps only the newest, so older ones then cause no wakeup. In log order each
+        // would wake it, and two wakeups within a microsecond make it sleep for a timer tick.
         for waiting in waiting.into_iter().rev() {
             match waiting {
                 Waiting::Append { end, callback } => {
@@ -286,7 +282,7 @@ impl<D: LogDisk> Writer<D> {
     }
 }
 
-/// Runs `step` unless the disk failed before; remembers a failure (or a panic of the store) for ever.
+/// Runs `step` unless the disk failed before; remembers a failure (or a panic of the store) forever.
 fn guard<T>(failed: &mut Option<String>, step: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     if let Some(why) = failed {
         return Err(io::Error::other(format!(

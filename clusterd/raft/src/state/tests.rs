@@ -2,9 +2,9 @@
 
 use cluster_model::{ClusterState, Command, Envelope, Name, RequestId, Sha256};
 
-use super::super::snapshot;
-use super::super::types::SnapshotMeta;
 use super::*;
+use crate::snapshot;
+use crate::types::SnapshotMeta;
 
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Sum {
@@ -20,21 +20,21 @@ impl Machine for Sum {
     }
 }
 
-fn step(twin: &mut Twin<Sum>, index: u64) -> Arc<Sum> {
+fn step(buffer: &mut DoubleBuffer<Sum>, index: u64) -> Arc<Sum> {
     let command = index * 7;
-    twin.next().apply(index, &command);
-    twin.swap(vec![(index, command)])
+    buffer.next().apply(index, &command);
+    buffer.swap(vec![(index, command)])
 }
 
 #[test]
-fn both_copies_apply_every_command_once_also_when_readers_hold_old_states() {
-    let mut twin = Twin::new(Sum::default());
+fn copies_stay_equal_with_slow_readers() {
+    let mut buffer = DoubleBuffer::new(Sum::default());
     let mut held = Vec::new();
     for index in 0..100 {
-        let state = step(&mut twin, index);
+        let state = step(&mut buffer, index);
         let expected: Vec<_> = (0..=index).map(|index| (index, index * 7)).collect();
         assert_eq!(state.applied, expected);
-        // Some readers keep a state for a while, some for ever.
+        // Some readers keep a state for a while, some forever.
         if index % 3 == 0 {
             held.push((index, state));
         }
@@ -52,20 +52,20 @@ fn both_copies_apply_every_command_once_also_when_readers_hold_old_states() {
 }
 
 #[test]
-fn without_readers_the_copies_take_turns_and_nothing_is_cloned() {
-    let mut twin = Twin::new(Sum::default());
-    step(&mut twin, 0);
-    step(&mut twin, 1);
-    let first = Arc::as_ptr(&twin.front);
-    step(&mut twin, 2);
-    let second = Arc::as_ptr(&twin.front);
+fn copies_alternate_without_cloning() {
+    let mut buffer = DoubleBuffer::new(Sum::default());
+    step(&mut buffer, 0);
+    step(&mut buffer, 1);
+    let first = Arc::as_ptr(&buffer.front);
+    step(&mut buffer, 2);
+    let second = Arc::as_ptr(&buffer.front);
     assert_ne!(first, second);
-    step(&mut twin, 3);
-    assert_eq!(Arc::as_ptr(&twin.front), first);
+    step(&mut buffer, 3);
+    assert_eq!(Arc::as_ptr(&buffer.front), first);
 }
 
 #[test]
-fn the_clusters_state_goes_through_a_snapshot_unchanged() {
+fn cluster_state_survives_a_snapshot() {
     let mut state = ClusterState::default();
     let name = |text: &str| Name::new(text).unwrap();
     let join = |address: &str| Command::JoinNode {
